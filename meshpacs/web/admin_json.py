@@ -135,7 +135,8 @@ class EventStream:
             return
         self._started = True
         headers = [(b"content-type", b"application/x-ndjson"), (b"cache-control", b"no-store")]
-        await send({"type": "http.response.start", "status": 200, "headers": headers})
+        with trio.CancelScope(shield=True):  # an error may cancel the task that reports progress
+            await send({"type": "http.response.start", "status": 200, "headers": headers})
 
     async def _send_events(self, send: Send, *events: Json) -> None:
         await self._start(send)
