@@ -66,6 +66,11 @@ def read_users(file: Path) -> tuple[User, ...]:
     return read_json_file(file, _Document, "add the users again").users
 
 
+def known_user(file: Path, name: str) -> User:
+    """Raises `LocalFault` if there is no such user."""
+    return _known(list(read_users(file)), name)
+
+
 def add_user(file: Path, name: str, role: UserRole, password: str) -> User:
     """Add a user. The digest takes about 0.1 s.
 

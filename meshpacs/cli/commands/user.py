@@ -112,6 +112,53 @@ def remove(name: str, *, as_json: bool, home: Home) -> None:
         click.echo(f"{safe(name)} can no longer sign in.")
 
 
+@user.command("filter")
+@click.argument("name")
+@click.argument("title", required=False)
+@click.argument("values", nargs=-1, metavar="[KEY=VALUE]...")
+@click.option("--remove", "removing", is_flag=True, help="Remove the filter TITLE.")
+@json_option
+@home_option
+def filter_(
+    name: str,
+    title: str | None,
+    values: tuple[str, ...],
+    *,
+    removing: bool,
+    as_json: bool,
+    home: Home,
+) -> None:
+    """List the study list's filters that the user NAME keeps, or keep one as TITLE.
+
+        meshpacs user filter "Eva Muster" "CT this week" modality=CT period=week
+
+    Keys: where (here), period (today, week, year), since, until, modality, description,
+    referrer, and sort (date, patient, description, accession, referrer; descending after a minus).
+    """
+    from dataclasses import asdict
+
+    from meshpacs.web.page.study_filters import filters_in, keep_filters, kept_filters
+    from meshpacs.web.users import known_user
+
+    home.require_node()
+    name = known_user(home.users_file, name).name
+    if title is not None:
+        if removing == bool(values):
+            raise click.UsageError("Give either KEY=VALUE or --remove.")
+        keep_filters(home.filters_file, name, title, None if removing else filters_in(values))
+    kept = {each: asdict(value) for each, value in kept_filters(home.filters_file, name).items()}
+    if as_json:
+        print_json({"filters": kept})
+        return
+    listing = Table("Filter", "Values")
+    for each, fields in kept.items():
+        keys = {"where": fields.pop("here") and "here", **fields}
+        listing.add_row(each, " ".join(f"{key}={value}" for key, value in keys.items() if value))
+    listing.print()
+    if not kept:
+        click.echo(f"{safe(name)} keeps no filters.")
+
+
 def _new_password() -> str:
     if sys.stdin.isatty():
         password: str = click.prompt("Password", hide_input=True, confirmation_prompt=True)

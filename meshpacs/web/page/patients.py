@@ -64,10 +64,12 @@ class PatientViews:
         return redirect(request, _path(request))
 
     async def unlink(self, request: Request) -> Response:
-        """Take back a link or a rejection."""
-        at_us = (await read_form(request)).get("decision")
-        by = caller_of(request).name
-        await self._patients.take_back(lambda each: str(each.at_us) == at_us, by)
+        """Take back one `decision`, or all links of a Patient ID."""
+        form, by = await read_form(request), caller_of(request).name
+        if "decision" in form:
+            await self._patients.take_back(lambda each: str(each.at_us) == form["decision"], by)
+        else:
+            await self._patients.unlink(_patient_id_in(form), by)
         return redirect(request, _path(request))
 
     async def _page(self, request: Request, found: tuple[PatientView, ...]) -> Response:

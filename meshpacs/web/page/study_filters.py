@@ -1,7 +1,7 @@
 """A user's search in the study list, and the filters that users keep."""
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
@@ -124,6 +124,25 @@ def search_in(form: Mapping[str, str]) -> Search:
     search = Search(form.get("text", ""), filters)
     search.read()
     return search
+
+
+def filters_in(pairs: Iterable[str]) -> Filters:
+    """Read the fields of that form from texts like `modality=CT`.
+
+    Raises:
+        LocalFault: a key or a value is unknown.
+    """
+    sorts = [*COLUMNS, *(f"-{column}" for column in COLUMNS)]
+    choices = {"where": ["here", "mesh"], "period": [*PERIODS, "any"], "sort": sorts}
+    keys = [*choices, "since", "until", "modality", "description", "referrer"]
+    form = {}
+    for key, _, value in (pair.partition("=") for pair in pairs):
+        if key not in keys:
+            raise LocalFault(f"A filter has no key {key}.", f"Use {', '.join(keys)}.")
+        if value not in choices.get(key, [value]):
+            raise LocalFault(f"{key} cannot be {value}.", f"Use {', '.join(choices[key])}.")
+        form[key] = value.upper() if key == "modality" and value != X_RAY[0] else value
+    return search_in(form).filters
 
 
 def day_in(text: str) -> str:

@@ -212,3 +212,16 @@ async def test_parts_of_a_study_that_two_clinics_have_received_are_of_one_patien
                 Level.IMAGE, ((0x0020_000D, ("1.1",)),), returns=tuple(sorted(PERSON_TAGS))
             )
             assert [*map(person.has, (await node.find(query)).matches)] == [True, True]
+
+
+async def test_all_links_of_a_patient_id_are_removed_by_its_number(nord, tmp_path):
+    person, number = await browser(nord, tmp_path), {"number": "K-8", "issuer": "SUED"}
+    await person.post("/patients/1.1/link", number)
+    assert (await person.post("/patients/1.1/unlink", number)).status == 303
+    assert not nord.patients.decisions.all()
+
+
+async def test_a_patient_without_a_study_here_cannot_be_corrected(nord, tmp_path):
+    person = await browser(nord, tmp_path, UserRole.ADMINISTRATOR)
+    assert "/correct" in (await person.get("/patients/1.1")).body.decode()
+    assert "/correct" not in (await person.get("/patients/1.2")).body.decode()

@@ -103,3 +103,17 @@ async def test_an_invite_is_pasted_also_with_its_command(home, tmp_path):
     config = load_config(home.config)
     assert config.copies_least == 2
     assert config.issuer
+
+
+@pytest.mark.parametrize("role", UserRole)
+async def test_no_role_replaces_the_key_of_the_setup(home, tmp_path, role):
+    async with local_mesh(tmp_path) as mesh:
+        user = Browser((await mesh.founder()).service, tmp_path / "web", role)
+        await user.sign_in()
+        assert (await user.post("/setup", USER)).status in (404, 405)  # a node has no such route
+    user.app = Technician(home).app
+    for route in user.app.routes:
+        if route.path != "/static/{digest}":
+            ask = user.post if "POST" in route.methods else user.get
+            assert (await ask(route.path.replace("{path:path}", "setup"))).status == 403
+    assert not home.has_node

@@ -5,12 +5,14 @@ import json
 import re
 
 import pytest
+from click.testing import CliRunner
 
+from meshpacs.cli.commands.user import user
 from meshpacs.disk import write_secret
-from meshpacs.web.users import UserRole
+from meshpacs.web.users import UserRole, add_user
 from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.browser import Browser
+from tests.web.page.browser import PASSWORD, Browser
 
 
 @pytest.fixture
@@ -106,3 +108,18 @@ async def test_no_query_for_the_next_page_names_a_restricted_study(browser, monk
         assert "berg" not in after[1]
         page = await send(browser, action(page, "page"), after=html.unescape(after[1]))
     assert pages == ["2", "13"]
+
+
+async def test_a_command_keeps_the_same_filters(browser):
+    home = browser.node.context.home
+    add_user(home.users_file, "eva", UserRole.VIEWER, PASSWORD)
+
+    def run(*words):
+        return CliRunner().invoke(user, ["filter", *words, "--home", str(home.folder)])
+
+    assert "modality=OP" in run("Eva", "Eyes", "modality=op", "where=here").output
+    assert listed(await send(browser, "/studies/filters", use="Eyes")) == "1"
+    for wrong in ("period=fortnight", "colour=red", "since=2020-02-30"):
+        assert run("eva", "Eyes", wrong).exit_code != 0
+    assert run("ben").exit_code != 0
+    assert "keeps no filters" in run("eva", "Eyes", "--remove").output
