@@ -94,7 +94,7 @@ async def _search(
     """Send the matches, until it is cancelled. The last page says how complete they are."""
     node = association.node_service
     query, local_only = _with_default_issuer(asked, association.issuer)
-    if query is not asked and is_default_issuer(association.issuer, node.node):
+    if query is not asked and has_default_issuer(association):
         async with node.finder.find_pages(asked, None, local_only=True) as pages:
             while not operation.cancelled and (local := await pages.next()) is not None:
                 matches = (m for m in local.matches if has_outside_issuer(association, m.record))
@@ -111,6 +111,11 @@ async def _search(
             if page is None:
                 break
             await send(page)
+
+
+def has_default_issuer(association: AcceptedAssociation) -> bool:
+    """Whether a request without an issuer is also for local patients with an outside one."""
+    return is_default_issuer(association.issuer, association.node_service.node)
 
 
 def has_outside_issuer(association: AcceptedAssociation, record: Record) -> bool:

@@ -1,6 +1,7 @@
 """Finds the studies that a C-GET or C-MOVE selects, and never those of another patient."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
@@ -18,11 +19,11 @@ from meshpacs.dicom.protocol.statuses import (
     UNABLE_TO_PROCESS,
 )
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, error_comment
-from meshpacs.dicom.scp.c_find import has_outside_issuer, search, with_issuer
+from meshpacs.dicom.scp.c_find import has_default_issuer, has_outside_issuer, search, with_issuer
 from meshpacs.dicom.scp.sub_operations import RetrievalFailed, not_found_yet
 from meshpacs.errors import MeshError
-from meshpacs.node.core.init_join import is_default_issuer
-from meshpacs.query.merge import QueryResult
+from meshpacs.node.patients.person import PERSON_TAGS, are_one_person
+from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query, Status
 
 STUDIES_IN_QUERY = 64
@@ -60,19 +61,22 @@ async def find_studies(
 async def _studies_of_patient(
     association: AcceptedAssociation, patient_id: str, asked_issuer: str
 ) -> tuple[tuple[str, ...], bool]:
-    """All studies of one patient."""
+    """All studies of one patient. The identifier cannot say which of two people is meant."""
     key, issuer = (PATIENT_ID, (patient_id,)), asked_issuer or association.issuer
-    records, doubt = await _find_records(association, key, local_only=not issuer)
-    records = [record for record in records if issuer in ("", _issuer(record))]
-    if not (records or asked_issuer) and is_default_issuer(issuer, association.node_service.node):
-        local, _ = await _find_records(association, key, local_only=True)
-        records = [record for record in local if has_outside_issuer(association, record)]
-    if len({_issuer(record) for record in records}) > 1:
+    found, doubt = await _find_matches(association, key, local_only=not issuer)
+    found = [each for each in found if issuer in ("", _issuer(each.record))]
+    if not (found or asked_issuer) and has_default_issuer(association):
+        local, _ = await _find_matches(association, key, local_only=True)
+        found = [each for each in local if has_outside_issuer(association, each.record)]
+    if len({_issuer(each.record) for each in found}) > 1:
         comment = "PatientID is of several issuers: add Issuer of Patient ID."
         raise RetrievalFailed(UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
-    if not records and doubt:
+    if not are_one_person(map(association.node_service.patients.person, found)):
+        comment = "PatientID is of several people: retrieve by study."
+        raise RetrievalFailed(UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
+    if not found and doubt:
         raise doubt
-    uids = dict.fromkeys(stripped_text(record, STUDY_INSTANCE_UID) for record in records)
+    uids = dict.fromkeys(stripped_text(each.record, STUDY_INSTANCE_UID) for each in found)
     return tuple(uids), doubt is not None and doubt.comment == MAY_BE_LOST
 
 
@@ -81,12 +85,12 @@ async def _studies_with_patient(
 ) -> tuple[str, ...]:
     """Those of the given studies that are this patient's."""
     key = STUDY_INSTANCE_UID, tuple(studies)
-    records, doubt = await _find_records(association, key, local_only=False)
+    found, doubt = await _find_matches(association, key, local_only=False)
     matches: dict[str, set[bool]] = {}
-    for record in records:
+    for record in (each.record for each in found):
         match = stripped_text(record, PATIENT_ID) == patient_id and issuer in ("", _issuer(record))
         matches.setdefault(stripped_text(record, STUDY_INSTANCE_UID), set()).add(match)
-    if any(len(found) > 1 for found in matches.values()):
+    if any(len(each) > 1 for each in matches.values()):
         # A study can only be retrieved as a whole.
         comment = "A study has instances of two patients."
         raise RetrievalFailed(UNABLE_TO_PROCESS, comment, (STUDY_INSTANCE_UID,))
@@ -95,11 +99,11 @@ async def _studies_with_patient(
     return tuple(study for study in studies if matches.get(study) == {True})
 
 
-async def _find_records(
+async def _find_matches(
     association: AcceptedAssociation, key: tuple[int, Value], *, local_only: bool
-) -> tuple[list[Record], RetrievalFailed | None]:
+) -> tuple[list[Match], RetrievalFailed | None]:
     """Patient and UID of each matching study, and why there may be more."""
-    returns = (PATIENT_ID, ISSUER_OF_PATIENT_ID, STUDY_INSTANCE_UID)
+    returns = tuple(sorted({*PERSON_TAGS, STUDY_INSTANCE_UID}))
     query = Query(Level.STUDY, (key,), returns=returns)
     try:
         result = await search(association, query, local_only=local_only)
@@ -111,11 +115,11 @@ async def _find_records(
         comment = error_comment(fault, association.calling_title)
         raise RetrievalFailed(CANNOT_COUNT_MATCHES, comment) from fault
     node_id = association.node_service.node
-    records = [with_issuer(m, result, node_id) for m in result.matches]
+    found = [replace(m, record=with_issuer(m, result, node_id)) for m in result.matches]
     if lost:
-        return records, RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, MAY_BE_LOST)
+        return found, RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, MAY_BE_LOST)
     silent = _silent_members(result)
-    return records, not_found_yet(silent) if silent else None
+    return found, not_found_yet(silent) if silent else None
 
 
 def _silent_members(result: QueryResult) -> int:

@@ -13,6 +13,7 @@ Other studies with this Patient ID and issuer, or with a similar name and the sa
 possibly of this person.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from meshpacs.dataset.attributes import (
@@ -80,6 +81,12 @@ def are_same(one: Known, other: Known) -> bool:
     if one.issuer and other.issuer:
         return one.issuer == other.issuer and (name or born)
     return name and born
+
+
+def are_same_at_one_issuer(one: StudyPatient, other: StudyPatient) -> bool:
+    """Whether they are one person, if it is known that one issuer has given both Patient IDs."""
+    one, other = (replace(each, issuer="any") for each in (one, other))
+    return are_identical(one, other) or are_same(one, other)
 
 
 def is_meant(patient: StudyPatient, meant: StudyPatient, instead_of: StudyPatient) -> bool:
@@ -176,3 +183,16 @@ class Person:
             keys[STUDY_INSTANCE_UID] = (study_uid_of(self.study),)
         returns = query.returns and tuple(sorted({*query.returns} | PERSON_TAGS))
         return replace(query, keys=tuple(sorted(keys.items())), returns=returns)
+
+
+def are_one_person(people: Iterable[Person]) -> bool:
+    """Whether the patients of studies with one Patient ID and issuer are certainly one person."""
+    different = {each.patient: each for each in people}.values()
+
+    def is_same(one: Person, other: Person) -> bool:
+        relation = one.relation(other.study)
+        return relation is Relation.SAME or (
+            relation is not Relation.REJECTED and are_same_at_one_issuer(one.patient, other.patient)
+        )
+
+    return not different or any(all(is_same(one, each) for each in different) for one in different)

@@ -126,3 +126,21 @@ async def test_the_default_issuer_hides_no_patient_whose_images_name_another(
             level = "-k", "QueryRetrieveLevel=PATIENT"
             await run_dcmtk("getscu", server, "-P", "-od", str(folder), *level, *NUMBER)
         assert [pydicom.dcmread(each).StudyInstanceUID for each in folder.iterdir()] == [ANNA]
+
+
+@pytest.mark.timeout(180)
+async def test_a_patient_is_not_retrieved_with_another_persons_cd(tmp_path: Path) -> None:
+    (folder := tmp_path / "got").mkdir()
+    words = "-P", "-od", str(folder), "-k", "QueryRetrieveLevel=PATIENT", *NUMBER
+    async with local_mesh(tmp_path) as nodes:
+        nord = await nodes.founder(issuer="NORTH")
+        files = {"a": study(ANNA, "Muster^Anna"), "b": study(BERT, "Anders^Bert")}
+        await nord.take_in(tmp_path / "n", files)
+        async with running_server(nord.service, issuer="NORTH") as server:
+            for keys in ((), NORTH):
+                done = await run_failing_dcmtk("getscu", server, "-d", *words, *keys)
+                assert "several people" in done.stdout
+                assert not [*folder.iterdir()]
+            await nord.service.patients.decide(ANNA, BERT, "Eva", same=True)
+            await run_dcmtk("getscu", server, *words)
+        assert [*folder.iterdir()]
