@@ -47,6 +47,7 @@ from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import StudyDeletion
 from meshpacs.node.erasure.mesh_erasure import Erasures
+from meshpacs.node.erasure.patient_traces import PatientTraces
 from meshpacs.node.erasure.retention import Retention
 from meshpacs.node.export.exports import Exports
 from meshpacs.node.health.alerts import Notifier
@@ -221,6 +222,12 @@ class _Basics:
             notes,
             context.node,
         )
+        self.finder = Finder(context, self.fetcher.holdings)
+        self.patients = Patients(
+            self.links, self.finder.find_quickly, lambda: context.config.config.issuer,
+            context.issuers,
+            lambda patient, what: self.audit.note(Event.CHANGED, patient=patient, detail=what),
+        )  # fmt: skip
         context.events.deleted.add(self.audit.note_removed)
         context.events.erased.add(self.audit.note_removed)
         self.decoders = DecoderPool()
@@ -257,6 +264,7 @@ class _Decisions:
             self.retention,
             ownership,
             audit,
+            PatientTraces(context, base.patients, ownership, exchange.store),
         )
         self.restrictions = restrictions = Restrictions(
             context, table, exchange, erasures, audit, gate, ownership, base.links, base.manifests
@@ -315,11 +323,7 @@ class _Features:
         base, decided, membership = self._base, self._decided, self._network.membership
         context, services, fetcher = base.context, base.services, base.fetcher
         config, audit, restrictions = context.config, base.audit, decided.restrictions
-        finder, ask = Finder(context, fetcher.holdings), partial(ask_everyone, context)
-        patients = Patients(
-            base.links, finder.find_quickly, lambda: config.config.issuer, context.issuers,
-            lambda patient, what: audit.note(Event.CHANGED, patient=patient, detail=what),
-        )  # fmt: skip
+        finder, patients, ask = base.finder, base.patients, partial(ask_everyone, context)
         states = StudyStates(
             context, base.ownership, base.exchange, services, fetcher, ask, copies.leases,
             copies.popular.of_study, decided.retention.kept_until,

@@ -162,6 +162,26 @@ def _sentences(view: Json) -> list[str]:
             f"Ask {names} to update, or to `meshpacs delete` the copy: that version does not know "
             "this erasure."
         )
+    return lines + _trace_sentences(view["traces"], done=bool(view["ids"]))
+
+
+def _trace_sentences(traces: Json, *, done: bool) -> list[str]:
+    """Say what else names the patient at this clinic."""
+    lines, verb = [], "Removed" if done else "This also removes"
+    if count := traces["decisions_removed"]:
+        lines.append(f"{verb} the names in {plural(count, 'decision')} about matches, for good.")
+    if entries := ", ".join(map(safe, traces["entries_removed"])):
+        lines.append(f"{verb} from the worklist: {entries}.")
+    if count := traces["decisions_kept"]:
+        lines.append(
+            f"The name stays in {plural(count, 'decision')} about matches, as the patient may have "
+            "further images. To remove it, take them back on the web page of either patient."
+        )
+    if entries := ", ".join(map(safe, traces["entries_kept"])):
+        lines.append(
+            f"The name stays in the worklist: {entries}. `meshpacs schedule cancel "
+            "ACCESSION_NUMBER` removes an entry."
+        )
     return lines
 
 

@@ -1,13 +1,16 @@
 """`meshpacs schedule`: adds, changes and cancels entries of the modality worklist."""
 
 from dataclasses import asdict, replace
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 import click
 
+from meshpacs.cli.client import FIND_S, Client, NodeNotRunning
 from meshpacs.cli.options import Command, add_options, home_option, json_option
 from meshpacs.cli.output import person_name, print_json, safe
 from meshpacs.cli.run_as_service import act_for_caller
+from meshpacs.errors import LocalFault
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -16,6 +19,9 @@ if TYPE_CHECKING:
 COMMANDS = {
     "Modalities and users": {"schedule": "Add, change and cancel entries of the modality worklist."}
 }
+
+IDENTIFYING = ("patient_id", "patient_name", "birth_date", "accession")
+"""The fields of an entry that are compared with the archive."""
 
 
 def entry_options(command: Command) -> Command:
@@ -33,6 +39,7 @@ def entry_options(command: Command) -> Command:
         click.option("--description", help="The examination, such as 'CT chest'."),
         click.option("--accession", help="The accession number. Default: a new one."),
         click.option("--referrer", help="The referring physician, such as 'Weber, Jan'."),
+        click.option("--anyway", is_flag=True, help="Also if the numbers are another patient's."),
     )
 
 
@@ -49,7 +56,7 @@ def schedule() -> None:
 @entry_options
 @json_option
 @home_option
-def add(*, as_json: bool, home: Home, **fields: str | None) -> None:
+def add(*, anyway: bool, as_json: bool, home: Home, **fields: str | None) -> None:
     """Schedule an examination. It needs a name, a Patient ID, a modality and a description.
 
         meshpacs schedule add --name 'Muster, Eva' --patient-id 7 --modality CT --description Head
@@ -59,7 +66,10 @@ def add(*, as_json: bool, home: Home, **fields: str | None) -> None:
     from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 
     home.require_node()
-    _show("Scheduled", save_entry(home, Entry(**_given(fields))), as_json=as_json)
+    entry = Entry(**_given(fields))
+    if not anyway:
+        _check_unused(home, entry)
+    _show("Scheduled", save_entry(home, entry), as_json=as_json)
 
 
 @schedule.command()
@@ -67,12 +77,16 @@ def add(*, as_json: bool, home: Home, **fields: str | None) -> None:
 @entry_options
 @json_option
 @home_option
-def change(accession_number: str, *, as_json: bool, home: Home, **fields: str | None) -> None:
+def change(
+    accession_number: str, *, anyway: bool, as_json: bool, home: Home, **fields: str | None
+) -> None:
     """Change the given values of the entry with this ACCESSION_NUMBER."""
     from meshpacs.dicom.scp.worklist_entries import entry_of, find_entry, save_entry
 
     home.require_node()
     changed = replace(entry_of(find_entry(home, accession_number)), **_given(fields))
+    if not anyway and _given(fields).keys() & IDENTIFYING:
+        _check_unused(home, changed)
     _show("Changed", save_entry(home, changed, accession_number), as_json=as_json)
 
 
@@ -86,6 +100,21 @@ def cancel(accession_number: str, *, as_json: bool, home: Home) -> None:
 
     home.require_node()
     _show("Cancelled", cancel_entry(home, accession_number), as_json=as_json)
+
+
+def _check_unused(home: Home, typed: "Entry") -> None:
+    """Refuse the Patient ID or accession number of somebody else. Only a running node can tell."""
+    from meshpacs.dicom.scp.worklist_entries import checked_entry
+
+    entry = checked_entry(typed, datetime.now(UTC).astimezone())
+    try:
+        client = Client(home)
+    except NodeNotRunning:
+        click.echo("The node is off, so the Patient ID is not compared with the archive.", err=True)
+        return
+    body = {name: getattr(entry, name) for name in IDENTIFYING}
+    if warning := client.post("/v1/patients/check", body, answer_s=FIND_S)["warning"]:
+        raise LocalFault(warning, "If they are right, add --anyway.")
 
 
 def _given(fields: dict[str, str | None]) -> dict[str, str]:

@@ -9,8 +9,7 @@ import json
 import re
 import secrets
 import uuid
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
@@ -19,11 +18,13 @@ from meshpacs.addresses import AE_TITLE_RULE, is_ae_title
 from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.uids import new_uid
 from meshpacs.dicom.scp.worklist_files import STUDY_UID, Step, read_moment, read_steps, tag_of
-from meshpacs.disk import disk_faults, locked, make_folder, sync_folder, write_secret
+from meshpacs.disk import write_secret
 from meshpacs.errors import LocalFault
 from meshpacs.limits import MAX_SCHEDULED_ENTRIES
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.worklist.entry_files import changing, remove_entry
 from meshpacs.query.typed_patient import check_characters, read_birth_date, read_name, read_sex
 
 KEPT_DAYS = 30
@@ -59,6 +60,10 @@ class Entry:
     accession: str = ""
     """Empty: a new one. It identifies the entry in commands."""
     referrer: str = ""
+
+    @property
+    def patient(self) -> StudyPatient:
+        return StudyPatient(self.patient_id, "", self.patient_name, self.birth_date)
 
 
 def entry_of(step: Step) -> Entry:
@@ -106,7 +111,7 @@ def save_entry(home: Home, typed: Entry, instead_of: str = "") -> Entry:
     """
     now = datetime.now(UTC).astimezone()
     entry = checked_entry(typed, now)
-    with _changing(home):
+    with changing(home):
         old = find_entry(home, instead_of) if instead_of else None
         others = [step for step in read_entries(home) if old is None or step.file != old.file]
         if old is None:
@@ -135,20 +140,10 @@ def cancel_entry(home: Home, name: str) -> Entry:
     Raises:
         LocalFault: there is none.
     """
-    with _changing(home):
-        step = find_entry(home, name)
-        step.file.unlink()
-        sync_folder(home.scheduled)
+    step = find_entry(home, name)
     entry = entry_of(step)
-    record_change(home.folder, f"cancelled worklist entry {entry.accession}")
+    remove_entry(home, step.file, entry.accession)
     return entry
-
-
-@contextmanager
-def _changing(home: Home) -> Iterator[None]:
-    with disk_faults(home.scheduled), locked(home.scheduled):
-        make_folder(home.scheduled)
-        yield
 
 
 def _without_old(steps: list[Step], today: date) -> list[Step]:

@@ -31,6 +31,7 @@ from meshpacs.node.erasure.erased_copies import ErasedCopies
 from meshpacs.node.erasure.erasure_plan import ErasurePlan, patients_of, plan_erasure
 from meshpacs.node.erasure.hidden_copies import HiddenCopies
 from meshpacs.node.erasure.legal_holds import LegalHolds
+from meshpacs.node.erasure.patient_traces import PatientTraces
 from meshpacs.node.erasure.retention import Retention
 from meshpacs.node.erasure.views import (
     EraseReason,
@@ -66,6 +67,7 @@ class Erasures:
         retention: Retention,
         ownership: Ownership,
         audit: AuditLog,
+        traces: PatientTraces,
     ) -> None:
         """`erased` hides and deletes what is erased."""
         self._context = context
@@ -78,6 +80,7 @@ class Erasures:
         self._retention = retention
         self._ownership = ownership
         self._audit = audit
+        self._traces = traces
 
     async def erase(
         self,
@@ -119,7 +122,7 @@ class Erasures:
         old = set(self._exchange.unsupporting)
         if not plan.is_known_to_all(self._context.node):
             old |= self._context.outdated_members()
-        name_of = self._context.name_of
+        name_of, traces = self._context.name_of, await self._traces.find(plan)
         view = EraseView(
             study_uid=study_uid,
             erased=False,
@@ -133,6 +136,7 @@ class Erasures:
             patients=await patients_of(self._context, plan),
             owners=tuple(map(name_of, plan.owners)),
             former_owners=tuple(map(name_of, filter(self._ownership.has_left, plan.owners))),
+            traces=traces.view,
             names=self._context.names(),
         )
         if not confirmed:
@@ -150,6 +154,7 @@ class Erasures:
             self._audit.note(Event.CHANGED, study_uid, detail=f"erasure signed: {reason}")
         await self.erased_copies.apply()
         self._exchange.contact()
+        await self._traces.remove(traces)
         ids = tuple(each.digest.hex()[:ID_CHARACTERS] for each in notes)
         return replace(view, erased=not waiting, waiting=waiting, ids=ids)
 
@@ -170,7 +175,9 @@ class Erasures:
                 plan = await self._context.executor.read(
                     partial(plan_erasure, self._context, self._ownership, Selection(uid))
                 )
+                traces = await self._traces.find(plan)
                 notes[uid] = await self._sign(plan, EraseReason.EXPIRED, 0)
+                await self._traces.remove(traces)
             except LocalFault as fault:
                 left[uid] = fault.what
                 continue

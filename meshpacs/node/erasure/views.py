@@ -107,6 +107,19 @@ class ErasedPatient:
 
 
 @dataclass(frozen=True, slots=True)
+class TracesView:
+    """What else names the patients of an erased study at this clinic."""
+
+    decisions_removed: int = 0
+    """Confirmed and rejected matches that lose the names and birth dates."""
+    decisions_kept: int = 0
+    """Those that stay, as the patient has further images, or may have."""
+    entries_removed: tuple[str, ...] = ()
+    """Worklist entries, by their accession numbers."""
+    entries_kept: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class EraseView:
     """A study that was erased, or would be."""
 
@@ -132,6 +145,7 @@ class EraseView:
     """Those of them that have left the mesh."""
     ids: tuple[str, ...] = ()
     """The ids of the erasure, for `stop`."""
+    traces: TracesView = field(default_factory=TracesView)
     names: Mapping[NodeId, str] = field(default_factory=dict)
 
 

@@ -2,7 +2,7 @@
 
 import re
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
@@ -36,7 +36,13 @@ from meshpacs.node.patients.person import (
     patient_in,
     study_uid_of,
 )
-from meshpacs.node.patients.views import LinkView, MatchView, PatientLink, PatientView, StudyPatient
+from meshpacs.node.patients.views import (
+    LinkView,
+    MatchView,
+    PatientLink,
+    PatientView,
+    StudyPatient,
+)
 from meshpacs.patient_id import PatientId
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult
@@ -55,6 +61,10 @@ DECISIONS = {
     None: "took back the decision about the match with",
 }
 """As the audit log has them."""
+
+
+class InUse(LocalFault):
+    """A number is somebody else's. Users can overrule that: an imported CD can have any."""
 
 
 class Search(Protocol):
@@ -119,11 +129,28 @@ class Patients:
         """The patient of a study that was found with `PERSON_TAGS`."""
         return self.decisions.person(match)
 
+    async def people_in(self, study_uid: str) -> list[Person]:
+        """The patients of a study: normally one."""
+        query = _query((STUDY_INSTANCE_UID, (study_uid,)))
+        found = await self.search(query, local_only=True)
+        return [*map(self.person, found.matches or (await self.search(query)).matches)]
+
+    async def all_study_uids(self, person: Person) -> list[str] | None:
+        """The studies of a patient without linked ones; None unless all members have answered."""
+        own = person.patient
+        if not own.number:
+            return [own.study_uid]
+        found = await self.search(_query((PATIENT_ID, (own.number,))))
+        if found.truncated or _silent(found):
+            return None
+        patients = ((study_uid_of(each), patient_in(each.record)) for each in found.matches)
+        return [uid for uid, each in patients if are_identical(own, each) or are_same(own, each)]
+
     async def check_unused(self, patient: StudyPatient, accession: str) -> None:
         """Check that this clinic has given neither Patient ID nor accession number to another.
 
         Raises:
-            LocalFault: this archive has one of them only for other people.
+            InUse: this archive has one of them only for other people.
         """
         own = replace(patient, issuer=self.own_issuer)
         for tag, value, what in (
@@ -135,7 +162,7 @@ class Patients:
                 known = [patient_in(each.record) for each in found.matches]
                 known = [each for each in known if each.issuer == own.issuer]
                 if known and not any(are_same(own, each) for each in known):
-                    raise LocalFault(what, "Check it, and the name and birth date.")
+                    raise InUse(what, "Check it, and the name and birth date.")
 
     async def person_of(self, study_uid: str) -> Person:
         """The patient of a study.
@@ -407,6 +434,13 @@ class Patients:
             self._note(each.first, each.second, DECISIONS[None])
             log.info("patient_numbers_unlinked", by=by)
         return len(removed)
+
+    async def remove_names(self, decisions: Collection[PatientLink]) -> None:
+        """Remove the names and birth dates from decisions about an erased patient."""
+        async with self._changing:
+            await trio.to_thread.run_sync(self.decisions.remove_names, decisions)
+        for each in decisions:
+            self._note(each.first, each.second, "an erasure ended the decision about")
 
     def _note(self, one: PatientId, other: PatientId, what: str) -> None:
         for patient, compared in dict.fromkeys(((one, other), (other, one))):

@@ -1,7 +1,8 @@
 """The file with the decisions of staff: which patients are one person, and which are not."""
 
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -73,14 +74,27 @@ class PatientLinks:
 
     def linked_ids(self, patient_id: PatientId) -> tuple[PatientId, ...]:
         """This Patient ID, and then all with an issuer that are linked with it, also indirectly."""
+        return tuple(each for each in self._reached(patient_id) if isinstance(each, PatientId))
+
+    def linked_studies(self, patient_id: PatientId) -> list[str]:
+        """The studies without a Patient ID that are linked with this one, also indirectly."""
+        reached = self._reached(patient_id)
+        return [each.study_uid for each in reached if isinstance(each, StudyPatient)]
+
+    def _reached(self, patient_id: PatientId) -> list[Known]:
         _, links, _ = self._read()
-        found = [patient_id]
+        found: list[Known] = [patient_id]
         for each in found:
-            for _, _, other in links.about(each):
-                other_id = PatientId(other.number, other.issuer)
-                if other.number and other.issuer and other_id not in found:
-                    found.append(other_id)
-        return tuple(found)
+            for _, _, end in links.about(each):
+                other = PatientId(end.number, end.issuer) if end.number else end
+                if (other.issuer or not other.number) and other not in found:
+                    found.append(other)
+        return found
+
+    def with_name_of(self, patient: StudyPatient) -> list[PatientLink]:
+        """The links and rejections that hold a patient's name or birth date."""
+        _, links, rejections = self._read()
+        return [e for e, _, _ in (*links.about(patient), *rejections.about(patient)) if e.patients]
 
     def person(self, study: Match) -> Person:
         """The patient of a study, with what staff have decided."""
@@ -157,6 +171,18 @@ class PatientLinks:
         if removed:
             self._write(_Document(*(tuple(e for e in each if not is_wanted(e)) for each in both)))
         return removed
+
+    def remove_names(self, decisions: Collection[PatientLink]) -> None:
+        """Remove these rejections. Of links the Patient IDs stay, which restrictions follow."""
+
+        def without_names(link: PatientLink) -> PatientLink:
+            if link not in decisions or link.patients is None:
+                return link
+            one, other = (replace(each, patient_name="", birth_date="") for each in link.patients)
+            return replace(link, patients=(one, other))
+
+        rejected = tuple(each for each in self.rejected() if each not in decisions)
+        self._write(_Document(tuple(map(without_names, self.all())), rejected))
 
     def _write(self, document: _Document) -> None:
         write_json_file(self._file, document)

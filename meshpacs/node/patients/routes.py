@@ -5,8 +5,9 @@ from typing import Literal, Protocol
 
 from meshpacs.ids import NodeId, short
 from meshpacs.node.core.routes import Body, Parameters, Routes
-from meshpacs.node.patients.identity import Patients, parse_patient_id
+from meshpacs.node.patients.identity import InUse, Patients, parse_patient_id
 from meshpacs.node.patients.timeline import find_timeline
+from meshpacs.node.patients.views import StudyPatient
 
 
 class Node(Protocol):
@@ -41,6 +42,23 @@ class MatchBody(Body):
     by: str = ""
     decision: Literal["confirm", "reject", "undo"] | None = None
     """Without one, this is a dry run that returns the patients."""
+
+
+class CheckBody(Body):
+    patient_id: str
+    patient_name: str
+    birth_date: str = ""
+    accession: str = ""
+
+
+@ROUTES.post("/v1/patients/check", CheckBody)
+async def _check(node: Node, body: CheckBody) -> object:
+    patient = StudyPatient(body.patient_id, "", body.patient_name, body.birth_date)
+    try:
+        await node.patients.check_unused(patient, body.accession)
+    except InUse as fault:
+        return {"warning": str(fault)}
+    return {"warning": ""}
 
 
 @ROUTES.post("/v1/patients/priors", PriorsBody)

@@ -27,9 +27,10 @@ from meshpacs.dicom.scp.worklist_entries import (
 from meshpacs.dicom.scp.worklist_files import STUDY_UID, Step
 from meshpacs.errors import LocalFault
 from meshpacs.ids import short
+from meshpacs.node.patients.identity import InUse
 from meshpacs.node.patients.person import PERSON_TAGS, study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timelines
-from meshpacs.node.patients.views import Relation, StudyPatient
+from meshpacs.node.patients.views import Relation
 from meshpacs.query.merge import Match
 from meshpacs.web.page.study_filters import MODALITIES, day_in
 from meshpacs.web.page.study_rows import StudyRow, study_row
@@ -167,16 +168,13 @@ class ScheduledViews:
         """Add or change an entry. After an error the form keeps what was typed."""
         name, form = request.path_params["entry"], await read_form(request)
         home, old, typed = self._node.context.home, "" if name == "new" else name, _entry_in(form)
-        doubtful = False
         try:
             entry = checked_entry(typed, datetime.now(UTC).astimezone())
-            if doubtful := "anyway" not in form:  # an imported CD can have any Patient ID
-                patient = StudyPatient(entry.patient_id, "", entry.patient_name, entry.birth_date)
-                await self._node.patients.check_unused(patient, entry.accession)
-                doubtful = False
+            if "anyway" not in form:
+                await self._node.patients.check_unused(entry.patient, entry.accession)
             entry = await trio.to_thread.run_sync(save_entry, home, typed, old)
         except LocalFault as fault:
-            return await self._form(request, typed, fault, doubtful=doubtful)
+            return await self._form(request, typed, fault)
         return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
 
     async def cancel(self, request: Request) -> Response:
@@ -185,12 +183,7 @@ class ScheduledViews:
         return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
 
     async def _form(
-        self,
-        request: Request,
-        entry: Entry,
-        error: LocalFault | None = None,
-        *,
-        doubtful: bool = False,
+        self, request: Request, entry: Entry, error: LocalFault | None = None
     ) -> Response:
         family, _, given = entry.patient_name.partition("^")
         usual = sorted(await self._node.finder.modalities())
@@ -205,7 +198,7 @@ class ScheduledViews:
             modalities=list(dict.fromkeys((*usual, *MODALITIES))),
             stations=await trio.to_thread.run_sync(self._stations),
             error=error,
-            doubtful=doubtful,
+            doubtful=isinstance(error, InUse),
             iso_day=_iso_day,
         )
 

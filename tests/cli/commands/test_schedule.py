@@ -13,6 +13,8 @@ from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import found
 from meshpacs.node.core.pending_changes import pending_changes
+from testbed.nodes import mesh
+from tests.web.page.test_patients import ANNA, file
 
 EVA = Entry("Müller, Eva", "4711", modality="CT", description="Chest", accession="A1")
 
@@ -74,3 +76,24 @@ def test_entries_of_long_ago_are_removed_when_one_is_added(home):
     old.file.write_bytes(old.file.read_bytes().replace(b"29990131", b"20010131"))
     save_entry(home, replace(EVA, accession="A2"))
     assert [entry_of(step).accession for step in read_entries(home)] == ["A2"]
+
+
+@pytest.mark.live
+def test_the_patient_id_of_somebody_else_needs_anyway_and_an_erasure_names_entries(tmp_path):
+    (image := tmp_path / "1.dcm").write_bytes(file("1.1", "4711", ANNA))
+    add = "schedule", "add", "--patient-id", "4711", "--modality", "CT", "--description", "Head"
+    with mesh(tmp_path, 1) as (node,):
+        node.import_files(image)
+
+        def run(*words):
+            return CliRunner().invoke(meshpacs, [*words, "--home", str(node.home)])
+
+        refused = run(*add, "--name", "Anders, Bela")
+        assert refused.exit_code
+        assert "Another patient in the archive" in f"{refused.output}{refused.exception}"
+        assert not read_entries(Home(node.home))
+        assert not run(*add, "--name", "Anders, Bela", "--anyway").exit_code
+        assert not run(*add, "--name", "Muster, Anna", "--accession", "NEXT").exit_code
+        assert run("schedule", "change", "NEXT", "--name", "Anders, Bela").exit_code
+        erased = run("erase", "1.1", "--reason", "requested", "--yes")
+    assert "The name stays in the worklist: NEXT." in erased.output

@@ -1,0 +1,88 @@
+"""`PatientTraces`: removes an erased patient's name from decisions of staff and from the worklist.
+
+A patient is erased with their last study, which is known only if all members have answered. An
+entry for today or later is an appointment, and stays unless it is that of the erased study.
+"""
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+
+import trio
+
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.erasure.erasure_plan import ErasurePlan
+from meshpacs.node.erasure.views import TracesView
+from meshpacs.node.notes.store import NoteStore
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.patients.identity import Patients
+from meshpacs.node.patients.person import are_same_at_one_issuer
+from meshpacs.node.patients.views import PatientLink
+from meshpacs.node.worklist.entry_files import EntryFile, entry_files, remove_entry
+
+
+@dataclass(frozen=True, slots=True)
+class Traces:
+    """What an erasure removes beside the images."""
+
+    view: TracesView
+    decisions: frozenset[PatientLink] = frozenset()
+    entries: tuple[EntryFile, ...] = ()
+
+
+class PatientTraces:
+    """Finds the traces before an erasure, and removes them after it."""
+
+    def __init__(
+        self, context: NodeContext, patients: Patients, ownership: Ownership, store: NoteStore
+    ) -> None:
+        self._context = context
+        self._patients = patients
+        self._ownership = ownership
+        self._store = store
+
+    async def find(self, plan: ErasurePlan) -> Traces:
+        """The decisions and entries that name the patients of a study, and which of them go."""
+        links, read = self._patients.decisions, self._context.executor.read
+        entries = await trio.to_thread.run_sync(entry_files, self._context.home)
+        if not (entries or links.all() or links.rejected()):
+            return Traces(TracesView())
+        is_gone, today = partial(self._is_gone, plan), f"{datetime.now(UTC).astimezone():%Y%m%d}"
+        is_whole = await read(partial(is_gone, plan.study_uid))
+        decisions: dict[PatientLink, bool] = {}
+        removed = {each: is_whole for each in entries if each.study_uid == plan.study_uid}
+        for person in await self._patients.people_in(plan.study_uid):
+            naming = links.with_name_of(person.patient)
+            own = [each for each in entries if are_same_at_one_issuer(each.patient, person.patient)]
+            if not (naming or own):
+                continue
+            uids = await self._patients.all_study_uids(person) if is_whole else None
+            is_last = uids is not None and await read(partial(all, map(is_gone, uids)))
+            decisions |= {each: is_last or decisions.get(each, False) for each in naming}
+            removed |= {e: removed.get(e, False) or (is_last and e.date < today) for e in own}
+        view = TracesView(
+            decisions_removed=sum(decisions.values()),
+            decisions_kept=len(decisions) - sum(decisions.values()),
+            entries_removed=tuple(sorted(each.accession for each in removed if removed[each])),
+            entries_kept=tuple(sorted(each.accession for each in removed if not removed[each])),
+        )
+        return Traces(
+            view, frozenset(filter(decisions.get, decisions)), tuple(filter(removed.get, removed))
+        )
+
+    def _is_gone(self, plan: ErasurePlan, study_uid: str) -> bool:
+        """Whether nothing of a study is left after this erasure. Runs in a worker thread."""
+        left = {entry for each in self._ownership.origins(study_uid).values() for entry in each}
+        if study_uid == plan.study_uid:
+            return not plan.owners and left <= {*plan.covered}
+        # A holder may not have heard of an earlier erasure yet.
+        erasure = self._store.erased(study_uid, self._context.node, restricted=False)
+        return erasure is not None and not left
+
+    async def remove(self, traces: Traces) -> None:
+        """Remove what `find` has found; durable when this returns."""
+        if traces.decisions:
+            await self._patients.remove_names(traces.decisions)
+        for each in traces.entries:
+            home = self._context.home
+            await trio.to_thread.run_sync(remove_entry, home, each.file, each.accession)
