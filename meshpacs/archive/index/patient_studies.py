@@ -27,7 +27,8 @@ AT_ONCE = 500
 
 OWN = (
     "SELECT 1 FROM studies JOIN series USING (study) JOIN instances USING (series)"
-    " WHERE study_uid = ? AND own LIMIT 1"
+    " WHERE study_uid = ?1 AND own"
+    " UNION ALL SELECT 1 FROM losses WHERE study_uid = ?1 AND own LIMIT 1"
 )
 
 
@@ -47,7 +48,7 @@ class PatientStudy:
 
 
 def patient_studies(con: sqlite3.Connection, numbers: Collection[str]) -> list[PatientStudy]:
-    """The studies that have one of these Patient IDs, or had it before a correction."""
+    """The studies that have one of these Patient IDs, or had it before a correction; also lost."""
     wanted, found = set(numbers), []
     for uid, patient, former in _candidates(con, [*wanted, NOT_COMPARABLE] if wanted else []):
         if patient.number in wanted:
@@ -70,6 +71,11 @@ def _candidates(
         ):
             yield uid, _patient_id(unpack(record)), False
     if numbers:
+        for uid, record in con.execute(
+            "SELECT study_uid, record FROM lost_studies"
+            " WHERE study_uid NOT IN (SELECT study_uid FROM studies)"
+        ):
+            yield uid, _patient_id(unpack(record)), False
         for uid, correction in con.execute("SELECT study_uid, correction FROM corrections"):
             yield from ((uid, patient, True) for patient in _former_ids(correction))
 

@@ -37,6 +37,8 @@ class FoundCopies:
 
     studies: set[tuple[str, PatientId, NodeId]] = field(default_factory=set)
     """Each study with its Patient ID, and this node or the predecessor that has received it."""
+    foreign: set[tuple[PatientId, NodeId]] = field(default_factory=set)
+    """Patient ID and origin of the studies that only other clinics own."""
     unheard: set[NodeId] = field(default_factory=set)
 
 
@@ -84,10 +86,13 @@ class CopySearch:
             uids = [*patients][at : at + AT_ONCE]
             for uid, received in zip(uids, await client.manifests(uids), strict=True):
                 origins = await trio.to_thread.run_sync(self._keep, link.peer, uid, received)
-                found.studies |= {(uid, patients[uid], origin) for origin in origins}
+                if ours := [*filter(self._ownership.is_ours, origins)]:
+                    found.studies |= {(uid, patients[uid], origin) for origin in ours}
+                else:
+                    found.foreign |= {(patients[uid], origin) for origin in origins}
 
     def _keep(self, holder: NodeId, uid: str, received: StudyManifests) -> Collection[NodeId]:
-        """Store the manifests of an own study, and return this clinic's origins of it.
+        """Store the manifests of a study if it is an own one, and return its origins.
 
         This node's own manifest is left out, or the study would count as deleted here on purpose.
         """
@@ -96,7 +101,7 @@ class CopySearch:
             *(each.origin for each in manifests if each.entries),
             *self._ownership.origins(uid),
         }
-        if ours := [*filter(self._ownership.is_ours, origins)]:
+        if any(map(self._ownership.is_ours, origins)):
             others = [each for each in received.signed if not self._manifests.is_own(each)]
             self._manifests.keep(uid, [others])
-        return ours
+        return origins

@@ -3,6 +3,7 @@
 A study that this clinic owns is restricted if
 
 - its Patient ID is restricted, or linked to one that is;
+- it has no Patient ID, and staff have confirmed that it is such a patient's;
 - it had such an ID before a correction, and was not released since; or
 - it has a note of this node, a predecessor or a former member, and that was not lifted here.
 """
@@ -48,6 +49,8 @@ class Coverage:
     studies: dict[str, PatientId] = field(default_factory=dict)
     """The first of these."""
     by_present_id: set[str] = field(default_factory=set)
+    unclaimed: set[str] = field(default_factory=set)
+    """Studies with these IDs whose owners were lost with the index. They may be this clinic's."""
     notes: list[NotedStudy] = field(default_factory=list)
     """Also this node's notes that are still to be ended."""
 
@@ -96,6 +99,7 @@ class RestrictedStudies:
         """An archive, digests of no study in it, and the transaction up to which that holds."""
         self._patients: dict[Digest, PatientId | None] = {}
         """The unsealed content of notes."""
+        self._were_unclaimed: dict[str, PatientId] = {}
 
     def refresh(self, uids: Mapping[Digest, str]) -> None:
         """Learn the studies behind digests, and compute anew next time. For any thread."""
@@ -143,6 +147,10 @@ class RestrictedStudies:
             for linked in self._links.linked_ids(patient_id)[1:]:
                 for patient in patients:
                     found.add_id(linked, patient)
+            for uid in filter(self._ownership.owns, self._links.linked_studies(patient_id)):
+                for patient in patients:
+                    found.add_study(uid, patient)
+                    found.by_present_id.add(uid)
         studies += self.owned(found.ids.keys() - numbers)
         for study in sorted(studies, key=lambda each: each.former):
             if study.former and self._is_released(study.study_uid):
@@ -155,6 +163,7 @@ class RestrictedStudies:
         for each in found.notes:
             if each.signed.note.by != self._context.node or each.patient not in lifted:
                 found.add_study(each.study_uid, each.patient)
+        self._add_unclaimed(found)
         return found
 
     # ------------------------------------------------------------ by Patient ID
@@ -171,6 +180,22 @@ class RestrictedStudies:
             ids = {self.with_issuer(study.patient, origin) for origin in origins}
             found += [replace(study, patient=each) for each in sorted(ids)]
         return found
+
+    def _add_unclaimed(self, found: Coverage) -> None:
+        """Add the studies whose owners were lost with the index.
+
+        One that turns out to be this clinic's is restricted even if it loses its Patient ID then,
+        because a forgotten owner had corrected it.
+        """
+        archive, node = self._context.archive, self._context.node
+        for each in archive.patient_studies(found.ids if archive.lacks_manifests() else ()):
+            patients = found.covering(self.with_issuer(each.patient, node))
+            if patients and not each.origins and each.study_uid not in found.studies:
+                found.unclaimed.add(each.study_uid)
+                self._were_unclaimed[each.study_uid] = patients[0]
+        for uid, patient in self._were_unclaimed.items():
+            if found.numbers(patient) and self._ownership.owns(uid) and not self._is_released(uid):
+                found.add_study(uid, patient)
 
     def with_issuer(self, patient_id: PatientId, origin: NodeId) -> PatientId:
         """A Patient ID with the issuer of the node that has received it, if it names none."""

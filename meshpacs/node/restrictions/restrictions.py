@@ -29,7 +29,7 @@ from meshpacs.node.outgoing.gate import Gate, LocalUser, OtherMember, Recipient
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.patients.identity import may_be, parse_patient_id
 from meshpacs.node.patients.links import PatientLinks
-from meshpacs.node.restrictions.copy_search import CopySearch
+from meshpacs.node.restrictions.copy_search import CopySearch, FoundCopies
 from meshpacs.node.restrictions.patient_notes import PatientNotes
 from meshpacs.node.restrictions.reports import RestrictionReports
 from meshpacs.node.restrictions.restricted_studies import RELEASED, Coverage, RestrictedStudies
@@ -106,9 +106,9 @@ class Restrictions:
         now, now_s = self._table.now, self._store.now_s
         node = to.node if isinstance(to, OtherMember) else None
         opened = {each.patient for each in now.opened if each.node == node and now_s < each.until_s}
-        own = (await self._coverage()).studies
-        withheld = {uid for uid, patient in own.items() if patient not in opened}
-        return withheld | {each.study_uid for each in now.borrowed}
+        coverage = await self._coverage()
+        withheld = {uid for uid, patient in coverage.studies.items() if patient not in opened}
+        return withheld | coverage.unclaimed | {each.study_uid for each in now.borrowed}
 
     async def withholds(self, node: NodeId, studies: Collection[str], patient: str) -> bool:
         """Whether this member must hear nothing of one of these studies, or of this patient."""
@@ -163,13 +163,20 @@ class Restrictions:
         fresh = sorted(coverage.studies.keys() - before.studies.keys())
         for number in (numbers := coverage.numbers(stored)):
             self._unheard.pop(number, None)
-        await self._search(numbers, fresh)
+        found = await self._search(numbers, fresh)
         (view,) = await self._views(entries)
         with trio.move_on_after(HEARD_S):
             while view.waiting:
                 await trio.sleep(0.1)
                 (view,) = await self._views(entries)
-        return view
+        # Another clinic may have a study of its own under this clinic's ID, such as an attachment.
+        issuer = stored.issuer or self._context.config.config.issuer
+        foreign = {
+            self._context.name_of(self._ownership.owner_of(origin))
+            for each, origin in found.foreign
+            if issuer and self._studies.with_issuer(each, origin) == replace(stored, issuer=issuer)
+        }
+        return replace(view, foreign_owners=tuple(sorted(foreign.union(view.foreign_owners))))
 
     async def adopt(self, patients: Collection[PatientId]) -> None:
         """Restrict the patients of an imported home. `run` searches for their copies."""
@@ -448,7 +455,9 @@ class Restrictions:
 
     # ------------------------------------------------------------ studies that are not here
 
-    async def _search(self, numbers: Collection[str], study_uids: Collection[str] = ()) -> None:
+    async def _search(
+        self, numbers: Collection[str], study_uids: Collection[str] = ()
+    ) -> FoundCopies:
         """Restrict the studies that only other members have, and note who has not answered."""
         began_s = trio.current_time()
         found = await self._copy_search.find(sorted(numbers), sorted(study_uids))
@@ -472,6 +481,7 @@ class Restrictions:
             for number in done:
                 del self._unheard[number]
         self._searched_s |= dict.fromkeys(found.unheard, began_s)
+        return found
 
     async def _search_again(self) -> None:
         """Search for Patient IDs that are new, or that a member has missed who is back."""

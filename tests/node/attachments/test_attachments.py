@@ -138,7 +138,7 @@ async def test_each_clinic_erases_its_own_part_of_a_study_with_an_attachment(cli
     medium = await sued.service.exports.for_patient(["1.1"])
     assert (await written(sued.service, medium))[0].instances == 2
     erased = await sued.service.erasures.erase("1.1", "requested", confirmed=True)
-    assert (erased.instances, erased.others) == (1, 1)
+    assert (erased.instances, erased.others, erased.owners) == (1, 1, ("Nord",))
 
 
 async def test_the_correction_of_another_series_leaves_an_attachment_as_it_is(clinics, tmp_path):
@@ -147,3 +147,18 @@ async def test_the_correction_of_another_series_leaves_an_attachment_as_it_is(cl
     values, part = typed_values("Meier, Bela", "4712", None, None), StudyPart(("1.1.1",), ())
     await sued.service.patient_corrections.correct("1.1", "", values, part, confirmed=True)
     assert pydicom.dcmread(await stored(sued, view, tmp_path / "out")).PatientID == "4711"
+
+
+@pytest.mark.parametrize("as_new_study", [False, True])
+async def test_a_restriction_names_the_clinic_that_shows_an_attachment(clinics, as_new_study):
+    nord, sued = clinics
+    await nord.service.attachments.attach("1.1", PDF, "", as_new_study=as_new_study)
+    view = await sued.service.restrictions.restrict("4711")
+    assert (view.foreign_owners if as_new_study else view.other_owners) == ("Nord",)
+    assert (await nord.service.restrictions.restrict("4711^^^SUED")).studies == 1
+
+
+async def test_a_restriction_does_not_name_a_clinic_with_the_same_number(clinics, tmp_path):
+    nord, sued = clinics
+    await nord.take_in(tmp_path / "other", {"2": file("1.2", "4711", ANNA)})
+    assert not (await sued.service.restrictions.restrict("4711")).foreign_owners

@@ -306,3 +306,17 @@ async def test_a_restriction_lasts_when_the_default_issuer_is_replaced(tmp_path)
         await receive(nord)
         await receive(nord, SECOND, IssuerOfPatientID="WEST")
         assert nord.service.restrictions.studies().keys() == {FIRST}
+
+
+async def test_a_confirmed_study_without_patient_id_is_covered(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(issuer="NORD")
+        for uid, number in ((FIRST, "7"), (SECOND, ""), ("1.2.3", "8"), ("1.2.4", "")):
+            await receive(nord, uid, number)
+        for uid in (FIRST, "1.2.3"):
+            await nord.service.patients.decide(uid, SECOND, "Eva", same=True)
+        view = await nord.service.restrictions.restrict("7")
+        assert await withheld(nord) == {FIRST, SECOND, "1.2.3"}
+        assert (view.studies, view.moved) == (3, ())
+        await nord.service.restrictions.lift("7")
+        assert not await withheld(nord)
