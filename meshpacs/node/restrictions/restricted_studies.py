@@ -184,18 +184,22 @@ class RestrictedStudies:
     def _add_unclaimed(self, found: Coverage) -> None:
         """Add the studies whose owners were lost with the index.
 
-        One that turns out to be this clinic's is restricted even if it loses its Patient ID then,
-        because a forgotten owner had corrected it.
+        One that turns out to be this clinic's is restricted, even if it has lost its Patient ID by
+        a correction, or because a forgotten owner had corrected it.
         """
         archive, node = self._context.archive, self._context.node
-        for each in archive.patient_studies(found.ids if archive.lacks_manifests() else ()):
+        is_open = archive.lacks_manifests()
+        for each in archive.patient_studies(found.ids if is_open else ()):
             patients = found.covering(self.with_issuer(each.patient, node))
             if patients and not each.origins and each.study_uid not in found.studies:
-                found.unclaimed.add(each.study_uid)
                 self._were_unclaimed[each.study_uid] = patients[0]
         for uid, patient in self._were_unclaimed.items():
-            if found.numbers(patient) and self._ownership.owns(uid) and not self._is_released(uid):
+            if not found.numbers(patient) or self._is_released(uid):
+                continue
+            if self._ownership.owns(uid):
                 found.add_study(uid, patient)
+            elif is_open and uid not in found.studies and not self._ownership.origins(uid):
+                found.unclaimed.add(uid)
 
     def with_issuer(self, patient_id: PatientId, origin: NodeId) -> PatientId:
         """A Patient ID with the issuer of the node that has received it, if it names none."""
