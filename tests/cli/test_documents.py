@@ -27,6 +27,7 @@ from meshpacs.node.erasure.views import (
     ErasureView,
     HoldReason,
     HoldView,
+    TracesView,
 )
 from meshpacs.node.health.views import (
     ArchiveView,
@@ -71,7 +72,7 @@ WORDS = set(re.findall(r"[a-z_0-9]+", " ".join(re.findall(r"`([^`]+)`", PAGE))))
         QueryCopyView, CommitmentsView, TransactionView, AwayView, CopiesView, CopyMemberView,
         StudyStateView, OwnerView, CopyView, EraseView, ErasureView, ReceiptView, HoldView,
         DepartureView, DiskExportView, DiskImportView,
-        VersionsView, DifferenceView,
+        VersionsView, DifferenceView, TracesView,
         HealthView, PatientId, PatientLink, PatientView, LinkView,
         PatientCorrectionView, CorrectedStudyView, UncorrectableView,
     ],
