@@ -9,12 +9,19 @@ const joined = (separator, ...parts) => parts.filter(Boolean).join(separator);
 export const isolate = (text) => text && `\u2068${text}\u2069`;
 
 /** An element whose text is written in its own direction, as names may be from the right. */
-function isolated(name, text) {
+function isolated(name, ...content) {
   const element = document.createElement(name);
   const inner = document.createElement("bdi");
-  inner.textContent = text;
+  inner.append(...content);
   element.append(inner);
   return element;
+}
+
+/** The title and the day of a study. No line breaks inside the day. */
+export function titleAndDay({ title, day }) {
+  const whole = document.createElement("span");
+  Object.assign(whole, { className: "day", textContent: day });
+  return [isolate(title), title && day && " · ", day && whole].filter(Boolean);
 }
 
 export class Labels {
@@ -35,8 +42,8 @@ export class Labels {
     const first = document.createElement("span");
     for (const name of person.names) first.append(isolated("b", name), " ");
     first.append(joined(" · ", person.born, person.sex));
-    const others = [person.number, joined(" · ", isolate(study.title), study.day)];
-    const lines = [first, ...others.filter(Boolean).map((text) => isolated("span", text))];
+    const others = [[person.number], titleAndDay(study)].filter(([start]) => start);
+    const lines = [first, ...others.map((content) => isolated("span", ...content))];
     this.#part("who").replaceChildren(...lines);
     const from = this.#texts.from.replace("{clinics}", series.clinics.join(", "));
     this.#part("where").textContent = series.here ? this.#texts.here : from;

@@ -2,7 +2,7 @@
 
 import { showAttributes } from "./attribute_list.js";
 import { Frames, keyOf } from "./frames.js";
-import { isolate } from "./labels.js";
+import { titleAndDay } from "./labels.js";
 import { POINTS } from "./measurements.js";
 import { printPicture, savePicture } from "./output.js";
 import { Picture } from "./picture.js";
@@ -33,9 +33,7 @@ class Study {
   update(contents) {
     const { frames, texts, hasFirstPicture } = this.#viewer;
     this.contents = contents;
-    this.list.querySelector("h2").textContent = [isolate(contents.title), contents.day]
-      .filter(Boolean)
-      .join(" · ");
+    this.list.querySelector("h2").replaceChildren(...titleAndDay(contents));
     const named = contents.series.find(({ uid }) => `#${uid}` === location.hash); // an attachment
     const main = named ?? contents.series[contents.main ?? 0];
     const mayStay = this.#isUsed || this.picture.isPlaying ? contents.series : [main];
