@@ -382,6 +382,12 @@ MAX_SESSIONS = 1_000
 """Users who are signed in at the same time. The session that was idle for longest ends first."""
 MAX_SEARCH_CHARACTERS = 256
 """Text that a user types to search."""
+MAX_TEXT_TERMS = 32
+"""Words, phrases and ranges in one text query."""
+MAX_TEXT_DEPTH = 8
+"""Parentheses, negations and attributes within each other in a text query."""
+MAX_DOCUMENT_CHARACTERS = 4 * MIB
+"""Distinct values of one series in the text index. UIDs are the first that are left out."""
 MAX_KEPT_FILTERS = 20
 """Filters of the study list that one user keeps."""
 MAX_KEPT_VALUES = 200

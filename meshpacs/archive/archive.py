@@ -10,7 +10,7 @@ instances), search.py, recovery.py (what a start repairs), schema.sql (the index
 
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from sqlite3 import Connection
 from tempfile import NamedTemporaryFile
@@ -55,6 +55,7 @@ from meshpacs.archive.recovery import (
     store_received,
 )
 from meshpacs.archive.scrub_cursor import Rereading
+from meshpacs.archive.text.index import TextIndex
 from meshpacs.archive.versions.active_version import (
     follow_manifests,
     list_versions,
@@ -135,6 +136,8 @@ class Archive:
         """Which images are to be read again next."""
         self.hidden = HiddenStudies(storage)
         """Erased instances that can be restored."""
+        self.text = TextIndex(storage, Contents(self).metadata)
+        """Finds studies by any of their values."""
         self.repaired = report
         """The findings and repairs since the start."""
         self.is_checked = False
@@ -198,6 +201,7 @@ class Archive:
                 for _ in archive.compare_files():
                     pass
             if report.index_rebuilt:
+                archive.text.remove()
                 store_received(storage, report)
                 index.write(note_manifests_lost)
             index.write(begin_session)
@@ -371,17 +375,20 @@ class Archive:
 
         The result says nothing of the `withheld` studies.
         """
-        with self._storage.index.reading() as con:
-            return self._search(con, query, withheld).run()
+        with self._search(query, withheld) as search:
+            return search.run()
 
     def search_page(self, query: Query, after: Position, withheld: Collection[str] = ()) -> Page:
         """Find the next matches after a position, in the order of their unique keys."""
-        with self._storage.index.reading() as con:
-            return self._search(con, query, withheld).page(after)
+        with self._search(query, withheld) as search:
+            return search.page(after)
 
-    def _search(self, con: Connection, query: Query, withheld: Collection[str]) -> Search:
+    @contextmanager
+    def _search(self, query: Query, withheld: Collection[str]) -> Iterator[Search]:
         issuers = Issuers(self._issuer, self._issuers(), self._node, self._successors())
-        return Search(con, query, self._states, issuers, withheld)
+        matching = nullcontext() if query.text is None else self.text.matching(query.text)
+        with matching as text, self._storage.index.reading() as con:
+            yield Search(con, query, self._states, issuers, withheld, text)
 
     def set_successors(
         self, node: NodeId, successors: Callable[[], Mapping[NodeId, Collection[NodeId]]]

@@ -136,6 +136,19 @@ class ArchiveExecutor:
         )
         return result.rows, result.truncated
 
+    async def unindexed(self, query: Query, withheld: Collection[str] = ()) -> int:
+        """The number of studies in which a query's text cannot be found yet. Ask before `search`.
+
+        Raises:
+            TextIndexOff: the query has a text, and the archive has no text index.
+        """
+        if query.text is None:
+            return 0
+        prepare = self.archive.text.prepare_search
+        return await trio.to_thread.run_sync(
+            prepare, withheld, limiter=self._searches, abandon_on_cancel=True
+        )
+
     async def search_page(self, query: Query, after: Position) -> Page:
         """The next matches after a position, in the order of their unique keys."""
         return await trio.to_thread.run_sync(

@@ -96,10 +96,13 @@ class Metadata:
         self._storage = storage
         self._reader = reader
 
-    def of_series(self, study_uid: str, series_uid: str, *, slowly: bool = False) -> SeriesMetadata:
+    def of_series(
+        self, study_uid: str, series_uid: str, *, slowly: bool = False, keep: bool = True
+    ) -> SeriesMetadata:
         """The metadata of all visible instances of a series; of none if it is not here.
 
-        `slowly`: nobody waits for it, so others get most of the processor.
+        `slowly`: nobody waits for it, so others get most of the processor. Without `keep` the
+        index is not written to.
         """
         with self._storage.index.reading() as con:
             entries = index_reader.entries(con, study_uid, series_uid=series_uid)
@@ -112,7 +115,7 @@ class Metadata:
         if row is not None:
             return SeriesMetadata(row[0], 0)
         written = self._write(entries, correction, slowly=slowly)
-        if entries and not written.missing and not self._storage.blobs.space.is_low:
+        if keep and entries and not written.missing and not self._storage.blobs.space.is_low:
             with suppress(MeshError):  # the disk may be full; it is written again next time
                 self._storage.index.write(lambda tx: _keep(tx, series_uid, state, written))
         return written

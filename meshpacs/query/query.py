@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from meshpacs.dataset.attributes import Level, Record, Value
+from meshpacs.errors import LocalFault
 from meshpacs.ids import Micros, NodeId, QueryId
 from meshpacs.instances import StudyState
 from meshpacs.limits import (
@@ -17,7 +18,7 @@ from meshpacs.limits import (
 )
 
 OMITTED_IF_NONE = {"omitted_if_none": True}
-"""Metadata of a class's last field, which is encoded only if it has a value (3.4)."""
+"""Metadata of a class's last fields, which are encoded only up to the last value (3.4)."""
 
 
 class QueryPurpose(StrEnum):
@@ -68,6 +69,12 @@ class Query:
     """Maximum number of rows from one holder."""
     order: Order | None = field(default=None, metadata=OMITTED_IF_NONE)
     """Releases before 0.3.0 ignore it, and return up to `limit` rows in any order."""
+    text: str | None = field(default=None, metadata=OMITTED_IF_NONE)
+    """What a study must contain besides the keys, in the syntax of `text.py` (5.11)."""
+
+
+class TextIndexOff(LocalFault):
+    """A query has a text, and the archive has no text index."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +113,17 @@ def beyond_limits(query: Query) -> str:
 
 
 @dataclass(frozen=True, slots=True)
+class Snippet:
+    """A part of the value because of which a study matches a text."""
+
+    attribute: str
+    """A keyword, or else a tag."""
+    before: str
+    match: str
+    after: str
+
+
+@dataclass(frozen=True, slots=True)
 class Row:
     """One match at one holder."""
 
@@ -116,6 +134,7 @@ class Row:
     """The holder's state of the study; for a patient, of each study."""
     origin: NodeId | None = field(default=None, metadata=OMITTED_IF_NONE)
     """The member that has received the study, if the Patient ID has no issuer (5.6)."""
+    snippet: Snippet | None = field(default=None, metadata=OMITTED_IF_NONE)
 
 
 class Status(StrEnum):
@@ -135,6 +154,8 @@ class Status(StrEnum):
     """The clocks of the member and this node differ by more than five minutes."""
     FAILED = "failed"
     """The member could not search its archive."""
+    TEXT_OFF = "text-off"
+    """The query has a text, and the member has switched its text index off."""
     DUPLICATED = "duplicated"
     """The member's home runs twice, and only one of the two has answered."""
     UNREACHABLE = "unreachable"
@@ -161,6 +182,8 @@ class MemberAnswer:
     """SKEWED: the member's clock minus that of this node."""
     lost: int = 0
     """Studies that may match, and of which the member has lost instances."""
+    unindexed: int = 0
+    """Studies that the member's text index lacks so far, if the query has a text."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,4 +208,4 @@ class CompletenessReport:
         """Whether every queried member has returned all its rows."""
         if self.cancelled or self.doubtful:
             return False
-        return all(member.status is Status.ANSWERED for member in self.asked)
+        return all(m.status is Status.ANSWERED and not m.unindexed for m in self.asked)

@@ -56,6 +56,16 @@ READ_CHECK_S = 1.0
 """Seconds for which reads rely on one check of the folder. With a check for each, a search takes 67
 us instead of 54 (measured)."""
 
+OUTDATED_TRIGGERS = """
+CREATE TEMP TRIGGER study_outdated AFTER DELETE ON studies
+BEGIN SELECT note_outdated(old.study); END;
+CREATE TEMP TRIGGER instance_outdated AFTER DELETE ON instances
+BEGIN SELECT note_outdated(study) FROM series WHERE series = old.series; END;
+CREATE TEMP TRIGGER version_outdated AFTER UPDATE OF series, content ON instances
+BEGIN SELECT note_outdated(study) FROM series WHERE series IN (old.series, new.series); END;
+"""
+"""Keep `Index.outdated`. They are not in the file, which older releases must be able to write."""
+
 
 @dataclass(slots=True)
 class IndexTransaction:
@@ -116,6 +126,9 @@ class Index:
         """Called once those writes are durable."""
         self.on_flush: Callable[[], None] = lambda: None
         """Called once everything is durable. May raise OSError."""
+        self.outdated: dict[int, int] = {}
+        """Rows of studies that have lost instances or values, each with the last transaction that
+        did so. An entry is made before its commit; the text index removes it."""
         self._sync_pool = ThreadPoolExecutor(SYNC_THREADS, "sync")
         try:
             self._writer = self._connect()
@@ -159,6 +172,18 @@ class Index:
         self.last_before_open: int = self._transactions
         """No study had a higher `changed` when the index was opened. Numbers continue from here, so
         those of studies that were removed before are used again."""
+        self._writer.create_function("note_outdated", 1, self._note_outdated)
+        self._writer.executescript(OUTDATED_TRIGGERS)
+
+    def _note_outdated(self, study: int) -> None:
+        with self._queue_lock:
+            self.outdated[study] = self._transactions
+
+    def forget_outdated(self, study: int, transaction: int) -> None:
+        """Remove an entry of `outdated`, unless a later transaction has renewed it."""
+        with self._queue_lock:
+            if self.outdated.get(study) == transaction:
+                del self.outdated[study]
 
     def check(self) -> None:
         """Read the whole index to find damage.

@@ -22,6 +22,7 @@ from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.reader import StudyStateCache
 from meshpacs.archive.index.sort_keys import sorted_studies
 from meshpacs.archive.index.writer import SEPARATOR
+from meshpacs.archive.text.matches import Matches
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -33,6 +34,7 @@ from meshpacs.dataset.attributes import (
     levels_to,
     tag_of,
 )
+from meshpacs.errors import LocalFault
 from meshpacs.ids import NodeId
 from meshpacs.instances import StudyState
 from meshpacs.limits import MAX_ROWS_PER_HOLDER, MAX_VALUES_PER_KEY, ROWS_PER_PAGE
@@ -100,6 +102,11 @@ NUMBERS = "t.study IN (SELECT study FROM studies t WHERE {})"
 """Lets SQLite sort the numbers of the studies in a range of dates, and not their rows: 107 ms
 instead of 297 for a year with a sixth of 500,000 studies (measured)."""
 
+HAS_TEXT = "t.study IN (SELECT value FROM json_each(?))"
+
+SORTED_TEXT_MATCHES = 2_000
+"""If a text matches more studies, a page is filled sooner by reading all studies in their order."""
+
 
 @dataclass(frozen=True, slots=True)
 class SearchResult:
@@ -160,8 +167,15 @@ class Search:
         states: StudyStateCache,
         issuers: Issuers,
         withheld: Collection[str] = (),
+        text: Matches | None = None,
     ) -> None:
-        """Prepare the search. `withheld` are studies of which the result must say nothing."""
+        """Prepare the search. `withheld` are studies of which the result must say nothing.
+
+        `text` has the matches of the query's text.
+        """
+        if text is not None and query.level is not Level.STUDY:
+            raise LocalFault("A text query lists studies.", "Leave out the level.")
+        self._text = text
         self._issuers = issuers
         self._con = con
         self._query = query
@@ -206,11 +220,15 @@ class Search:
         folded = {tag: keys.pop(tag) for tag in (DESCRIPTION, REFERRER) if tag in keys}
         conditions = conditions_of(replace(self._query, keys=tuple(keys.items())), Level.STUDY)
         conditions += in_sort_keys(folded)
+        if self._text is not None and len(self._text.studies) <= SORTED_TEXT_MATCHES:
+            conditions.append((HAS_TEXT, (self._text.as_json,)))
         selective = any(SETS[MODALITIES] not in text for text, _ in conditions)
         matches = folding_matcher(self._query)
         rows: list[Row] = []
         last, reading = ("", ""), f"SELECT {STUDY_COLUMNS} FROM studies t WHERE study = ?"  # noqa: S608
         for key, uid, study in sorted_studies(self._con, order, conditions, selective=selective):
+            if self._text is not None and study not in self._text.studies:
+                continue
             row = self._con.execute(reading, (study,)).fetchone()
             record, state = self._study(row), (row[2], uid, row[3])
             if not matches(record) or self._hides(state):
@@ -258,7 +276,10 @@ class Search:
         other = self._query.level is Level.PATIENT and self._match_level is not Level.PATIENT
         record = self._patient(number) if other else candidate
         kept = {tag: value for tag, value in record.items() if tag in self._tags}
-        return Row(kept, self._study_states(*study), self._origin)
+        found = self._text and self._text.match(number)
+        # The row's number may have been given to another study since the text was searched.
+        snippet = found.place if found and found.study_uid == study[1] else None
+        return Row(kept, self._study_states(*study), self._origin, snippet)
 
     def _candidates(
         self, after: Position | None = None
@@ -270,6 +291,8 @@ class Search:
         """
         level = self._match_level
         conditions = conditions_of(self._query, level)
+        if self._text is not None:
+            conditions.append((HAS_TEXT, (self._text.as_json,)))
         exact = any(" IN (" in text for text, _ in conditions)
         tables, key, order = FROM[level], "''", ORDER[level]
         if after is not None:

@@ -402,7 +402,8 @@ def _read_value(raw: object, depth: int = RECORD_DEPTH) -> object:
 def _class_writer(cls: type) -> Writer:
     """Return the function that converts this dataclass to a list that msgpack can encode."""
     plan = tuple((f.name, _writer(f.type)) for f in fields(cls))
-    if all(write is None for _, write in plan):
+    always = sum(each.metadata != OMITTED_IF_NONE for each in fields(cls))
+    if always == len(plan) and all(write is None for _, write in plan):
         names = tuple(name for name, _ in plan)
         return lambda value: [getattr(value, name) for name in names]
 
@@ -414,9 +415,11 @@ def _class_writer(cls: type) -> Writer:
 
     def write_present(value: object) -> list[object]:
         written = write_all(value)
-        return written[:-1] if written[-1] is None else written
+        while len(written) > always and written[-1] is None:
+            written.pop()
+        return written
 
-    return write_present if fields(cls)[-1].metadata == OMITTED_IF_NONE else write_all
+    return write_present if always < len(plan) else write_all
 
 
 def _writer(kind: Any) -> Writer | None:

@@ -1,0 +1,1 @@
+"""The text index: finds studies by the words and numbers in any of their attributes."""

@@ -1,0 +1,119 @@
+"""A *document* has the distinct values of all attributes of one series, at any depth."""
+
+import base64
+import math
+import re
+import zlib
+from collections.abc import Iterable, Iterator
+from enum import IntEnum
+from typing import Any
+
+import msgspec
+
+from meshpacs.dataset.attributes import NUMBER, NUMBER_VRS
+from meshpacs.limits import MAX_DOCUMENT_CHARACTERS
+from meshpacs.query.text import number_in
+
+
+class Kind(IntEnum):
+    """How the values of an attribute are searched."""
+
+    TEXT = 0
+    NAME = 1
+    UID = 2
+    NUMBER = 3
+    DATE = 4
+    TIME = 5
+
+
+Attribute = tuple[int, Kind, list[str]]
+Document = list[Attribute]
+
+KINDS = dict.fromkeys((*NUMBER_VRS, "AS"), Kind.NUMBER) | {
+    "PN": Kind.NAME, "UI": Kind.UID, "DA": Kind.DATE, "DT": Kind.TIME, "TM": Kind.TIME,
+}  # fmt: skip
+
+REPLACED = frozenset({"04000550", "04000561"})
+"""Modified and Original Attributes Sequence. Their values may be another patient's."""
+
+MOST_NUMBERS = 8
+"""Of more numbers or times in one attribute, only the least and the greatest are kept."""
+
+_CONTROL = re.compile("[\0-\x08\x0b\x0e-\x1f\x7f-\x9f]")
+_INSTANCE = msgspec.json.Decoder(dict[str, msgspec.Raw])
+_DOCUMENT = msgspec.msgpack.Decoder(Document)
+
+
+def make_document(instances: Iterable[bytes], codec: str) -> Document:
+    """The document of data sets in DICOM JSON. `codec` decodes unknown values that are no UTF-8."""
+    found: dict[tuple[int, Kind], dict[str, None]] = {}
+    previous: dict[str, msgspec.Raw] = {}
+    for instance in instances:
+        attributes = _INSTANCE.decode(instance)
+        new = {n: msgspec.json.decode(a) for n, a in attributes.items() if a != previous.get(n)}
+        previous = attributes
+        for tag, kind, value in _values(new, codec):
+            values = found.setdefault((tag, kind), {})
+            values[value] = None
+            if kind in (Kind.NUMBER, Kind.TIME) and len(values) > 100 * MOST_NUMBERS:
+                ordered = _sorted(kind, values)  # contours have millions
+                found[tag, kind] = dict.fromkeys(ordered[:MOST_NUMBERS] + ordered[-1:])
+    document, free = [], MAX_DOCUMENT_CHARACTERS
+    for tag, kind in sorted(found, key=lambda key: (key[1] is Kind.UID, key)):
+        kept, texts = [], [*found[tag, kind]]
+        if kind in (Kind.NUMBER, Kind.TIME) and len(texts) > MOST_NUMBERS:
+            texts = _sorted(kind, texts)[:: len(texts) - 1]
+        for text in texts:
+            if len(text) <= free:
+                free -= len(text)
+                kept.append(text)
+        document.append((tag, kind, kept))
+    return document
+
+
+def _sorted(kind: Kind, values: Iterable[str]) -> list[str]:
+    return sorted(values, key=lambda text: number_in(text) or 0 if kind is Kind.NUMBER else text)
+
+
+def _values(data_set: dict[str, Any], codec: str) -> Iterator[tuple[int, Kind, str]]:
+    for name, attribute in data_set.items():
+        tag, vr = int(name, 16), attribute["vr"]
+        if name in REPLACED:
+            continue
+        if vr == "UN" and "InlineBinary" in attribute:
+            for text in _printable(base64.b64decode(attribute["InlineBinary"]), codec):
+                yield tag, Kind.TEXT, text
+                if NUMBER.fullmatch(text):
+                    yield tag, Kind.NUMBER, text
+        kind = KINDS.get(vr, Kind.TEXT)
+        for value in attribute.get("Value", ()):
+            if vr == "SQ":
+                yield from _values(value, codec)
+            elif isinstance(value, dict):
+                yield from ((tag, kind, group) for group in value.values())
+            elif isinstance(value, float) and math.isfinite(value):
+                # Seven digits are all that FL has; with more its 0.1 would not equal 0.1.
+                yield tag, kind, f"{value:.7g}" if vr == "FL" else str(value).removesuffix(".0")
+            elif value is not None and (
+                kind is not Kind.NUMBER or number_in(f"{value}") is not None
+            ):
+                yield tag, kind, f"{value}"
+
+
+def _printable(raw: bytes, codec: str) -> list[str]:
+    """The texts in a value of unknown VR; none if it is binary."""
+    try:
+        text = raw.rstrip(b"\0").decode()
+    except UnicodeDecodeError:
+        text = raw.rstrip(b"\0").decode(codec, "replace")
+    if _CONTROL.search(text) or "\ufffd" in text:
+        return []
+    return [*filter(None, map(str.strip, text.split("\\")))]
+
+
+def pack_document(document: Document) -> bytes:
+    return zlib.compress(msgspec.msgpack.encode(document))
+
+
+def unpack_document(packed: bytes) -> Document:
+    return _DOCUMENT.decode(zlib.decompress(packed))

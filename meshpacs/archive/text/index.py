@@ -1,0 +1,404 @@
+"""`TextIndex`: the file `text.sqlite`, which follows the archive's index and can be made anew.
+
+New instances are found by the numbers of the archive's transactions, so storing them costs nothing.
+A study that loses instances or is corrected is in `Index.outdated` before that commit: from then on
+no search sees it, until its documents are replaced. The first use compares all studies, which
+covers crashes and restored backups.
+
+Removed words stay in FTS5's segments until these are merged, which `scrub` does.
+"""
+
+import heapq
+import sqlite3
+import threading
+import time
+import unicodedata
+import zlib
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from hashlib import sha256
+from itertools import groupby, islice
+from operator import itemgetter
+
+from meshpacs.archive.context import Storage
+from meshpacs.archive.metadata import Metadata
+from meshpacs.archive.text.documents import Document, make_document, pack_document, unpack_document
+from meshpacs.archive.text.matches import OF_STUDY, SERIES_BITS, Matches, TextMatch
+from meshpacs.archive.text.tokens import NAME, TOKENIZER, tokens_of
+from meshpacs.dataset.words import split_words
+from meshpacs.disk import disk_fault, disk_faults, open_private
+from meshpacs.errors import MeshError, Unavailable
+from meshpacs.query.query import TextIndexOff
+from meshpacs.query.text import parse_text
+
+FILE = "text.sqlite"
+
+VERSION = 1
+"""Changes with the schema, the documents and their tokens."""
+
+SCHEMA = f"""
+CREATE TABLE studies (
+    study     INTEGER PRIMARY KEY,  -- this and the next three: as in the archive's index
+    study_uid TEXT    NOT NULL,
+    changed   INTEGER NOT NULL,
+    instances INTEGER NOT NULL,
+    patient   BLOB    NOT NULL      -- a digest, to count patients
+);
+CREATE TABLE series (
+    document   INTEGER PRIMARY KEY,
+    series_uid TEXT    NOT NULL,
+    instances  INTEGER NOT NULL     -- those that could be read
+);
+CREATE TABLE documents (document INTEGER PRIMARY KEY, packed BLOB NOT NULL);
+CREATE TABLE unscrubbed (one INTEGER PRIMARY KEY);
+CREATE VIRTUAL TABLE tokens USING fts5(text, content='', columnsize=0, tokenize="{TOKENIZER}");
+CREATE VIRTUAL TABLE places USING fts5vocab(tokens, instance);
+"""
+
+FREQUENT_PATIENTS = 10
+
+STEP_S = 1.0
+"""A step ends with the first study that is ready after so many seconds."""
+
+STEP_STUDIES = 200
+
+AT_ONCE_INSTANCES = 200
+"""If no more instances are pending, a search indexes them first; that takes up to 0.3 s."""
+
+_STUDIES = "SELECT study, study_uid, changed, instance_count FROM studies"
+
+
+class _Damaged(Unavailable):
+    """The file must be made anew."""
+
+
+class TextIndex:
+    """The text index of one archive. All methods are for worker threads.
+
+    They raise `TextIndexOff` if it is switched off, and searches `LocalFault` for an invalid text.
+    """
+
+    def __init__(self, storage: Storage, metadata: Metadata) -> None:
+        """The file is opened at the first use."""
+        self._storage = storage
+        self._metadata = metadata
+        self.path = storage.blobs.folder / FILE
+        self.is_on = True
+        made_with = f"{VERSION} {unicodedata.unidata_version} {storage.codec}"
+        self._version = zlib.crc32(made_with.encode()) >> 1
+        self._writing = threading.Lock()
+        self._lock = threading.RLock()
+        """For the fields below, and to open or remove the file."""
+        self._pending: dict[int, int] = {}
+        """The studies that are not indexed as they are, each with its last transaction."""
+        self._position: int | None = None
+        """`_pending` has all changes up to this transaction; None before the comparison."""
+
+    # Searching
+
+    @contextmanager
+    def matching(self, text: str) -> Iterator[Matches]:
+        """The matches among the studies that are indexed."""
+        query = parse_text(text)
+        with self._open() as (con, outdated):
+            yield Matches(con, query, outdated, self._faults)
+
+    def search(self, text: str, withheld: Collection[str] = ()) -> list[TextMatch]:
+        """One match for each study, in the order in which they were stored."""
+        with self.matching(text) as matches:
+            studies = {uid: study for study, uid in matches.study_uids().items()}
+            return [matches.match(study) for uid, study in studies.items() if uid not in withheld]
+
+    def studies(self, text: str) -> set[str]:
+        """The Study Instance UIDs of the matches."""
+        with self.matching(text) as matches:
+            return {*matches.study_uids().values()}
+
+    def series(self, text: str) -> set[str]:
+        """The Series Instance UIDs that make studies match; see `Matches.series_uids`."""
+        with self.matching(text) as matches:
+            return matches.series_uids()
+
+    def frequent(self, words: Iterable[str]) -> set[str]:
+        """Those of these folded words that many patients have, and that are in no person name."""
+        named = "SELECT 1 FROM tokens WHERE tokens MATCH ? LIMIT 1"
+        patients = (
+            "SELECT study, patient FROM tokens CROSS JOIN studies"  # noqa: S608
+            f" ON study = tokens.rowid >> {SERIES_BITS} WHERE tokens MATCH ?"
+        )
+        found = set()
+        with self._open() as (con, outdated):
+            for word in {word for word in words if split_words(word) == [word]}:
+                if con.execute(named, (f'"{NAME}{word}"',)).fetchone():
+                    continue
+                seen = set()
+                for study, patient in con.execute(patients, (f'"{word}"',)):
+                    if study not in outdated:
+                        seen.add(patient)
+                    if len(seen) == FREQUENT_PATIENTS:
+                        found.add(word)
+                        break
+        return found
+
+    def pending(self, withheld: Collection[str] = ()) -> int:
+        """The number of studies that are not indexed yet, without the `withheld` ones."""
+        with self._open(), self._lock, self._storage.index.reading() as con:
+            count = "SELECT study FROM studies WHERE study_uid = ?"
+            hidden = {row[0] for uid in withheld for row in con.execute(count, (uid,))}
+            return len(self._pending) - sum(study in self._pending for study in hidden)
+
+    def prepare_search(self, withheld: Collection[str] = ()) -> int:
+        """Index what is pending if that is little; returns `pending`."""
+        if 0 < self.pending() <= AT_ONCE_INSTANCES:
+            with self._lock:
+                studies = [*self._pending]
+            count = "SELECT instance_count FROM studies WHERE study = ?"
+            rows = filter(None, (self._storage.index.fetch_one(count, each) for each in studies))
+            if sum(row[0] for row in rows) <= AT_ONCE_INSTANCES:
+                with suppress(MeshError):  # a full disk leaves the rest searchable
+                    self.step(wait_s=STEP_S)
+        return self.pending(withheld)
+
+    # The file
+
+    @contextmanager
+    def _open(self) -> Iterator[tuple[sqlite3.Connection, set[int]]]:
+        """A connection within a transaction, and the studies that are outdated in what it sees."""
+        if not self.is_on:
+            raise TextIndexOff(
+                "The text index is switched off.", "Set search.text = true, and restart the node."
+            )
+        self._storage.blobs.check_folder()
+        with self._lock:
+            if self._position is None:
+                with suppress(_Damaged), self._faults():
+                    self._compare()
+            if self._position is None:
+                with self._faults():
+                    self._compare()
+            self._follow()
+            outdated = set(self._storage.index.outdated)
+            with self._faults():
+                con = self._connect()
+        with self._faults(), closing(con):
+            yield con, outdated
+
+    def _connect(self) -> sqlite3.Connection:
+        if not self.path.exists():
+            raise sqlite3.DatabaseError
+        con = sqlite3.connect(self.path, isolation_level=None)
+        try:
+            con.executescript(
+                "PRAGMA synchronous = NORMAL; PRAGMA secure_delete = ON;"
+                "PRAGMA temp_store = MEMORY; BEGIN; SELECT 1 FROM unscrubbed"
+            )
+        except BaseException:
+            con.close()
+            raise
+        return con
+
+    @contextmanager
+    def _faults(self) -> Iterator[None]:
+        """Translate errors, and remove the file if it is damaged."""
+        try:
+            yield
+        except (sqlite3.Error, zlib.error) as error:
+            code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & 0xFF
+            is_damage = code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+            if isinstance(error, sqlite3.Error) and not is_damage:
+                raise disk_fault(error, self.path) from error
+            self.remove()
+            raise _Damaged(
+                "The text index was damaged, and is built anew.", "Ask again."
+            ) from error
+
+    def remove(self) -> None:
+        """Delete the file. If the index is on, all studies are then pending."""
+        with self._lock, disk_faults(self.path):
+            self._position, self._pending = None, {}
+            for ending in ("", "-wal", "-shm"):
+                self.path.with_name(FILE + ending).unlink(missing_ok=True)
+
+    def _create(self) -> None:
+        """Begin an empty file, unless there is one of this version."""
+        if self.path.exists():
+            with closing(sqlite3.connect(self.path)) as con:
+                if con.execute("PRAGMA user_version").fetchone() == (self._version,):
+                    return
+        self.remove()
+        with disk_faults(self.path):
+            open_private(self.path, "xb").close()
+        with closing(sqlite3.connect(self.path, isolation_level=None)) as con:
+            con.executescript(
+                "PRAGMA synchronous = NORMAL; PRAGMA journal_mode = WAL;"
+                f"BEGIN; {SCHEMA} PRAGMA user_version = {self._version}; COMMIT"
+            )
+
+    def _compare(self) -> None:
+        """Find the studies in which the file differs from the archive."""
+        index, pending = self._storage.index, {}
+        _, position = index.transactions
+        self._create()
+        with closing(self._connect()) as con, index.reading() as archive:
+            indexed = con.execute(
+                "SELECT study, study_uid, changed, instances, 'text' FROM studies ORDER BY study"
+            )
+            stored = ((*row, "archive") for row in archive.execute(f"{_STUDIES} ORDER BY study"))
+            both = heapq.merge(self._checked(indexed), stored, key=itemgetter(0))
+            for study, rows in groupby(both, itemgetter(0)):
+                states = {row[4]: row[:4] for row in rows}
+                if states.get("text") != states.get("archive"):
+                    if "text" in states:
+                        index.outdated.setdefault(study, 0)
+                    if "archive" in states:
+                        pending[study] = states["archive"][2]
+        self._position, self._pending = position, pending
+
+    def _checked(self, rows: sqlite3.Cursor) -> Iterator[tuple[int, str, int, int, str]]:
+        """The rows; damage in them is not taken for damage of the archive's index."""
+        with self._faults():
+            yield from rows
+
+    def _follow(self) -> None:
+        index = self._storage.index
+        _, ended = index.transactions
+        if ended != self._position:
+            with index.reading() as con:
+                changed = "SELECT study, changed FROM studies WHERE changed > ?"
+                self._pending.update(con.execute(changed, (self._position,)))
+                for study in index.outdated.copy():
+                    if row := con.execute(f"{_STUDIES} WHERE study = ?", (study,)).fetchone():
+                        self._pending[study] = row[2]
+                    else:
+                        self._pending.pop(study, None)
+            self._position = ended
+
+    # Filling
+
+    def catch_up(self) -> None:
+        """Index all that is pending, now, and scrub the file."""
+        while self.step():
+            pass
+        self.scrub()
+
+    def step(
+        self, until: float = float("inf"), *, slowly: bool = False, wait_s: float = -1
+    ) -> bool:
+        """Remove outdated studies, and index some pending ones; False if there was nothing to do.
+
+        Studies that have changed after the transaction `until` are left for later. `slowly`: nobody
+        waits for it. `wait_s`: for another thread's step.
+        """
+        if not self._writing.acquire(timeout=wait_s):
+            return False
+        try:
+            removed = self._remove_outdated()
+            return self._index_pending(until, slowly=slowly) or removed
+        finally:
+            self._writing.release()
+
+    def _remove_outdated(self) -> bool:
+        index = self._storage.index
+        _, ended = index.transactions
+        studies = [each for each in index.outdated.copy().items() if each[1] <= ended]
+        if not (studies := studies[:STEP_STUDIES]):
+            return False
+        with self._open() as (con, _):
+            for study, _ in studies:
+                query = f"SELECT document FROM series WHERE {OF_STUDY}"  # noqa: S608
+                for (document,) in con.execute(query, (study,)).fetchall():
+                    _remove_document(con, document)
+                    con.execute("INSERT OR IGNORE INTO unscrubbed VALUES (1)")
+                con.execute("DELETE FROM studies WHERE study = ?", (study,))
+            con.execute("COMMIT")
+        with self._lock:
+            for study, transaction in studies:
+                if row := index.fetch_one(f"{_STUDIES} WHERE study = ?", study):
+                    self._pending[study] = row[2]
+                index.forget_outdated(study, transaction)
+        return True
+
+    def _index_pending(self, until: float, *, slowly: bool) -> bool:
+        end_s, done = time.monotonic() + STEP_S, []
+        with self._open() as (con, outdated):
+            with self._lock:
+                pending = self._pending  # `remove` replaces it
+                # The newest first: after an update they are searched long before all are indexed.
+                due = (
+                    e for e in reversed(pending.items()) if e[1] <= until and e[0] not in outdated
+                )
+                studies = [*islice(due, STEP_STUDIES)]
+            if studies:
+                with disk_faults(self.path):
+                    self._storage.blobs.space.require(0, "the text index")
+            for study, changed in studies:
+                self._index_study(con, study, slowly=slowly)
+                done.append((study, changed))
+                if time.monotonic() > end_s:
+                    break
+            con.execute("COMMIT")
+        with self._lock:
+            for study, changed in done:
+                if pending.get(study) == changed:
+                    del pending[study]
+        return bool(done)
+
+    def _index_study(self, con: sqlite3.Connection, study: int, *, slowly: bool) -> None:
+        """Write the documents of a study's new series, and of those that have grown."""
+        with self._storage.index.reading() as archive:
+            row = archive.execute(f"{_STUDIES} WHERE study = ?", (study,)).fetchone()
+            query = "SELECT coalesce(patient_id, names) FROM studies WHERE study = ?"
+            patient = archive.execute(query, (study,)).fetchone()
+            query = "SELECT series_uid, instance_count FROM series WHERE study = ? ORDER BY series"
+            series = archive.execute(query, (study,)).fetchmany(2**SERIES_BITS)
+        if row is None:
+            return
+        query = f"SELECT document, series_uid, instances FROM series WHERE {OF_STUDY}"  # noqa: S608
+        known = {document: tuple(rest) for document, *rest in con.execute(query, (study,))}
+        for document, (series_uid, count) in enumerate(series, study << SERIES_BITS):
+            if known.get(document) != (series_uid, count):
+                read = self._metadata.of_series(row[1], series_uid, slowly=slowly, keep=False)
+                if read.missing:  # raises if that is because the archive was closed meanwhile
+                    self._storage.index.fetch_one("SELECT 1")
+                values = make_document((text for _, text in read.instances()), self._storage.codec)
+                if document in known:
+                    _remove_document(con, document)
+                add_document(con, document, series_uid, count - read.missing, values)
+        digest = sha256(patient[0].encode()).digest()[:8]
+        con.execute("INSERT OR REPLACE INTO studies VALUES (?, ?, ?, ?, ?)", (*row, digest))
+
+    def unreadable(self) -> int:
+        """The number of instances that are left out, because their metadata could not be read."""
+        total = "(SELECT coalesce(sum(instances), 0) FROM {})".format
+        with self._open() as (con, _):
+            return int(con.execute(f"SELECT {total('studies')} - {total('series')}").fetchone()[0])
+
+    def scrub(self) -> bool:
+        """Overwrite the words of removed studies in the file; False if there are none."""
+        with self._writing, self._open() as (con, _):
+            if not con.execute("SELECT 1 FROM unscrubbed").fetchone():
+                return False
+            con.execute("INSERT INTO tokens (tokens) VALUES ('optimize')")
+            con.execute("COMMIT")
+            is_busy, _, _ = con.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+            if not is_busy:
+                con.execute("DELETE FROM unscrubbed")
+            return True
+
+
+def add_document(
+    con: sqlite3.Connection, document: int, series_uid: str, instances: int, values: Document
+) -> None:
+    con.execute("INSERT INTO series VALUES (?, ?, ?)", (document, series_uid, instances))
+    con.execute("INSERT INTO documents VALUES (?, ?)", (document, pack_document(values)))
+    con.execute("INSERT INTO tokens (rowid, text) VALUES (?, ?)", (document, tokens_of(values)))
+
+
+def _remove_document(con: sqlite3.Connection, document: int) -> None:
+    query = "DELETE FROM documents WHERE document = ? RETURNING packed"
+    ((packed,),) = con.execute(query, (document,)).fetchall()
+    con.execute("DELETE FROM series WHERE document = ?", (document,))
+    con.execute(
+        "INSERT INTO tokens (tokens, rowid, text) VALUES ('delete', ?, ?)",
+        (document, tokens_of(unpack_document(packed))),
+    )
