@@ -257,6 +257,18 @@ MAX_ANIMATED_PIXELS = 64_000_000
 
 # ---------------------------------------------------------------- exports and attachments
 
+REVIEW_BATCH = 64
+"""Instances whose findings are in memory together, and are inspected again after a crash."""
+
+MAX_REVIEW_PICTURES = 16
+"""Pictures of one series in a review. Further images are laid over them."""
+
+MAX_MASKS = 200
+"""Masks that are drawn in one series."""
+
+OCR_BYTES = 512 * MIB
+"""A process that finds text may use as much memory as one that decodes pixels of this size."""
+
 MAX_EXPORT_INSTANCES = 200_000
 """One export. Its DICOMDIR is in memory, with 300 bytes for each."""
 MAX_EXPORT_CONVERTED_BYTES = 64 * MIB

@@ -55,6 +55,7 @@ from meshpacs.node.repair.lost_studies import OwnStudies
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.restrictions.emergency_access import Emergencies
 from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.node.reviews.reviews import Reviews
 from meshpacs.node.search.finder import Finder
 from meshpacs.node.sharing.browser_relay import ViewerLinks
 from meshpacs.node.sharing.link_rules import LinkRules
@@ -79,6 +80,7 @@ class NodeService:
     finder: Finder
     gate: Gate
     retrievals: Retrievals
+    reviews: Reviews
     exports: Exports
     attachments: Attachments
     transcoder: Transcoder

@@ -87,6 +87,7 @@ from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.restrictions.emergency_access import Emergencies
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.table import RestrictionTable
+from meshpacs.node.reviews.reviews import Reviews
 from meshpacs.node.search.finder import Finder, ask_everyone, locate_study
 from meshpacs.node.service import NodeService
 from meshpacs.node.sharing.browser_relay import ViewerLinks
@@ -233,6 +234,7 @@ class _Basics:
         self.decoders = DecoderPool()
         self.transcoder = Transcoder(self.decoders)
         self.gate = Gate(context.executor, self.transcoder, self.audit, context.names)
+        self.reviews = Reviews(context, self.gate, self.audit)
         self.sources = MemberSources(self.gate, archive, manifests, self.exchange.catch_up)
         self.bulk_server = BulkServer(
             roster.members, connections.report_fault, self.sources.open, context.requests.handlers
@@ -339,6 +341,7 @@ class _Features:
             finder=finder,
             gate=base.gate,
             retrievals=retrievals,
+            reviews=base.reviews,
             exports=Exports(context, base.gate, retrievals, patients, base.transcoder),
             attachments=Attachments(
                 finder, patients, base.gate, base.ownership, base.manifests, base.transcoder, audit
@@ -409,6 +412,7 @@ class _Features:
             partial(check_archive, context.executor), MetadataPreparation(context).run,
             ImageChecks(context, base.fetcher).run, partial(keep_last_heard, context),
             service.access_changes.run, self._restored.run, service.backup_schedule.run,
+            base.reviews.forget_absent,
             partial(recover_manifests, context, base.services, base.exchange, decided.erasures),
         )  # fmt: skip
 
@@ -447,6 +451,7 @@ class _Features:
             finally:
                 with trio.move_on_after(ROSTER_WRITE_S, shield=True):
                     await base.decoders.close()
+                    await base.reviews.close()
                     try:
                         await context.roster_store.settled()
                     except MeshError as error:

@@ -16,12 +16,13 @@ import contextlib
 import os
 import struct
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 import msgspec
 
+from meshpacs.dataset.character_sets import ESCAPES
 from meshpacs.errors import Refused
 from meshpacs.limits import (
     DECODE_TIMEOUT_S,
@@ -31,7 +32,14 @@ from meshpacs.limits import (
     MAX_DECODER_ERROR_BYTES,
 )
 from meshpacs.transcoding.jobs import Decoding, Job, Photo
-from meshpacs.transcoding.transfer_syntax import MODULES, CheckSize, can_render, check_size, decode
+from meshpacs.transcoding.transfer_syntax import (
+    MODULES,
+    CheckSize,
+    can_render,
+    check_size,
+    decode,
+    installed,
+)
 
 HEAD = struct.Struct("<IQ")
 """Length of the job and of the data set."""
@@ -52,8 +60,6 @@ LATE_IMPORTS = (
     "pydicom.pixels.decoders.gdcm",
     "pydicom.pixels.decoders.pylibjpeg",
     "pydicom.pixels.decoders.rle",
-    "select",
-    "signal",
 )
 """Modules that would otherwise be imported during the first job."""
 
@@ -65,37 +71,58 @@ RENDERING = (
 
 Decode = Callable[[bytes, str, str, CheckSize], bytes | bytearray]
 
+Run = Callable[[Any, bytes, CheckSize], bytes | bytearray]
+"""Does a job with its data, and returns the answer."""
+
 MemoryMeter = Callable[[], int | None]
 """Returns the size of this process's memory in bytes, or None if the system does not tell."""
 
 
-def job_header(job: Job, size_bytes: int) -> bytes:
+def job_header(job: msgspec.Struct, size_bytes: int) -> bytes:
     """The header before the data set of a job, which has this size."""
     encoded = msgspec.json.encode(job)
     return HEAD.pack(len(encoded), size_bytes) + encoded
 
 
 def serve(decode: Decode = decode) -> None:
-    """Do jobs until standard input ends, or none came for `DECODER_IDLE_S`."""
+    """Decode and render."""
+
+    def run(job: Job, data: bytes, check: CheckSize) -> bytes | bytearray:
+        if isinstance(job, Decoding):
+            return decode(data, job.source, job.target, check)
+        if isinstance(job, Photo):
+            from meshpacs.transcoding.rendering.photos import convert_photo
+
+            return convert_photo(data, job, check)
+        from meshpacs.transcoding.rendering.image_formats import render
+
+        return render(data, job, check)
+
+    serve_jobs(Job, run, RENDERING if can_render() else ())
+
+
+def serve_jobs(job_type: Any, run: Run, imports: Sequence[str]) -> None:
+    """Do jobs until standard input ends, or none came for `DECODER_IDLE_S`.
+
+    `imports` are the modules that `run` would import late.
+    """
     jobs, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     null = os.open(os.devnull, os.O_WRONLY)
     for stream in (1, 2):
         os.dup2(null, stream)
-    memory = _prepare()
+    memory = _prepare(imports)
     while _wait_for_job(jobs) and (head := jobs.read(HEAD.size)):
         length, size = HEAD.unpack(head)
-        job = msgspec.json.decode(jobs.read(length), type=Job)
+        job = msgspec.json.decode(jobs.read(length), type=job_type)
         _limit_memory(memory, size)
         with _time_limit():
-            succeeded, data = _run(decode, memory, job, jobs.read(size))
+            succeeded, data = _run(run, memory, job, jobs.read(size))
         answers.write(ANSWER.pack(succeeded, len(data)))
         answers.write(data)
         answers.flush()
 
 
-def _run(
-    decode: Decode, memory: MemoryMeter, job: Job, data: bytes
-) -> tuple[bool, bytes | bytearray]:
+def _run(run: Run, memory: MemoryMeter, job: object, data: bytes) -> tuple[bool, bytes | bytearray]:
     """Do a job. Returns whether that succeeded, and the result or an error message."""
 
     def check(size_bytes: int) -> None:
@@ -103,15 +130,7 @@ def _run(
         _limit_memory(memory, size_bytes)
 
     try:
-        if isinstance(job, Decoding):
-            return True, decode(data, job.source, job.target, check)
-        if isinstance(job, Photo):
-            from meshpacs.transcoding.rendering.photos import convert_photo
-
-            return True, convert_photo(data, job, check)
-        from meshpacs.transcoding.rendering.image_formats import render
-
-        return True, render(data, job, check)
+        return True, run(job, data, check)
     except Refused as refusal:
         message = str(refusal)
     except MemoryError:
@@ -122,16 +141,16 @@ def _run(
 # ---------------------------------------------------------------- limits of this process
 
 
-def _prepare() -> MemoryMeter:
+def _prepare(imports: Sequence[str]) -> MemoryMeter:
     """Import everything, then forbid this process to open files, and lower its priority."""
     import codecs
     import importlib
 
-    for name in (*LATE_IMPORTS, *MODULES, *(RENDERING if can_render() else ())):
+    for name in ("select", "signal", *((*LATE_IMPORTS, *MODULES) if installed() else ()), *imports):
         importlib.import_module(name)
     from pydicom.charset import python_encoding
 
-    for encoding in set(python_encoding.values()):
+    for encoding in {*python_encoding.values(), *(codec for codec, _ in ESCAPES.values())}:
         codecs.lookup(encoding)
     with contextlib.suppress(OSError, AttributeError):
         os.nice(NICE)

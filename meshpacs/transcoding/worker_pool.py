@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import TypeVar
 
+import msgspec
 import trio
 
 from meshpacs.dataset.uids import (
@@ -35,7 +36,7 @@ from meshpacs.limits import (
     MAX_DECODERS,
     UNCOUNTED_CONVERSION_BYTES,
 )
-from meshpacs.transcoding.jobs import LENGTH, Decoding, Job, Photo, Rendering
+from meshpacs.transcoding.jobs import LENGTH, Decoding, Photo, Rendering
 from meshpacs.transcoding.transfer_syntax import can_render, convert, installed
 from meshpacs.transcoding.worker import ANSWER, job_header
 
@@ -205,7 +206,7 @@ class DecoderPool:
             result = result[LENGTH.size + size :]
         return pictures
 
-    async def run(self, job: Job, data: Sequence[bytes]) -> bytearray:
+    async def run(self, job: msgspec.Struct, data: Sequence[bytes]) -> bytearray:
         """Have a process do a job.
 
         Raises:
@@ -229,7 +230,7 @@ class DecoderPool:
                         await _end(process)
                 else:
                     self._idle.append(process)
-        name = "The photo" if isinstance(job, Photo) else syntax_keyword(job.source)
+        name = syntax_keyword(job.source) if hasattr(job, "source") else "The photo"
         if answer is None and timeout.cancelled_caught:
             what = f"{name} was not decoded within {self._timeout_s:.0f} s."
             raise Unavailable(f"{what} The process was ended.")
@@ -276,7 +277,7 @@ class DecoderPool:
 
 
 async def _request(
-    process: trio.Process, job: Job, data: Sequence[bytes]
+    process: trio.Process, job: msgspec.Struct, data: Sequence[bytes]
 ) -> tuple[bool, bytearray]:
     """Send a job to a process and receive its answer, which may be anything."""
     assert process.stdin is not None

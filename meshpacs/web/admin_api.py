@@ -44,6 +44,7 @@ from meshpacs.node.rejections import routes as rejections
 from meshpacs.node.repair import routes as repair
 from meshpacs.node.replication import routes as replication
 from meshpacs.node.restrictions import routes as restrictions
+from meshpacs.node.reviews import routes as reviews
 from meshpacs.node.search.study_search import find_text
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import SubOperationCounts, is_uid
@@ -147,6 +148,7 @@ FEATURES: tuple[Routes[NodeService], ...] = (
     repair.ROUTES,
     replication.ROUTES,
     restrictions.ROUTES,
+    reviews.ROUTES,
 )
 
 

@@ -1,0 +1,97 @@
+"""The jobs of a de-identifying process (see `worker.py`), and their results."""
+
+from enum import StrEnum
+
+import msgspec
+
+from meshpacs.patient_id import PatientId
+
+Box = tuple[int, int, int, int]
+"""Left, top, width and height of a mask, in pixels of the image."""
+
+
+class Why(StrEnum):
+    """Why something is left out, as words for programs."""
+
+    DOCUMENT = "document"
+    RAW_DATA = "raw_data"
+    RECORDING = "recording"
+    UNKNOWN_CLASS = "unknown_class"
+    NOT_DICOM = "not_dicom"
+    UNREADABLE = "unreadable"
+    TOO_LARGE = "too_large"
+    NEEDS_PIXEL = "needs_pixel"
+    UNDECODABLE = "undecodable"
+    MAY_HAVE_TEXT = "may_have_text"
+    CHOSEN = "chosen"
+    DUPLICATE = "duplicate"
+    TWO_PATIENTS = "two_patients"
+    UNAVAILABLE = "unavailable"
+
+
+class Inspection(msgspec.Struct, frozen=True, tag=True):
+    """Find what a person must review in a data set. The answer is `Findings`, as MessagePack."""
+
+    source: str
+    """Transfer syntax of the data set."""
+    codec: str
+    """For text that its declared character set does not have."""
+
+
+class Cleaning(msgspec.Struct, frozen=True, tag=True):
+    """De-identify a data set. The answer is a Part 10 file in explicit VR little endian."""
+
+    source: str
+    codec: str
+    key: bytes
+    patient: PatientId
+    ticked: frozenset[str] = frozenset()
+    masks: tuple[Box, ...] = ()
+    is_checked: bool = False
+    """Whether OCR or a person has looked for text in the pixels."""
+
+
+class TextSearch(msgspec.Struct, frozen=True, tag=True):
+    """Find text in a JPEG picture of an image with this size. The answer is boxes, as JSON."""
+
+    columns: int
+    rows: int
+
+
+Job = Inspection | Cleaning | TextSearch
+
+
+class Series(msgspec.Struct, frozen=True):
+    """What the instances of one series and image size have in common."""
+
+    study_uid: str = ""
+    series_uid: str = ""
+    number: int = 0
+    modality: str = ""
+    description: str = ""
+    model: str = ""
+    columns: int = 0
+    rows: int = 0
+    may_have_text: bool = False
+    may_show_face: bool = False
+
+
+class Picture(msgspec.Struct, frozen=True):
+    """The brightest value of each pixel over all frames, with a byte for each, perhaps reduced."""
+
+    size: tuple[int, int]
+    greys: bytes
+
+
+class Findings(msgspec.Struct, frozen=True):
+    """What an inspection has found in one instance."""
+
+    why: Why | None = None
+    """Set if it cannot be de-identified."""
+    series: Series = Series()
+    sop_uid: str = ""
+    number: int = 0
+    patient: PatientId = PatientId("", "")
+    words: dict[str, tuple[str, str]] = {}
+    """See `WordFilter.found`."""
+    picture: Picture | None = None

@@ -1,0 +1,69 @@
+"""The pictures in which OCR and people look for text. Needs the extra `pixel`."""
+
+import io
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+from PIL import Image, ImageChops
+from pydicom.filereader import read_dataset
+from pydicom.pixels.processing import apply_color_lut
+
+from meshpacs.deidentification.attributes import TAG, Attributes, element
+from meshpacs.deidentification.jobs import Picture
+from meshpacs.deidentification.pixels import Pixels
+
+Image.preinit()  # imports the formats; later a worker can open no file
+
+LONGEST_SIDE = 1600
+
+QUALITY = 88
+
+
+def picture_of(source: Attributes, pixels: Pixels) -> Picture:
+    """All frames in one picture. It ignores the image's window, which could hide text."""
+    kind = "f" if pixels.tag != TAG["PixelData"] else "i" if pixels.is_signed else "u"
+    frames = np.frombuffer(pixels.data, f"<{kind}{pixels.bits // 8}").reshape(pixels.frames, -1)
+    brightest = _greys(source, pixels, frames[0])
+    for frame in frames[1:]:
+        np.maximum(brightest, _greys(source, pixels, frame), out=brightest)
+    # A few extreme pixels must not take the contrast from all others.
+    some = np.sort(brightest[::37])
+    low, high = some[len(some) // 1000], some[-1 - len(some) // 1000]
+    if low == high:
+        low, high = brightest.min(), brightest.max()
+    brightest -= low
+    brightest *= 255 / (high - low or 1)
+    greys = brightest.clip(0, 255, out=brightest).astype(np.uint8)
+    picture = Image.fromarray(greys.reshape(pixels.rows, pixels.columns))
+    picture.thumbnail((LONGEST_SIDE, LONGEST_SIDE))
+    return Picture(picture.size, picture.tobytes())
+
+
+def _greys(source: Attributes, pixels: Pixels, frame: Any) -> Any:
+    if pixels.is_paired:
+        frame = frame.reshape(-1, 4)[:, :2].ravel()
+    elif pixels.samples == 3:
+        planes = frame.reshape(3, -1) if pixels.is_planar else frame.reshape(-1, 3).T
+        frame = planes[0] if pixels.interpretation.startswith("YBR") else planes.sum(axis=0)
+    elif pixels.interpretation == "PALETTE COLOR":
+        tables = b"".join(
+            element(tag, value.vr[:2], value.raw)
+            for tag, value in source.items()
+            if 0x0028_1101 <= tag <= 0x0028_1223
+        )
+        palette = read_dataset(io.BytesIO(tables), is_implicit_VR=False, is_little_endian=True)
+        frame = apply_color_lut(frame, palette)[:, :3].sum(axis=1)
+    greys = (np.nan_to_num(frame) if frame.dtype.kind == "f" else frame).astype(np.float32)
+    return -greys if pixels.interpretation == "MONOCHROME1" else greys
+
+
+def merged(earlier: bytes | None, pictures: Sequence[Picture]) -> bytes:
+    """A JPEG file with the brightest pixels of an earlier one and of these pictures."""
+    layers = [Image.frombytes("L", each.size, each.greys) for each in pictures]
+    whole = Image.open(io.BytesIO(earlier)) if earlier else layers.pop()
+    for layer in layers:
+        whole = ImageChops.lighter(whole, layer)
+    file = io.BytesIO()
+    whole.save(file, "JPEG", quality=QUALITY)
+    return file.getvalue()

@@ -1,0 +1,82 @@
+"""Clears unused bits and masks in native pixels. It needs no numpy, which only the extras bring."""
+
+from collections.abc import Iterable
+
+from meshpacs.dataset.encoding import element_header
+from meshpacs.deidentification.attributes import TAG, Attributes
+from meshpacs.deidentification.jobs import Box
+from meshpacs.errors import Reason, Refused
+
+PIXEL_VRS = {
+    TAG["PixelData"]: b"OW",
+    TAG["FloatPixelData"]: b"OF",
+    TAG["DoubleFloatPixelData"]: b"OD",
+}
+
+
+class Pixels:
+    """The frames of an image, without bytes after the last one and without unused bits."""
+
+    def __init__(self, source: Attributes, tag: int) -> None:
+        """Raises `Refused` if the attributes do not describe the pixels."""
+        self.tag = tag
+        self.rows, self.columns = source.number("Rows"), source.number("Columns")
+        self.frames = max(source.number("NumberOfFrames"), 1)
+        self.bits = source.number("BitsAllocated")
+        self.samples = source.number("SamplesPerPixel", 1)
+        self.interpretation = source.text("PhotometricInterpretation")
+        self.is_signed = bool(source.number("PixelRepresentation"))
+        self.is_planar = self.samples > 1 and bool(source.number("PlanarConfiguration"))
+        self.is_paired = self.interpretation.endswith("_422")
+        """Two pixels share their chroma: Y Y Cb Cr (PS3.3 C.7.6.3.1.2)."""
+        count = self.frames * self.rows * self.columns * (2 if self.is_paired else self.samples)
+        size = -(-count * self.bits // 8)
+        self._stored = source.number("BitsStored") or self.bits
+        self._high = source.number("HighBit", self._stored - 1)
+        if (
+            not 0 < size <= len(source[tag].raw)
+            or self.bits not in {1, 8, 16, 32, 64}
+            or self.samples not in {1, 3}
+            or not self._stored <= self._high + 1 <= self.bits
+            or (self.is_paired and (self.columns % 2 or self.is_planar))
+        ):
+            raise Refused(Reason.MALFORMED, "Its pixels are not as its attributes describe them.")
+        self.data = bytearray(source[tag].raw[:size])
+        if self._stored < self.bits and tag == TAG["PixelData"]:
+            self._clear_unused_bits()
+
+    def _clear_unused_bits(self) -> None:
+        """Old devices draw overlays there. In signed values they repeat the sign."""
+        step, (top, sign) = self.bits // 8, divmod(self._high, 8)
+        used = (1 << self._high + 1) - (1 << self._high + 1 - self._stored)
+        for place in range(step):
+            keep = used >> 8 * place & 0xFF
+            if keep != 0xFF:
+                fill = 0xFF << max(self._high + 1 - 8 * place, 0) & 0xFF if self.is_signed else 0
+                table = bytes(n & keep | (fill if n >> sign & 1 else 0) for n in range(256))
+                self.data[place::step] = self.data[min(place, top) :: step].translate(table)
+
+    def mask(self, boxes: Iterable[Box]) -> None:
+        """Fill boxes in every frame."""
+        step = self.bits // 8
+        black = (1 << self._high + 1 - self.is_signed) - 1 if self.interpretation[-1:] == "1" else 0
+        values = [black] * self.samples
+        if self.interpretation.startswith("YBR"):
+            values = [0, 0, 128, 128] if self.is_paired else [0, 128, 128]
+        samples = [value.to_bytes(step, "little") for value in values]
+        planes = samples if self.is_planar else [b"".join(samples)]
+        unit = 2 if self.is_paired else 1
+        units = self.columns // unit
+        for left, top, width, height in boxes:
+            first, after = min(left // unit, units), min(-(-(left + width) // unit), units)
+            for index, fill in enumerate(planes * self.frames):
+                line = fill * (after - first)
+                for row in range(top, min(top + height, self.rows)):
+                    at = ((index * self.rows + row) * units + first) * len(fill)
+                    self.data[at : at + len(line)] = line
+
+    def encoded(self) -> bytes:
+        """The element."""
+        padding = bytes(len(self.data) % 2)
+        vr = b"OB" if self.bits <= 8 else PIXEL_VRS[self.tag]
+        return element_header(self.tag, len(self.data) + len(padding), vr) + self.data + padding

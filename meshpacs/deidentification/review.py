@@ -1,0 +1,229 @@
+"""`Review`: inspects instances, keeps a person's decisions, and then de-identifies the instances.
+
+It holds no copy of an instance: each is read once to inspect it, and again to write it.
+"""
+
+import importlib.util
+import sqlite3
+import sys
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+import trio
+
+from meshpacs.deidentification import store
+from meshpacs.deidentification.jobs import Cleaning, Findings, Inspection, Series, TextSearch, Why
+from meshpacs.deidentification.views import ReviewView
+from meshpacs.disk import disk_fault
+from meshpacs.errors import LocalFault, MeshError, Reason, Refused, ungrouped
+from meshpacs.limits import MAX_DECODERS, REVIEW_BATCH
+from meshpacs.patient_id import PatientId
+from meshpacs.transcoding.worker_pool import DecoderPool
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+FILE = "review.sqlite"
+
+COMMAND = (sys.executable, "-P", "-m", "meshpacs.deidentification.worker")
+
+Read = Callable[[bytes], Awaitable[tuple[str, Sequence[bytes]]]]
+"""Returns the transfer syntax of the instance with this name, and its data set in pieces."""
+
+REFUSALS = {
+    Reason.NOT_DICOM: Why.NOT_DICOM,
+    Reason.DICOMDIR: Why.NOT_DICOM,
+    Reason.TOO_LARGE: Why.TOO_LARGE,
+}
+
+
+class Workers:
+    """The processes of all reviews. None runs before it has work."""
+
+    def __init__(self, codec: str = "latin_1") -> None:
+        """`codec` is for text that its declared character set does not have."""
+        self.codec = codec
+        self.pool = DecoderPool(COMMAND)
+        has_ocr = all(map(importlib.util.find_spec, ("rapidocr", "onnxruntime")))
+        self.ocr = DecoderPool((*COMMAND, "ocr")) if has_ocr else None
+        self.busy = trio.CapacityLimiter(MAX_DECODERS + 1)
+        """Bounds the instances in memory. One is read while the processes work."""
+
+    async def close(self) -> None:
+        """End the processes. Call it in a shielded scope."""
+        await self.pool.close()
+        if self.ocr:
+            await self.ocr.close()
+
+    async def map(self, work: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
+        """Do work for some items at once, and return the results in their order."""
+        results: dict[int, R] = {}
+        waiting = enumerate(items)
+
+        async def run() -> None:
+            for index, item in waiting:
+                async with self.busy:
+                    results[index] = await work(item)
+
+        with ungrouped():
+            async with trio.open_nursery() as nursery:
+                for _ in range(MAX_DECODERS + 1):
+                    nursery.start_soon(run)
+        return [results[index] for index in range(len(items))]
+
+
+def batches(items: Sequence[T], size: int = REVIEW_BATCH) -> Iterator[Sequence[T]]:
+    """The items in their order, some at a time."""
+    return (items[at : at + size] for at in range(0, len(items), size))
+
+
+class Review:
+    """The review in one folder."""
+
+    def __init__(self, folder: Path, workers: Workers) -> None:
+        self.file = folder / FILE
+        self._workers = workers
+        self._one_thread = trio.CapacityLimiter(1)
+        self.done = self.total = 0
+        """Progress. Whoever prepares the review sets `total` to the number of instances."""
+
+    async def create(self) -> None:
+        """Make the folder and the file, unless they exist."""
+        try:
+            await trio.Path(self.file.parent).mkdir(0o700, parents=True, exist_ok=True)
+            await trio.Path(self.file).touch(0o600)
+        except OSError as error:
+            raise disk_fault(error, self.file.parent) from error
+        await self.do(lambda con: con.executescript(store.SCHEMA))
+
+    async def do(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        """Run work in a thread, in one transaction. What it deletes is overwritten."""
+
+        def transaction() -> T:
+            try:
+                uri = f"{self.file.absolute().as_uri()}?mode=rw"
+                with closing(sqlite3.connect(uri, uri=True)) as con:
+                    con.executescript("PRAGMA foreign_keys = ON; PRAGMA secure_delete = ON")
+                    with con:
+                        return work(con)
+            except sqlite3.Error as error:
+                raise disk_fault(error, self.file) from error
+
+        return await trio.to_thread.run_sync(transaction, limiter=self._one_thread)
+
+    async def inspect(self, scope: str, stamps: Mapping[bytes, str], read: Read) -> None:
+        """Make these the instances of a scope. The stamp of each changes with its content."""
+        extras = "+" if self._workers.pool.renderable else ""  # installing them changes findings
+        stamps = {name: stamp + extras for name, stamp in stamps.items()}
+        unseen = await self.do(lambda con: store.unseen(con, scope, stamps))
+        self.done += len(stamps) - len(unseen)
+
+        async def inspect(name: bytes) -> tuple[bytes, str, Findings]:
+            try:
+                syntax, data = await read(name)
+                answer = await self._workers.pool.run(Inspection(syntax, self._workers.codec), data)
+                found = msgspec.msgpack.decode(answer, type=Findings)
+            except Refused as refusal:
+                found = Findings(REFUSALS.get(refusal.reason, Why.UNREADABLE))
+            except MeshError:
+                found = Findings(Why.UNREADABLE)
+            self.done += 1
+            return name, stamps[name], found
+
+        for batch in batches([name for name in stamps if name in unseen]):
+            found = await self._workers.map(inspect, batch)
+            await self.do(lambda con, found=found: store.add(con, scope, found))  # type: ignore[misc]
+
+    async def find_text(self) -> None:
+        """Let OCR read the new pictures. One that it fails on remains for a person to look at."""
+        if (ocr := self._workers.ocr) is None:
+            return
+        query = """SELECT id, number, facts FROM pictures JOIN series ON series = id
+            WHERE found IS NULL"""
+        unread = await self.do(lambda con: con.execute(query).fetchall())
+        self.total += len(unread)
+
+        async def search(row: tuple[str, int, bytes]) -> None:
+            place, facts = row[:2], msgspec.json.decode(row[2], type=Series)
+            if file := await self.do(lambda con: store.picture(con, *place)):
+                with suppress(MeshError):
+                    found = bytes(await ocr.run(TextSearch(facts.columns, facts.rows), [file]))
+                    update = "UPDATE pictures SET found = ? WHERE series = ? AND number = ?"
+                    await self.do(lambda con: con.execute(update, (found, *place)))
+            self.done += 1
+
+        await self._workers.map(search, unread)
+
+    async def tick_in_advance(
+        self, frequent: Callable[[list[str]], Awaitable[Iterable[str]]]
+    ) -> None:
+        """`frequent` chooses words, which count as ticked unless a person has decided on them."""
+        rows = await self.do(lambda con: con.execute("SELECT DISTINCT word FROM words").fetchall())
+        chosen = [(word,) for word in await frequent([word for (word,) in rows])]
+
+        def replace(con: sqlite3.Connection) -> None:
+            con.execute("DELETE FROM frequent")
+            con.executemany("INSERT INTO frequent VALUES (?)", chosen)
+
+        await self.do(replace)
+
+    async def view(self) -> ReviewView:
+        """The review. Until it is ready it has only its progress."""
+
+        def read(con: sqlite3.Connection) -> ReviewView:
+            if not store.setting(con, "is_ready"):
+                fault = store.setting(con, "fault", "")
+                return ReviewView(self.done, self.total, False, 0, (), (), (), (), fault)
+            series = store.all_series(con)
+            shown = sorted(
+                filter(store.can_be_taken, series),
+                key=lambda each: (not each.may_have_text, not each.masks, not each.pictures),
+            )
+            images = [each for each in shown if each.may_have_text or each.pictures]
+            warnings = {
+                "faces": any(each.may_show_face and not each.why for each in shown),
+                "no_ocr": any(not each.is_searched for each in images),
+                "no_pictures": not self._workers.pool.renderable,
+            }
+            total = sum(each.instances for each in series)
+            return ReviewView(
+                total, total, True, sum(each.instances for each in series if not each.why),
+                tuple(store.words(con)), tuple(shown), tuple(store.left_out(con, series)),
+                tuple(name for name, holds in warnings.items() if holds),
+            )  # fmt: skip
+
+        return await self.do(read)
+
+    async def plans(self, scope: str) -> list[store.Plan]:
+        """All series of a scope, also those that are left out."""
+
+        def read(con: sqlite3.Connection) -> list[store.Plan]:
+            check_ready(con)
+            return [store.plan(con, each) for each in store.all_series(con, scope)]
+
+        return await self.do(read)
+
+    async def cleaned(
+        self, plan: store.Plan, key: bytes, patient: PatientId, name: bytes, read: Read
+    ) -> bytearray:
+        """The de-identified file of an instance.
+
+        Raises:
+            MeshError: it cannot be read any more.
+        """
+        assert plan.series.why is None
+        series, (syntax, data) = plan.series, await read(name)
+        is_checked = series.is_searched or series.is_looked_at
+        job = Cleaning(
+            syntax, self._workers.codec, key, patient, plan.ticked, series.masks, is_checked
+        )
+        return await self._workers.pool.run(job, data)
+
+
+def check_ready(con: sqlite3.Connection) -> None:
+    """Raises `LocalFault` while the review is being prepared."""
+    if not store.setting(con, "is_ready"):
+        raise LocalFault("The review is not ready yet.", "Wait until it is prepared.")

@@ -1,0 +1,122 @@
+"""Which attributes may leave, and how: PS3.15 Table E.1-1, and lists for what it does not say."""
+
+from enum import Enum, auto
+from functools import cache
+from pathlib import Path
+
+from pydicom.datadict import keyword_dict
+
+
+class Action(Enum):
+    """What becomes of an attribute."""
+
+    REMOVE = auto()
+    EMPTY = auto()
+    DUMMY = auto()
+    CLEAN = auto()
+    """It passes by the rule for its VR."""
+
+
+def tags(keywords: str) -> frozenset[int]:
+    """The tags of keywords that are separated by spaces."""
+    return frozenset(keyword_dict[keyword] for keyword in keywords.split())
+
+
+ALSO_REMOVED = tags("""
+    SpecificCharacterSet LengthToEnd ReferencedStudySequence RequestAttributesSequence
+    IssuerOfAccessionNumberSequence IssuerOfPatientIDQualifiersSequence TypeOfPatientID
+    PatientBirthDateInAlternativeCalendar PatientDeathDateInAlternativeCalendar
+    PatientAlternativeCalendar ResponsiblePersonRole BreedRegistrationNumber
+    EncryptedAttributesSequence MACParametersSequence PrivateDataElementCharacteristicsSequence
+    ExtendedOffsetTable ExtendedOffsetTableLengths EncapsulatedPixelDataValueTotalLength
+    PixelData FloatPixelData DoubleFloatPixelData
+""")
+"""Removed whatever the table says. The pixels of the instance itself are added afterwards."""
+
+EMPTY_IN_REQUEST = tags("ReferencedStudySequence RequestedProcedureID")
+"""Removed elsewhere, but of type 2 in Referenced Request Sequence (PS3.3 C.17.2)."""
+
+IDENTIFYING_CODES = tags("PersonIdentificationCodeSequence InstitutionCodeSequence")
+"""Sequences whose dummy is a code. The dummy of other sequences is their cleaned items."""
+
+OWN = tags("""
+    PatientName OtherPatientNames PatientBirthName PatientMotherBirthName PatientID OtherPatientIDs
+    AccessionNumber AdmissionID
+""")
+"""The patient's names and numbers, at any depth. Their words never pass in a text."""
+
+BINARY = tags("""
+    RedPaletteColorLookupTableData GreenPaletteColorLookupTableData BluePaletteColorLookupTableData
+    AlphaPaletteColorLookupTableData SegmentedRedPaletteColorLookupTableData
+    SegmentedGreenPaletteColorLookupTableData SegmentedBluePaletteColorLookupTableData
+    SegmentedAlphaPaletteColorLookupTableData BlendingLookupTableData LUTData
+    WaveformData WaveformPaddingValue ChannelMinimumValue ChannelMaximumValue
+""")
+"""The only values with the VR OB or OW that stay."""
+
+TYPED_CODE_STRINGS = tags("ContentLabel GraphicLayer")
+"""Code strings that users type."""
+
+IMAGE_TYPES = tags("ImageType FrameType")
+
+IMAGE_TYPE_WORDS = frozenset(
+    """
+    original derived mixed primary secondary axial localizer other none volume reformatted mpr mip
+    projection image density map phase subtract modulus magnitude real imaginary velocity diffusion
+    perfusion adc tracew fmri asl angio cardiac cine flow encoded fluid attenuated proton stir tof
+    tagging metabolite max min mean resampled addition subtraction quantity vmi single plane biplane
+    static dynamic gated whole body tomo recon emission transmission drr portal simulator radiograph
+    blank fluence tomosynthesis generated pre post contrast label overview thumbnail mosaic norm
+    abdominal chest epicardial intracardiac obstetrical gynecological pelvic vascular small parts
+    """.split()  # noqa: SIM905
+)
+"""Words of the terms for Image Type in PS3.3, and those by which converters recognize a layout."""
+
+PUBLIC_SCHEMES = frozenset(
+    """
+    DCM SCT SRT SNM3 99SDM LN UCUM MDC SCPECG RADLEX NCIt UMLS FMA ACR BI I9 I9C I10 I10P I11 ICDO3
+    C4 IBSI NEU RFC5646 ISO639_1 ISO639_2 ISO3166_1
+    """.split()  # noqa: SIM905
+)
+"""Coding schemes of PS3.16 Table 8-1 whose codes stay."""
+
+SAFE_PRIVATE: dict[tuple[int, str], dict[int, str]] = {
+    (0x0019, "SIEMENS MR HEADER"): {
+        0x0A: "US",  # images in the mosaic
+        0x0B: "DS",  # duration of a slice
+        0x0C: "IS",  # b-value
+        0x0E: "FD",  # gradient direction
+        0x27: "FD",  # b-matrix
+        0x28: "FD",  # bandwidth per pixel in the phase direction
+        0x29: "FD",  # slice times
+    },
+    (0x0019, "GEMS_ACQU_01"): {
+        0x23: "DS", 0x24: "DS", 0x27: "DS",  # table speed, mid scan time, rotation speed
+        0xBB: "DS", 0xBC: "DS", 0xBD: "DS",  # gradient direction
+    },
+    (0x0025, "GEMS_SERS_01"): {0x07: "SL"},  # images in the series
+    (0x0043, "GEMS_PARM_01"): {0x2C: "SS", 0x39: "IS"},  # echo spacing, b-value
+    (0x2001, "Philips Imaging DD 001"): {0x03: "FL"},  # b-value
+    (0x2005, "Philips MR Imaging DD 001"): {
+        0x0D: "FL", 0x0E: "FL",  # scale intercept and slope
+        0xB0: "FL", 0xB1: "FL", 0xB2: "FL",  # gradient direction
+    },
+    (0x7053, "Philips PET Private Group"): {0x00: "DS", 0x09: "DS"},  # SUV and activity factors
+}  # fmt: skip
+"""The private attributes that stay (PS3.15 E.3.10), by group and creator. All are numbers."""
+
+
+@cache
+def table() -> dict[int, Action]:
+    """The action for each attribute of the table, with the options applied.
+
+    Where the action depends on the attribute's type in the IOD, as with X/Z/D, the last one is
+    valid for each type.
+    """
+    basic = {"X": Action.REMOVE, "Z": Action.EMPTY, "D": Action.DUMMY}
+    actions = {}
+    for line in Path(__file__).with_name("table.txt").read_text("ascii").splitlines():
+        if not line.startswith("#"):
+            tag, action, *options = line.split()
+            actions[int(tag, 16)] = Action.CLEAN if options else basic.get(action[-1], Action.CLEAN)
+    return actions | dict.fromkeys(ALSO_REMOVED, Action.REMOVE)

@@ -1,0 +1,286 @@
+"""The findings and decisions of one review, in an SQLite file. Functions for worker threads.
+
+Findings belong to a *scope*, and go with it: a study at a node, or all files of a folder. Decisions
+outlast the findings, so that a later review of the same series or words begins with them.
+"""
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from sqlite3 import Connection
+from typing import Any, NamedTuple
+
+import msgspec
+
+from meshpacs.dataset.words import split_words
+from meshpacs.deidentification.jobs import Box, Findings, Picture, Series, Why
+from meshpacs.deidentification.views import Decisions, LeftOutView, Mask, SeriesView, WordView
+from meshpacs.errors import LocalFault
+from meshpacs.limits import MAX_MASKS, MAX_REVIEW_PICTURES
+from meshpacs.patient_id import PatientId
+
+SCHEMA = """
+CREATE TABLE IF NOT EXISTS settings (name TEXT PRIMARY KEY, value BLOB);
+CREATE TABLE IF NOT EXISTS scopes (scope TEXT PRIMARY KEY, subject BLOB, is_missing DEFAULT 0);
+CREATE TABLE IF NOT EXISTS series (
+    id TEXT PRIMARY KEY, scope TEXT REFERENCES scopes ON DELETE CASCADE, study TEXT, patient BLOB,
+    facts BLOB, why TEXT, instances DEFAULT 0, digest DEFAULT 0);
+CREATE INDEX IF NOT EXISTS series_of_scope ON series (scope);
+CREATE TABLE IF NOT EXISTS instances (
+    series TEXT REFERENCES series ON DELETE CASCADE, name BLOB, stamp TEXT, uid TEXT, number,
+    written TEXT, PRIMARY KEY (series, name));
+CREATE INDEX IF NOT EXISTS instances_by_uid ON instances (uid);
+CREATE TABLE IF NOT EXISTS words (
+    series TEXT REFERENCES series ON DELETE CASCADE, word TEXT, attribute TEXT, example TEXT,
+    PRIMARY KEY (series, word));
+CREATE TABLE IF NOT EXISTS pictures (
+    series TEXT REFERENCES series ON DELETE CASCADE, number, found BLOB, file BLOB,
+    PRIMARY KEY (series, number));
+CREATE TABLE IF NOT EXISTS frequent (word TEXT PRIMARY KEY);
+CREATE TABLE IF NOT EXISTS ticks (word TEXT PRIMARY KEY, is_ticked);
+CREATE TABLE IF NOT EXISTS choices (series TEXT PRIMARY KEY, choice BLOB);
+"""
+
+_TICKED = """coalesce((SELECT is_ticked FROM ticks WHERE ticks.word = words.word),
+    words.word IN (SELECT word FROM frequent))"""
+
+encode = msgspec.json.encode
+
+
+class _Choice(msgspec.Struct):
+    """The decisions about one series."""
+
+    added: set[Box] = set()
+    removed: set[Box] = set()
+    is_left_out: bool = False
+    looked_at: int | None = None
+    """The digest of the instances that the series had then."""
+
+
+class Instance(NamedTuple):
+    """An instance that was inspected."""
+
+    name: bytes
+    uid: str
+    written: str | None
+    """A note of whoever has written it."""
+
+
+class Plan(NamedTuple):
+    """What is needed to write the instances of a series."""
+
+    series: SeriesView
+    patient: PatientId
+    ticked: frozenset[str]
+    instances: list[Instance]
+
+
+def setting(con: Connection, name: str, default: Any = None) -> Any:
+    """A value that `set_settings` has stored."""
+    row = con.execute("SELECT value FROM settings WHERE name = ?", (name,)).fetchone()
+    return default if row is None else row[0]
+
+
+def set_settings(con: Connection, **values: object) -> None:
+    """Store values by their names."""
+    con.executemany("REPLACE INTO settings VALUES (?, ?)", values.items())
+
+
+def unseen(con: Connection, scope: str, stamps: Mapping[bytes, str]) -> set[bytes]:
+    """Which of these instances are to be inspected.
+
+    Words and pictures cannot be taken apart, so a study begins anew if an instance of it has
+    changed or is gone. What could not be read is tried again.
+    """
+    query = "FROM instances JOIN series ON series = id WHERE scope = ?"
+    rows = con.execute(f"SELECT study, name, stamp {query}", (scope,))
+    stale = {(scope, study) for study, name, stamp in rows if stamps.get(name) != stamp}
+    con.executemany("DELETE FROM series WHERE scope = ? AND study = ?", stale)
+    again = (scope, Why.UNREADABLE, Why.DUPLICATE)
+    con.execute("DELETE FROM series WHERE scope = ? AND why IN (?, ?)", again)
+    return stamps.keys() - {name for (name,) in con.execute(f"SELECT name {query}", (scope,))}
+
+
+def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]]) -> None:
+    """Store the findings in instances, each with its name and stamp."""
+    if not con.execute("SELECT 1 FROM scopes WHERE scope = ?", (scope,)).fetchone():
+        return  # erased meanwhile
+    layers: dict[tuple[str, int], list[Picture]] = defaultdict(list)
+    for name, stamp, each in found:
+        facts, why = each.series, each.why
+        known = "SELECT 1 FROM instances JOIN series ON series = id WHERE uid = ? AND why IS NULL"
+        if why is None and con.execute(known, (each.sop_uid,)).fetchone():
+            why = Why.DUPLICATE
+        same = (facts.study_uid, facts.series_uid, facts.columns, facts.rows, facts.may_have_text)
+        key = "s" + hashlib.sha256(encode((scope, *same, each.patient, why))).hexdigest()[:12]
+        digest = int.from_bytes(hashlib.sha256(name + stamp.encode()).digest()[:4])
+        (count,) = con.execute(
+            """INSERT INTO series VALUES (?, ?, ?, ?, ?, ?, 1, ?) ON CONFLICT DO UPDATE
+            SET instances = instances + 1, digest = digest + excluded.digest RETURNING instances""",
+            (
+                key,
+                scope,
+                facts.study_uid or scope,
+                encode(each.patient),
+                encode(facts),
+                why,
+                digest,
+            ),
+        ).fetchone()
+        row = (key, name, stamp, each.sop_uid, each.number)
+        con.execute("INSERT INTO instances VALUES (?, ?, ?, ?, ?, NULL)", row)
+        if why is None:
+            words = ((key, word, *where) for word, where in each.words.items())
+            con.executemany("INSERT OR IGNORE INTO words VALUES (?, ?, ?, ?)", words)
+        if why is None and each.picture:
+            # Slices share a picture. Other images differ too much: one would hide another's text.
+            number = (count - 1) % MAX_REVIEW_PICTURES if facts.may_have_text else 0
+            layers[key, number].append(each.picture)
+    for place, pictures in layers.items():
+        from meshpacs.deidentification.pictures import merged
+
+        file = merged(picture(con, *place), pictures)
+        con.execute("REPLACE INTO pictures VALUES (?, ?, NULL, ?)", (*place, file))
+
+
+def picture(con: Connection, series: str, number: int) -> bytes | None:
+    """A JPEG file."""
+    query = "SELECT file FROM pictures WHERE series = ? AND number = ?"
+    row = con.execute(query, (series, number)).fetchone()
+    return None if row is None else bytes(row[0])
+
+
+def _choice(con: Connection, series: str) -> _Choice:
+    row = con.execute("SELECT choice FROM choices WHERE series = ?", (series,)).fetchone()
+    return msgspec.json.decode(row[0], type=_Choice) if row else _Choice()
+
+
+def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
+    """The series of one scope or of all, by study and Series Number."""
+    where, values = ("", ()) if scope is None else ("WHERE scope = ?", (scope,))
+    rows = con.execute(f"SELECT * FROM series {where}", values).fetchall()  # noqa: S608
+    numbers: dict[str, set[str]] = defaultdict(set)
+    for _, of, _, patient, *_ in rows:
+        if of and (number := msgspec.json.decode(patient, type=PatientId).number):
+            numbers[of].add(number)  # all instances of a node's study get one pseudonym
+    views = []
+    for key, of, study, _, packed, refusal, instances, digest in rows:
+        facts, choice = msgspec.json.decode(packed, type=Series), _choice(con, key)
+        read = [
+            each for (each,) in con.execute("SELECT found FROM pictures WHERE series = ?", (key,))
+        ]
+        found = {box for each in read if each for box in msgspec.json.decode(each, type=list[Box])}
+        is_searched, is_looked_at = bool(read) and all(read), choice.looked_at == digest
+        why = Why(refusal) if refusal else None
+        if why is None and len(numbers[of]) > 1:
+            why = Why.TWO_PATIENTS
+        elif why is None and choice.is_left_out:
+            why = Why.CHOSEN
+        elif why is None and facts.may_have_text and not (is_searched or is_looked_at):
+            why = Why.MAY_HAVE_TEXT
+        version = "v" + hashlib.sha256(encode((digest, sorted(found)))).hexdigest()[:6]
+        view = SeriesView(
+            key, version, study, facts.series_uid, facts.modality, facts.description,
+            facts.model.strip(), facts.columns, facts.rows, instances, len(read),
+            tuple(sorted(found - choice.removed | choice.added)), facts.may_have_text,
+            facts.may_show_face, is_searched, is_looked_at, why,
+        )  # fmt: skip
+        views.append(((study, facts.number, facts.series_uid, key), view))
+    return [view for _, view in sorted(views, key=lambda each: each[0])]
+
+
+def can_be_taken(series: SeriesView) -> bool:
+    """Whether it leaves, or would after a decision."""
+    return series.why in {None, Why.CHOSEN, Why.MAY_HAVE_TEXT}
+
+
+def left_out(con: Connection, series: Sequence[SeriesView]) -> list[LeftOutView]:
+    """Those of these series that are left out, and the studies that could not be opened."""
+    missing = con.execute("SELECT scope FROM scopes WHERE is_missing ORDER BY scope")
+    return [LeftOutView(Why.UNAVAILABLE, 0, study) for (study,) in missing] + [
+        LeftOutView(
+            each.why, each.instances, each.study_uid, each.modality, each.description,
+            each.id if can_be_taken(each) else "",
+        )
+        for each in series
+        if each.why
+    ]  # fmt: skip
+
+
+def words(con: Connection) -> list[WordView]:
+    """All words that can be ticked, rare ones first."""
+    rows = con.execute(
+        f"""SELECT word, {_TICKED}, count(DISTINCT patient) AS patients, attribute, example
+        FROM words JOIN series ON series = id GROUP BY word ORDER BY patients, word"""  # noqa: S608
+    )
+    return [WordView(word, bool(is_ticked), *rest) for word, is_ticked, *rest in rows]
+
+
+def plan(con: Connection, series: SeriesView) -> Plan:
+    """The patient, ticked words and instances of a series."""
+    key = (series.id,)
+    row = con.execute("SELECT patient FROM series WHERE id = ?", key).fetchone()
+    ticked = con.execute(f"SELECT word FROM words WHERE series = ? AND {_TICKED}", key)  # noqa: S608
+    query = "SELECT name, uid, written FROM instances WHERE series = ? ORDER BY number, uid"
+    return Plan(
+        series,
+        msgspec.json.decode(row[0], type=PatientId),
+        frozenset(word for (word,) in ticked),
+        [Instance(*each) for each in con.execute(query, key)],
+    )
+
+
+def decide(con: Connection, decisions: Decisions) -> None:
+    """Apply decisions.
+
+    Raises:
+        LocalFault: a series is unknown, or a mask is outside its image or one too many.
+    """
+    for texts, is_ticked in ((decisions.tick, True), (decisions.untick, False)):
+        rows = ((word, is_ticked) for text in texts for word in split_words(text))
+        con.executemany("REPLACE INTO ticks VALUES (?, ?)", rows)
+    known = {each.id: each for each in all_series(con) if can_be_taken(each)}
+    choices: dict[str, _Choice] = {}
+
+    def choice(key: str) -> _Choice:
+        if key not in known:
+            raise LocalFault("The review has no such series.", "Look at the review again.")
+        return choices.setdefault(key, _choice(con, key))
+
+    def masked(mask: Mask) -> list[_Choice]:
+        first, one = choice(mask.series), known[mask.series]
+        left, top, width, height = mask.box
+        is_inside = 0 <= left < one.columns and 0 <= top < one.rows
+        if not is_inside or not 0 < width <= 0xFFFF or not 0 < height <= 0xFFFF:
+            raise LocalFault(
+                "The mask is outside the image.", "Give its left, top, width and height in pixels."
+            )
+        if not (one.may_have_text or one.pictures):
+            raise LocalFault("This series has no picture to mask.", "Leave it out instead.")
+        if not mask.similar:
+            return [first]
+        return [
+            choice(each.id)
+            for each in known.values()
+            if (each.model, each.columns, each.rows) == (one.model, one.columns, one.rows)
+            and (each.may_have_text or each.pictures)
+        ]
+
+    for mask in decisions.remove_masks:
+        for each in masked(mask):
+            each.added.discard(mask.box)
+            each.removed.add(mask.box)
+    for mask in decisions.add_masks:
+        for each in masked(mask):
+            each.added.add(mask.box)
+            if len(each.added) > MAX_MASKS:
+                raise LocalFault("The series has too many masks.", "Draw fewer and larger ones.")
+    for key in (*decisions.take_back, *decisions.leave_out):
+        choice(key).is_left_out = key in decisions.leave_out
+    digests = dict(con.execute("SELECT id, digest FROM series"))
+    for key in decisions.looked_at:
+        choice(key).looked_at = digests.get(key)
+    for key in decisions.not_looked_at:
+        choice(key).looked_at = None
+    changed = ((key, encode(each)) for key, each in choices.items())
+    con.executemany("REPLACE INTO choices VALUES (?, ?)", changed)

@@ -1,0 +1,92 @@
+"""What a review shows, and what a person can decide. Field names are JSON keys."""
+
+from dataclasses import dataclass
+
+import msgspec
+
+from meshpacs.deidentification.jobs import Box, Why
+
+
+@dataclass(frozen=True, slots=True)
+class WordView:
+    word: str
+    is_ticked: bool
+    patients: int
+    attribute: str
+    example: str
+
+
+@dataclass(frozen=True, slots=True)
+class SeriesView:
+    """The instances of a series that have one image size."""
+
+    id: str
+    version: str
+    """Changes with its instances, and with the text that OCR has found."""
+    study_uid: str
+    series_uid: str
+    modality: str
+    description: str
+    model: str
+    columns: int
+    rows: int
+    instances: int
+    pictures: int
+    masks: tuple[Box, ...]
+    may_have_text: bool
+    may_show_face: bool
+    is_searched: bool
+    """Whether OCR has read all its pictures."""
+    is_looked_at: bool
+    why: Why | None
+    """Set if it is left out."""
+
+
+@dataclass(frozen=True, slots=True)
+class LeftOutView:
+    why: Why
+    instances: int
+    study_uid: str
+    modality: str = ""
+    description: str = ""
+    series: str = ""
+    """The id of a `SeriesView`, if a decision can take it back."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReviewView:
+    done: int
+    total: int
+    """Steps of the preparation: instances, and then pictures for OCR."""
+    is_ready: bool
+    instances: int
+    """Those that would leave."""
+    words: tuple[WordView, ...]
+    """Rare ones first."""
+    series: tuple[SeriesView, ...]
+    """Those with text first."""
+    left_out: tuple[LeftOutView, ...]
+    warnings: tuple[str, ...]
+    """`faces`, `no_ocr`, `no_pictures`."""
+    fault: str = ""
+    """Why the preparation has stopped."""
+
+
+class Mask(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    series: str
+    box: Box
+    similar: bool = False
+    """Also in all series of the same device model and image size."""
+
+
+class Decisions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Changes to a review. Series are named by `SeriesView.id`."""
+
+    tick: tuple[str, ...] = ()
+    untick: tuple[str, ...] = ()
+    add_masks: tuple[Mask, ...] = ()
+    remove_masks: tuple[Mask, ...] = ()
+    leave_out: tuple[str, ...] = ()
+    take_back: tuple[str, ...] = ()
+    looked_at: tuple[str, ...] = ()
+    not_looked_at: tuple[str, ...] = ()

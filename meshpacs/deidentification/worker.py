@@ -1,0 +1,47 @@
+"""The process that de-identifies: `python -m meshpacs.deidentification.worker [ocr]`.
+
+It has the limits of a decoder (see `transcoding/worker.py`), because it decodes images, too. With
+`ocr` it loads the models, which take much memory, and only finds text.
+"""
+
+import sys
+
+import msgspec
+
+from meshpacs.deidentification import rules
+from meshpacs.deidentification.instance import CAN_RENDER, clean, inspect
+from meshpacs.deidentification.jobs import Cleaning, Inspection, Job
+from meshpacs.deidentification.ocr import load_reader, masks_for
+from meshpacs.errors import Reason, Refused
+from meshpacs.limits import OCR_BYTES
+from meshpacs.transcoding.transfer_syntax import CheckSize
+from meshpacs.transcoding.worker import serve_jobs
+
+
+def main() -> None:
+    """Do jobs until there are no more."""
+    rules.table()
+    read = load_reader() if "ocr" in sys.argv else None
+
+    def run(job: Job, data: bytes, check: CheckSize) -> bytes:
+        try:
+            if isinstance(job, Inspection):
+                return msgspec.msgpack.encode(inspect(data, job, check))
+            if isinstance(job, Cleaning):
+                return clean(data, job, check)
+            assert read is not None
+            check(OCR_BYTES)
+            size, lines = read(data)
+            return msgspec.json.encode(masks_for(lines, size, job.columns, job.rows))
+        except (Refused, MemoryError):
+            raise
+        except Exception as error:
+            # The error's own message may contain a value of the data set.
+            what = f"An instance cannot be de-identified: {type(error).__name__}."
+            raise Refused(Reason.MALFORMED, what) from error
+
+    serve_jobs(Job, run, ("meshpacs.deidentification.pictures",) if CAN_RENDER else ())
+
+
+if __name__ == "__main__":
+    main()

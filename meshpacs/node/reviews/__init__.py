@@ -1,0 +1,1 @@
+"""Reviews of studies that are to leave de-identified."""
