@@ -36,6 +36,7 @@ from benchmarks import (
     simulator,
     startup_memory,
     study_list,
+    text,
     web,
 )
 from benchmarks.measurement import BenchmarkContext, Figure, Unmeasurable, busy_loops, machine
@@ -50,6 +51,7 @@ BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
     "relay": relay.bench,
     "query": query.bench,
     "list": study_list.bench,
+    "text": text.bench,
     "memory": startup_memory.bench_memory,
     "copies": copies.bench,
     "health": health.bench,

@@ -33,7 +33,15 @@ from meshpacs.mesh.protocol.effects import (
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.roster_store import RosterStore
-from meshpacs.query.query import CompletenessReport, MemberAnswer, Query, Row, Scope, Status
+from meshpacs.query.query import (
+    CompletenessReport,
+    MemberAnswer,
+    Query,
+    Row,
+    Scope,
+    Status,
+    TextIndexOff,
+)
 
 log = structlog.get_logger()
 
@@ -117,6 +125,9 @@ class ArchiveSearch(Protocol):
         Raises:
             MeshError: the archive cannot be searched.
         """
+
+    async def unindexed(self, query: Query, withheld: Collection[str] = ()) -> int:
+        """Return the number of studies in which the query's text cannot be found yet."""
 
 
 @dataclass(slots=True)
@@ -248,10 +259,14 @@ class EngineDriver:
         return member
 
     async def _search(self, query_id: QueryId, query: Query, asker: NodeId | None) -> None:
+        status = Status.FAILED
         try:
             withheld = () if asker is None else await self._before_answer(asker)
+            unindexed = 0 if query.text is None else await self._archive.unindexed(query, withheld)
             rows, truncated = await self._archive.search(query, withheld)
             lost = 0 if self.count_lost is None else await self.count_lost(query, asker)
+        except TextIndexOff:
+            status = Status.TEXT_OFF
         except MeshError as error:
             log.warning("search_failed", query=short(query_id), cause=type(error).__name__)
         except Exception as error:  # noqa: BLE001  no member's query may end the node
@@ -267,11 +282,11 @@ class EngineDriver:
         else:
             await self.tell(
                 lambda engine, now: engine.local_found(
-                    query_id, rows, now, truncated=truncated, lost=lost
+                    query_id, rows, now, truncated=truncated, lost=lost, unindexed=unindexed
                 )
             )
             return
-        await self.tell(lambda engine, now: engine.local_failed(query_id, now))
+        await self.tell(lambda engine, now: engine.local_failed(query_id, now, status))
 
     # ------------------------------------------------------------ called by other tasks
 

@@ -89,6 +89,7 @@ from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.table import RestrictionTable
 from meshpacs.node.reviews.reviews import Reviews
 from meshpacs.node.search.finder import Finder, ask_everyone, locate_study
+from meshpacs.node.search.text_indexing import TextIndexing
 from meshpacs.node.service import NodeService
 from meshpacs.node.sharing.browser_relay import ViewerLinks
 from meshpacs.node.sharing.link_rules import LinkRules
@@ -307,6 +308,7 @@ class _Features:
         )
         context.engine_driver.count_lost = lost.count
         self._relays = RelayLinks(context, membership, network.acceptor, network.relay, relay_times)
+        self._text_indexing = TextIndexing(context)
         self._disk_monitor = DiskMonitor(context.executor)
         status = StatusReporter(
             context, membership, self._disk_monitor, self._relays, stores.commitments
@@ -410,6 +412,7 @@ class _Features:
             decided.restrictions.run, decided.emergencies.run, decided.corrections.run,
             decided.hidden.run, decided.handovers.run, decided.rejections.run,
             partial(check_archive, context.executor), MetadataPreparation(context).run,
+            self._text_indexing.run,
             ImageChecks(context, base.fetcher).run, partial(keep_last_heard, context),
             service.access_changes.run, self._restored.run, service.backup_schedule.run,
             base.reviews.forget_absent,

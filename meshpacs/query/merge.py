@@ -28,7 +28,7 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.ids import Digest, NodeId
 from meshpacs.instances import InstanceEntry, StudyState
-from meshpacs.query.query import CompletenessReport, Row
+from meshpacs.query.query import CompletenessReport, Row, Snippet
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,12 +53,14 @@ class QueryResult:
     """Number of matches with `unresolved`."""
     names: Mapping[NodeId, str] = field(default_factory=dict)
     """Names of all members in the report and the matches."""
+    unindexed: int = 0
+    """Without a report: the studies that this node's text index lacks so far."""
 
     @property
     def complete(self) -> bool:
         """Whether all members answered, with all their rows, and all matches are resolved."""
         whole = self.report is None or self.report.complete
-        return whole and not self.truncated and not self.unresolved
+        return whole and not (self.truncated or self.unresolved or self.unindexed)
 
 
 Holdings = Mapping[tuple[NodeId, str], tuple[InstanceEntry, ...]]
@@ -81,6 +83,8 @@ class Match:
     """Holders that have only a part of it, or may have."""
     origin: NodeId | None = None
     """The member whose Patient ID it is, if that has no issuer; None if no holder says so."""
+    snippet: Snippet | None = None
+    """Why it matches the query's text."""
 
 
 Found = Sequence[tuple[NodeId, Row]]
@@ -178,7 +182,9 @@ def reading_order(match: Match) -> tuple[object, ...]:
 def _merged(level: Level, found: Found, holdings: Holdings) -> Match:
     if len(found) == 1:
         ((node, row),) = found
-        return Match(dict(sorted(row.record.items())), (node,), origin=row.origin)
+        return Match(
+            dict(sorted(row.record.items())), (node,), origin=row.origin, snippet=row.snippet
+        )
     record, differing = _attributes([row.record for _, row in found])
     holders = tuple(sorted(node for node, _ in found))
     unions = {study: _union(study, s, holdings) for study, s in _studies(found).items()}
@@ -204,6 +210,7 @@ def _merged(level: Level, found: Found, holdings: Holdings) -> Match:
         unresolved,
         () if level is Level.IMAGE else tuple(_partial_holders(found, unions)),
         next((row.origin for _, row in found if row.origin is not None), None),
+        found[0][1].snippet,
     )
 
 

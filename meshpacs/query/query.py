@@ -3,10 +3,10 @@
 Section numbers are those of docs/protocol.md.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
-from meshpacs.dataset.attributes import Level, Record, Value
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, Value
 from meshpacs.errors import LocalFault
 from meshpacs.ids import Micros, NodeId, QueryId
 from meshpacs.instances import StudyState
@@ -71,6 +71,27 @@ class Query:
     """Releases before 0.3.0 ignore it, and return up to `limit` rows in any order."""
     text: str | None = field(default=None, metadata=OMITTED_IF_NONE)
     """What a study must contain besides the keys, in the syntax of `text.py` (5.11)."""
+
+
+_NO_STUDY = STUDY_INSTANCE_UID, ("2.25.0.0",)
+
+
+def guarded(query: Query) -> Query:
+    """A query as it is sent. Releases before 0.3.0 ignore a text, so a key lets them find nothing.
+
+    A key that names studies stays; the origin drops what such releases return for it.
+    """
+    keys = dict(query.keys)
+    if query.text is None or any(str(uid).strip("* ") for uid in keys.get(STUDY_INSTANCE_UID, ())):
+        return query
+    return replace(query, keys=tuple(sorted((keys | dict([_NO_STUDY])).items())))
+
+
+def unguarded(query: Query) -> Query:
+    """A received query without the key that `guarded` has added."""
+    if query.text is None:
+        return query
+    return replace(query, keys=tuple(key for key in query.keys if key != _NO_STUDY))
 
 
 class TextIndexOff(LocalFault):

@@ -10,14 +10,15 @@ Errors name a place and never quote the text, which is patient data.
 import re
 import unicodedata
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from functools import cache
 
-from meshpacs.dataset.attributes import NUMBER
+from meshpacs.dataset.attributes import NUMBER, Level
 from meshpacs.dataset.words import split_words
 from meshpacs.errors import LocalFault
 from meshpacs.limits import MAX_TEXT_DEPTH, MAX_TEXT_TERMS, MAX_VALUE_CHARACTERS
+from meshpacs.query.query import Query
 
 _TOKEN = re.compile(
     r"""(?P<attribute>[a-z][a-z0-9]*|[0-9a-f]{4},?[0-9a-f]{4}|\([0-9a-f]{4},[0-9a-f]{4}\)):
@@ -91,6 +92,18 @@ def parse_text(text: str) -> TextQuery:
     if len([*terms_of(query)]) > MAX_TEXT_TERMS:
         raise LocalFault(f"The text has more than {MAX_TEXT_TERMS} terms.", "Use fewer.")
     return query
+
+
+def with_text(query: Query, text: str) -> Query:
+    """A query whose matches must also contain a text.
+
+    Raises:
+        LocalFault: the text is invalid, or the query is not for studies.
+    """
+    if query.level is not Level.STUDY:
+        raise LocalFault("A text query lists studies.", "Leave out the level.")
+    parse_text(text)
+    return replace(query, text=text)
 
 
 def terms_of(query: TextQuery, *, negated: bool = True) -> Iterator[Term]:
@@ -228,7 +241,7 @@ class _Parser:
         if not (words := split_words(typed)):
             raise self.error("A word is missing.")
         if tag is not None and _vr(tag) == "DA" and not moment_in(typed) and typed[-1] != "*":
-            raise self.error("Write a date as 2026, 2026-01 or 2026-01-31, and a range with ..")
+            raise self.error("Write a date as 2026, 2026-01 or 2026-01-31, a time as 08:30.")
         return Term(tag, tuple(words), typed.endswith("*"), typed=typed.rstrip("*"))
 
     def _range(self, tag: int | None, low: str, high: str) -> Term:

@@ -45,11 +45,13 @@ from meshpacs.node.repair import routes as repair
 from meshpacs.node.replication import routes as replication
 from meshpacs.node.restrictions import routes as restrictions
 from meshpacs.node.reviews import routes as reviews
+from meshpacs.node.search import routes as search
 from meshpacs.node.search.study_search import find_text
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Ball, Everyone, Query
+from meshpacs.query.text import with_text
 from meshpacs.query.typed_search import read_search
 from meshpacs.transcoding.patient_issuer import checked_issuer
 from meshpacs.web.admin_authentication import AccessMiddleware
@@ -70,6 +72,8 @@ class FindBody(Body):
     """`Keyword=value` or `gggg,eeee=value`; a key without a value is only returned."""
     text: str = ""
     """A name, Patient ID, accession number or birth date, as in the search field of the page."""
+    all_text: str | None = None
+    """Words, phrases and ranges that a study has in any of its attributes (docs/text-search.md)."""
     level: Level = Level.STUDY
     scope: Literal["auto", "local", "mesh"] = "auto"
     """`local`: this archive. `mesh`: all members. `auto`: all, or the neighbourhood if many."""
@@ -149,6 +153,7 @@ FEATURES: tuple[Routes[NodeService], ...] = (
     replication.ROUTES,
     restrictions.ROUTES,
     reviews.ROUTES,
+    search.ROUTES,
 )
 
 
@@ -297,6 +302,8 @@ class _AdminApi:
                 f"A query cannot take {body.budget_s} s.", f"Use up to {BUDGET_S:.0f} s."
             )
         query = parse_query(body.keys, body.level, limit=body.limit)
+        if body.all_text is not None:
+            query = with_text(query, body.all_text)
         scope = Ball(body.ball) if body.ball else Everyone() if body.scope == "mesh" else None
         budget_us = None if body.budget_s is None else int(body.budget_s * SECOND)
 
@@ -322,10 +329,10 @@ class _AdminApi:
             await send_events({"event": "found", "level": body.level.value, **query_json(result)})
 
         async def send_text_matches(send_events: SendEvents) -> None:
-            search = read_search(body.text, query.keys, datetime.now(UTC).astimezone().date())
-            await self._open_restricted(search.queries, body.emergency, send_events)
+            typed = read_search(body.text, query.keys, datetime.now(UTC).astimezone().date())
+            await self._open_restricted(typed.queries, body.emergency, send_events)
             result = await find_text(
-                self._node.finder, search, query, scope,
+                self._node.finder, typed, query, scope,
                 local_only=body.scope == "local", budget_us=budget_us,
             )  # fmt: skip
             await send_events({"event": "found", "level": body.level.value, **query_json(result)})

@@ -62,6 +62,7 @@ def query_json(result: QueryResult) -> Json:
         "complete": result.complete,
         "truncated": result.truncated,
         "unresolved": result.unresolved,
+        **({"unindexed": result.unindexed} if result.unindexed else {}),
         "matches": [_match_json(match, result.names) for match in result.matches],
         "report": None if result.report is None else _report_json(result.report, result.names),
     }
@@ -73,6 +74,7 @@ def _match_json(match: Match, names: Mapping[NodeId, str]) -> Json:
         "holders": [member_json(node, names) for node in match.holders],
         "differing": match.differing,
         "unresolved": match.unresolved,
+        **({"snippet": to_json(match.snippet)} if match.snippet else {}),
     }
 
 

@@ -54,7 +54,7 @@ def bench(context: BenchmarkContext) -> list[Figure]:
         archives = [folder / f"archive-{number}" for number in range(CLINICS)]
         context.say(f"filling {CLINICS} indexes with {studies} studies each")
         for number, archive in enumerate(archives):
-            _fill(archive, number * NODE_STUDIES, studies)
+            fill_index(archive, number * NODE_STUDIES, studies)
         with mesh(folder, CLINICS, partial(_prepare, archives)) as nodes:
             user = _User(nodes[0])
             user.ask("/studies", {"sort": "-date"})  # warms up
@@ -86,7 +86,7 @@ def bench(context: BenchmarkContext) -> list[Figure]:
     ]
 
 
-def _fill(archive: Path, first: int, studies: int) -> None:
+def fill_index(archive: Path, first: int, studies: int) -> None:
     """Store one image, and index it as that of many studies, in no order of their dates."""
     stock(archive, first, 1, 1)
     draw = random.Random(first)

@@ -55,11 +55,18 @@ class FakeEngine:
         return self._called("cancel", query_id)
 
     def local_found(
-        self, query_id: QueryId, rows: object, now: Micros, *, truncated: bool, lost: int
+        self,
+        query_id: QueryId,
+        rows: object,
+        now: Micros,
+        *,
+        truncated: bool,
+        lost: int,
+        unindexed: int,
     ) -> list[Effect]:
         return self._called("local_found", query_id, rows, truncated)
 
-    def local_failed(self, query_id: QueryId, now: Micros) -> list[Effect]:
+    def local_failed(self, query_id: QueryId, now: Micros, status: str) -> list[Effect]:
         return self._called("local_failed", query_id)
 
     def linked(self, peer: NodeId, now: Micros, *, outbound: bool) -> list[Effect]:

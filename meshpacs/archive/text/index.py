@@ -93,6 +93,14 @@ class TextIndex:
         """The studies that are not indexed as they are, each with its last transaction."""
         self._position: int | None = None
         """`_pending` has all changes up to this transaction; None before the comparison."""
+        self._is_scrubbed = False
+
+    @property
+    def is_current(self) -> bool:
+        """Whether there is nothing to index or to scrub. It does not read the disk."""
+        index = self._storage.index
+        has_work = self._pending or index.outdated or not self._is_scrubbed
+        return self._position == index.transactions[1] and not has_work
 
     # Searching
 
@@ -311,6 +319,7 @@ class TextIndex:
                     con.execute("INSERT OR IGNORE INTO unscrubbed VALUES (1)")
                 con.execute("DELETE FROM studies WHERE study = ?", (study,))
             con.execute("COMMIT")
+        self._is_scrubbed = False
         with self._lock:
             for study, transaction in studies:
                 if row := index.fetch_one(f"{_STUDIES} WHERE study = ?", study):
@@ -377,12 +386,14 @@ class TextIndex:
         """Overwrite the words of removed studies in the file; False if there are none."""
         with self._writing, self._open() as (con, _):
             if not con.execute("SELECT 1 FROM unscrubbed").fetchone():
+                self._is_scrubbed = True
                 return False
             con.execute("INSERT INTO tokens (tokens) VALUES ('optimize')")
             con.execute("COMMIT")
             is_busy, _, _ = con.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
             if not is_busy:
                 con.execute("DELETE FROM unscrubbed")
+            self._is_scrubbed = not is_busy
             return True
 
 

@@ -4,10 +4,13 @@ FTS5's own AND would need all terms in one series, but a word of the report must
 technique of the images.
 """
 
-from collections.abc import Callable, Collection
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cache, cached_property, partial
+from itertools import repeat
+from operator import rshift
 from sqlite3 import Connection
 
 import msgspec
@@ -58,28 +61,31 @@ class Matches:
         self._faults = faults
         self._query = query
         self._documents = {term: self._find(term) for term in dict.fromkeys(terms_of(query))}
+        # Sets of documents would take longer, as the low bits of their numbers are alike.
+        self._sorted = cache(lambda term: sorted(self._documents[term]))
         wanted = terms_of(query, negated=False)
         self._shown = sorted(wanted, key=lambda term: (term.tag is not None, not term.words))
         """The terms for a snippet, the least obvious first."""
-        self.studies = _evaluate(
+        found = _evaluate(
             query,
-            lambda term: {document >> SERIES_BITS for document in self._documents[term]},
+            lambda term: map(rshift, self._documents[term], repeat(SERIES_BITS)),
             lambda: self._numbers("study FROM studies"),
-        ).difference(outdated)
+        )
+        self.studies = {*found}.difference(outdated)
         """Numbers of rows in the archive's index."""
 
-    def _numbers(self, source: str, *values: str) -> set[int]:
+    def _numbers(self, source: str, *values: str) -> list[int]:
         # One text is read five times as fast as a row for each number.
         column, _, rest = source.partition(" ")
         (text,) = self._con.execute(f"SELECT json_group_array({column}) {rest}", values).fetchone()
-        return set(msgspec.json.decode(text))
+        return msgspec.json.decode(text, type=list[int])
 
-    def _find(self, term: Term) -> set[int]:
-        found = set[int]()
+    def _find(self, term: Term) -> list[int]:
+        found = list[int]()
         if phrases := phrases_of(term):
             found = self._numbers("rowid FROM tokens WHERE tokens MATCH ?", phrases)
         for bounds in ranges_of(term):
-            found |= self._numbers("doc FROM places WHERE term >= ? AND term <= ?", *bounds)
+            found += self._numbers("doc FROM places WHERE term >= ? AND term <= ?", *bounds)
         return found
 
     @cached_property
@@ -97,9 +103,8 @@ class Matches:
 
     def series_uids(self) -> set[str]:
         """Of each study the series that match by themselves; else those with a term; else all."""
-        alone = _evaluate(
-            self._query, self._documents.__getitem__, lambda: self._numbers("document FROM series")
-        )
+        everything = partial(self._numbers, "document FROM series")
+        alone = {*_evaluate(self._query, self._documents.__getitem__, everything)}
         partly = set[int]().union(*(self._documents[term] for term in self._shown))
         return {
             series[document]
@@ -117,7 +122,9 @@ class Matches:
         (study_uid,) = self._con.execute(query, (study,)).fetchone()
         series, query = self._series(study), "SELECT packed FROM documents WHERE document = ?"
         for term in self._shown:
-            for document in filter(self._documents[term].__contains__, series):
+            found = self._sorted(term)
+            first, end = (bisect_left(found, each << SERIES_BITS) for each in (study, study + 1))
+            for document in dict.fromkeys(found[first:end]):
                 (packed,) = self._con.execute(query, (document,)).fetchone()
                 for snippet in snippets_of(unpack_document(packed), term):
                     return TextMatch(study_uid, series[document], snippet)
@@ -125,11 +132,11 @@ class Matches:
 
 
 def _evaluate(
-    query: TextQuery, find: Callable[[Term], set[int]], everything: Callable[[], set[int]]
-) -> set[int]:
+    query: TextQuery, find: Callable[[Term], Iterable[int]], everything: Callable[[], list[int]]
+) -> Iterable[int]:
     if isinstance(query, Term):
         return find(query)
     if isinstance(query, Not):
-        return everything() - _evaluate(query.part, find, everything)
+        return {*everything()}.difference(_evaluate(query.part, find, everything))
     first, *others = (_evaluate(part, find, everything) for part in query.parts)
-    return first.intersection(*others) if isinstance(query, AllOf) else first.union(*others)
+    return {*first}.intersection(*others) if isinstance(query, AllOf) else {*first}.union(*others)

@@ -25,6 +25,7 @@ NAME = "^"
 AROUND = 50
 """Characters of a snippet before and after the match."""
 
+_WITHOUT_WORDS = Kind.NUMBER, Kind.TIME
 _UID = re.compile(r"\d+(\.\d+){2,}\.?")
 
 
@@ -42,7 +43,7 @@ def _tokens(tag: int, kind: Kind, value: str) -> str:
         uid = ".".join(split_words(value))
         return f"={uid} ={tag:08x}_{uid}"
     tokens = [_sortable(tag, kind, value)]
-    if kind not in (Kind.NUMBER, Kind.TIME):
+    if kind not in _WITHOUT_WORDS:
         words = split_words(value)
         tokens += [*words, "_", *(f"_{tag:08x}_{word}" for word in words), "_"]
     if kind is Kind.NAME:
@@ -97,17 +98,18 @@ def ranges_of(term: Term) -> tuple[tuple[str, str], ...]:
 
 def snippets_of(document: Document, term: Term) -> Iterator[Snippet]:
     """The places at which a document matches a term."""
+    ranges = ranges_of(term)
     for tag, kind, values in document:
         if term.tag is None or term.tag == tag:
             for value in values:
-                if span := _span(term, tag, kind, value):
+                if ranges and any(a <= _sortable(tag, kind, value) <= b for a, b in ranges):
+                    yield _snippet(tag, value, 0, len(value))
+                elif span := _span(term, kind, value):
                     yield _snippet(tag, value, *span)
 
 
-def _span(term: Term, tag: int, kind: Kind, value: str) -> tuple[int, int] | None:
-    if any(low <= _sortable(tag, kind, value) <= high for low, high in ranges_of(term)):
-        return 0, len(value)
-    if not term.words or kind in (Kind.NUMBER, Kind.TIME):
+def _span(term: Term, kind: Kind, value: str) -> tuple[int, int] | None:
+    if not term.words or kind in _WITHOUT_WORDS:
         return None
     if kind is Kind.UID:
         is_same = value.startswith(term.typed) if term.is_prefix else value == term.typed
@@ -116,6 +118,8 @@ def _span(term: Term, tag: int, kind: Kind, value: str) -> tuple[int, int] | Non
         return None
     spans, wanted = [*word_spans(value)], term.words
     for first in range(len(spans) - len(wanted) + 1):
+        if not spans[first][2].startswith(wanted[0]):
+            continue
         *words, last = (word for _, _, word in spans[first : first + len(wanted)])
         if (*words, last[: len(wanted[-1])] if term.is_prefix else last) == wanted:
             return spans[first][0], spans[first + len(words)][1]

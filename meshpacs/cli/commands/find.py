@@ -29,7 +29,10 @@ from meshpacs.cli.output import (
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
 
-COMMANDS = {"Studies": {"find": "Search the archives of all clinics."}}
+COMMANDS = {
+    "Studies": {"find": "Search the archives of all clinics."},
+    "Monitoring and backup": {"reindex": "Build the text index anew."},
+}
 
 PATIENT = ("Patient", "PatientName", "PatientID")
 
@@ -80,6 +83,7 @@ STATUSES = {
     "refused": "{name} refused to answer.",
     "busy": "{name} was too busy to answer.",
     "unsupported": "{name} runs a version that does not support this kind of query.",
+    "text-off": "{name} has switched its text index off.",
     "duplicated": "The home of {name} runs twice, and only one of the two was searched.",
     "failed": "{name} could not search its own archive; `meshpacs status` there says why.",
 }
@@ -87,6 +91,12 @@ STATUSES = {
 
 @click.command()
 @click.argument("keys", nargs=-1, metavar="[TEXT]… [KEY=VALUE]…")
+@click.option(
+    "--text",
+    "all_text",
+    metavar="QUERY",
+    help="Search all attributes and reports. Further TEXT is added to QUERY.",
+)
 @click.option("--level", type=LEVELS, default="study", show_default=True, help="What to list.")
 @click.option(
     "--scope",
@@ -109,6 +119,7 @@ STATUSES = {
 @home_option
 def find(
     keys: tuple[str, ...],
+    all_text: str | None,
     level: str,
     scope: str,
     ttl: int | None,
@@ -129,6 +140,10 @@ def find(
 
         meshpacs find 'PatientName=Meier*' StudyDate=20240101-20241231
 
+    Studies with a phrase, a word's beginning and not another word, in any attribute or report:
+
+        meshpacs find --text '"left lung" pneumo* -fracture Modality:CT StudyDate:2020..'
+
     KEY is the name of a DICOM attribute or its tag, such as 0010,0020. In VALUE, * stands for any
     text and ? for one character.
 
@@ -138,7 +153,10 @@ def find(
     from meshpacs.query.parser import is_key
 
     body: Json = {"keys": list(filter(is_key, keys)), "level": level.upper(), "scope": scope}
-    if words := " ".join(word for word in keys if not is_key(word)):
+    words = " ".join(word for word in keys if not is_key(word))
+    if all_text is not None:
+        body["all_text"], words = f"{all_text} {words}".rstrip(), ""
+    elif words:
         body["text"] = words
     if ttl is not None:
         body["ball"] = ttl
@@ -166,6 +184,22 @@ def find(
     return 0 if found["complete"] and (found["matches"] or not _lost(found["report"])) else 1
 
 
+@click.command()
+@json_option
+@home_option
+def reindex(*, as_json: bool, home: Home) -> None:
+    """Build the text index anew.
+
+    The node does it in the background; `meshpacs status` shows how far it is. Until then, text
+    queries say that this clinic's answer is not complete.
+    """
+    view = Client(home).post("/v1/reindex", {})
+    if as_json:
+        print_json(view)
+    else:
+        console().print(f"The text index was emptied; {count_studies(view['pending'])} to index.")
+
+
 def _advice(keys: Iterable[str]) -> str:
     """Advice for finding a patient whose name was typed in part, or as it is shown."""
     for key in keys:
@@ -189,6 +223,8 @@ def show(found: Json) -> None:
         _matches_table(found).print()
     for number, sentence in enumerate(completeness(found["report"])):
         out.print(sentence, style="bold" if number == 0 else "yellow", markup=False)
+    if found.get("unindexed"):
+        out.print(_unindexed("This clinic", found["unindexed"]), style="yellow")
     if found["unresolved"]:
         out.print(
             "Clinics have different parts of a study, and not all could say which: "
@@ -211,6 +247,10 @@ def _matches_table(found: Json) -> Table:
         for _, first, second in columns:
             lines = [text(_value(match, first)), text(_value(match, second), "dim")]
             cells.append(Text("\n").join(line for line in lines if line.plain))
+        if snippet := match.get("snippet"):
+            cells[2].append(f"\n{safe(snippet['attribute'])}: ", style="dim")
+            for part, style in (("before", ""), ("match", "bold"), ("after", "")):
+                cells[2].append(safe(snippet[part]), style=style)
         holders = sorted(safe(holder["name"]) for holder in match["holders"])
         cells.append(text("\n".join(holders), "cyan"))
         if match["differing"]:
@@ -249,6 +289,7 @@ def completeness(report: Json | None) -> list[str]:
     clinics, took = plural(len(asked), "clinic"), milliseconds(report["took_us"])
     sentences = [f"{len(answered)} of {clinics} answered in {took}{distance}."]
     sentences += [_missing(member) for member in asked if member["status"] != "answered"]
+    sentences += [_unindexed(m["name"], m["unindexed"]) for m in asked if m.get("unindexed")]
     sentences += _lost(report)
     if outside := len(report["members"]) - len(asked):
         sentences.append(f"{plural(outside, 'clinic')} further away: not asked.")
@@ -257,6 +298,10 @@ def completeness(report: Json | None) -> list[str]:
     if report["cancelled"]:
         sentences.append("The search was cancelled before its end.")
     return sentences
+
+
+def _unindexed(name: str, count: int) -> str:
+    return f"{safe(name)} has not indexed the text of {count_studies(count)} yet."
 
 
 def _lost(report: Json | None) -> list[str]:
@@ -287,7 +332,7 @@ def _conclusion(found: Json) -> str:
     """Say whether a study that is not listed does not exist."""
     noun = NOUNS[found["level"]]
     nothing = not found["matches"]
-    if found["report"] is None:
+    if found["report"] is None and not found.get("unindexed"):
         return f"No such {noun} here; the other clinics were not asked." if nothing else ""
     if nothing and _lost(found["report"]):
         return f"No such {noun} was found, but it may be lost."

@@ -156,12 +156,25 @@ def _archive_details(archive: Json) -> Iterator[tuple[str, str]]:
     if sync_us := archive["disk_sync_p95_us"]:
         disk += f"; most writes are durable within {milliseconds(sync_us)}"
     yield "disk", disk
+    if index := archive["text_index"]:
+        yield "text index", _text_index(index, archive["studies"])
     if archive["conflicts"]:
         yield "conflicts", f"{archive['conflicts']}; see `meshpacs conflicts`"
     for sentence in archive["repaired"]:
         yield "repaired", sentence
     if not archive["checked"]:
         yield "check", "the files are still being compared with the index"
+
+
+def _text_index(index: Json, studies: int) -> str:
+    if not index["on"]:
+        return "off: text queries find nothing here"
+    state = "complete"
+    if index["pending"]:
+        state = f"being filled: {max(0, studies - index['pending'])} of {count_studies(studies)}"
+    if index["unreadable"]:
+        state += f", without {plural(index['unreadable'], 'instance')} that could not be read"
+    return state
 
 
 def _commitment_details(commitments: Json) -> Iterator[tuple[str, str]]:

@@ -17,7 +17,7 @@ from meshpacs.errors import PeerFault
 from meshpacs.ids import Digest, Micros, NodeId, QueryId
 from meshpacs.limits import MAX_PARTS_PER_ANSWER
 from meshpacs.mesh.protocol.codec import Malformed, pack, unpack
-from meshpacs.query.query import Query, Row, Status
+from meshpacs.query.query import OMITTED_IF_NONE, Query, Row, Status
 
 ASK_CONTEXT = b"meshpacs/ask/1"
 AGAIN_CONTEXT = b"meshpacs/again/1"
@@ -104,6 +104,8 @@ class Done:
     skew_us: Micros = 0
     lost: int = 0
     """Studies that may match, and of which the responder has lost instances."""
+    unindexed: int | None = field(default=None, metadata=OMITTED_IF_NONE)
+    """Studies that the responder's text index lacks so far; None if it has searched for no text."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +150,7 @@ def seal_answer(
     as_of_us: Micros,
     skew_us: Micros,
     lost: int = 0,
+    unindexed: int | None = None,
 ) -> tuple[bytes, ...]:
     """Return the sealed parts of an answer, `truncated` if not all rows fit into it."""
     packed = pack(Rows(rows))
@@ -156,7 +159,11 @@ def seal_answer(
         status = Status.TRUNCATED
         packed = pack(Rows(rows))
     digest = Digest(hashlib.sha256(packed).digest())
-    done = pack(Done(query_id, responder, status, hops, len(rows), digest, as_of_us, skew_us, lost))
+    done = pack(
+        Done(
+            query_id, responder, status, hops, len(rows), digest, as_of_us, skew_us, lost, unindexed
+        )
+    )
     answer = pack(Answer(done, crypto.sign(DONE_CONTEXT, done), packed))
     return tuple(crypto.seal(reply_key, plain) for plain in cut(responder, answer))
 

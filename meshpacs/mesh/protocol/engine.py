@@ -239,23 +239,34 @@ class Engine:
         *,
         truncated: bool = False,
         lost: int = 0,
+        unindexed: int = 0,
     ) -> list[Effect]:
         """The archive was searched, as `SearchLocal` asked."""
         status = Status.TRUNCATED if truncated else Status.ANSWERED
-        return self._search_ended(query_id, status, rows, now, lost)
+        return self._search_ended(query_id, status, rows, now, lost, unindexed)
 
-    def local_failed(self, query_id: QueryId, now: Micros) -> list[Effect]:
+    def local_failed(
+        self, query_id: QueryId, now: Micros, status: Status = Status.FAILED
+    ) -> list[Effect]:
         """The archive could not be searched."""
-        return self._search_ended(query_id, Status.FAILED, (), now)
+        return self._search_ended(query_id, status, (), now)
 
     def _search_ended(
-        self, query_id: QueryId, status: Status, rows: tuple[Row, ...], now: Micros, lost: int = 0
+        self,
+        query_id: QueryId,
+        status: Status,
+        rows: tuple[Row, ...],
+        now: Micros,
+        lost: int = 0,
+        unindexed: int = 0,
     ) -> list[Effect]:
         own = self._own_queries.get(query_id)
         if own is None:
-            effects = self._received_queries.search_ended(query_id, status, rows, now, lost)
+            effects = self._received_queries.search_ended(
+                query_id, status, rows, now, lost, unindexed
+            )
         else:
-            effects = self._own_queries.add_local(own, rows, now, status, lost)
+            effects = self._own_queries.add_local(own, rows, now, status, lost, unindexed)
         return self._handle_ended(effects, now)
 
     # ------------------------------------------------------------ messages

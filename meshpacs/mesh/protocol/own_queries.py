@@ -12,7 +12,7 @@ flood did, the query is flooded again over all links, which then carry the rows 
 import hashlib
 from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
 from meshpacs.errors import LocalFault, PeerFault, Unavailable
@@ -42,7 +42,16 @@ from meshpacs.mesh.protocol.neighbours import FailureDetector, Neighbours
 from meshpacs.mesh.protocol.receipts import read_receipt
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.mesh.protocol.timers import Timers, WallClock
-from meshpacs.query.query import Ball, CompletenessReport, MemberAnswer, Query, Row, Scope, Status
+from meshpacs.query.query import (
+    Ball,
+    CompletenessReport,
+    MemberAnswer,
+    Query,
+    Row,
+    Scope,
+    Status,
+    guarded,
+)
 
 CACHED_QUERIES = 16
 """Queries that are hashed and decoded only once, though several neighbours send each. A hostile
@@ -83,6 +92,7 @@ class OwnQuery:
     silent_before: dict[NodeId, None]
     """Members that were silent when the query began."""
     pruned: bool
+    has_text: bool
     answers: dict[NodeId, MemberAnswer] = field(default_factory=dict)
     recalling: bool = False
     """Whether the second phase has begun."""
@@ -192,7 +202,7 @@ class OwnQueries:
                 budget_us // MILLISECOND,
                 self._member_list.head,
                 0,
-                query,
+                guarded(query),
                 keys[0],
                 pruned,
             )
@@ -216,6 +226,7 @@ class OwnQueries:
             AnswerReader(query_id, keys, self._crypto),
             self._failure_detector.all_silent(),
             pruned,
+            query.text is not None,
         )
         self.deadlines.set(query_id, deadline)
         for_recalls = min(self._settings.recall_us, budget_us // 3)
@@ -238,7 +249,13 @@ class OwnQueries:
     # ------------------------------------------------------------ answers
 
     def add_local(
-        self, query: OwnQuery, rows: tuple[Row, ...], now: Micros, status: Status, lost: int = 0
+        self,
+        query: OwnQuery,
+        rows: tuple[Row, ...],
+        now: Micros,
+        status: Status,
+        lost: int = 0,
+        unindexed: int = 0,
     ) -> list[Effect]:
         """Add the answer of this node's own archive."""
         answer = MemberAnswer(
@@ -248,6 +265,7 @@ class OwnQueries:
             took_us=now - query.asked_us,
             as_of_us=self._wall_clock.at(now),
             lost=lost,
+            unindexed=unindexed,
         )
         return self._account(query, answer, rows)
 
@@ -266,7 +284,10 @@ class OwnQueries:
             done.as_of_us,
             skew_us=done.skew_us,
             lost=done.lost,
+            unindexed=done.unindexed or 0,
         )
+        if query.has_text and done.unindexed is None:  # its release has ignored the text
+            answer = replace(answer, status=Status.UNSUPPORTED, rows=0, lost=0)
         return self._account(query, answer, verified.rows)
 
     def add_receipts(

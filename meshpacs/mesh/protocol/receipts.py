@@ -15,7 +15,7 @@ RECEIPT_CONTEXT = b"meshpacs/receipt/1"
 
 STATUSES = (
     Status.ANSWERED, Status.TRUNCATED, Status.REFUSED, Status.BUSY, Status.UNSUPPORTED,
-    Status.SKEWED, Status.FAILED,
+    Status.SKEWED, Status.FAILED, Status.TEXT_OFF,
 )  # fmt: skip
 """By their numbers on the wire."""
 

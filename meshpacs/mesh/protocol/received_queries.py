@@ -32,7 +32,7 @@ from meshpacs.mesh.protocol.own_queries import ask_body_of, query_id_of
 from meshpacs.mesh.protocol.receipts import Receipt, seal_receipt
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.mesh.protocol.timers import Timers, WallClock
-from meshpacs.query.query import Row, Status
+from meshpacs.query.query import Row, Status, unguarded
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,17 +331,23 @@ class ReceivedQueries:
         if decision.status is Status.ANSWERED:
             self._answer_store.begin(query_id, evaluation)
             body = evaluation.body
-            return [SearchLocal(query_id, body.query, body.origin)]
+            return [SearchLocal(query_id, unguarded(body.query), body.origin)]
         return self._answer(query_id, evaluation, decision, (), now)
 
     def search_ended(
-        self, query_id: QueryId, status: Status, rows: tuple[Row, ...], now: Micros, lost: int = 0
+        self,
+        query_id: QueryId,
+        status: Status,
+        rows: tuple[Row, ...],
+        now: Micros,
+        lost: int = 0,
+        unindexed: int = 0,
     ) -> list[Effect]:
         """Answer with what the archive found."""
         evaluation = self._answer_store.end(query_id)
         if evaluation is None:
             return []
-        return self._answer(query_id, evaluation, Decision(status), rows, now, lost)
+        return self._answer(query_id, evaluation, Decision(status), rows, now, lost, unindexed)
 
     def _answer(
         self,
@@ -351,18 +357,21 @@ class ReceivedQueries:
         rows: tuple[Row, ...],
         now: Micros,
         lost: int = 0,
+        unindexed: int = 0,
     ) -> list[Effect]:
         body, node, as_of_us = evaluation.body, self._member_list.node, self._wall_clock.at(now)
         status, hops, skew_us = decision.status, evaluation.hops, decision.skew_us
         parts: tuple[bytes, ...] = ()
         receipts: tuple[bytes, ...] = ()
-        if rows or not body.pruned:
+        has_more = bool(rows or unindexed)  # than a receipt can say
+        if has_more or not body.pruned:
             parts = seal_answer(
                 self._crypto, node, query_id, body.reply_key, status, rows,
                 hops=hops, as_of_us=as_of_us, skew_us=skew_us, lost=lost,
+                unindexed=None if body.query.text is None else unindexed,
             )  # fmt: skip
         if body.pruned and not (parts and all(each.gets_rows for each in evaluation.receivers)):
-            receipt = Receipt(node, status, bool(rows), hops, as_of_us, skew_us, lost)
+            receipt = Receipt(node, status, has_more, hops, as_of_us, skew_us, lost)
             receipts = (seal_receipt(self._crypto, query_id, body.reply_key, receipt),)
         answer = SealedAnswer(parts, receipts)
         if status is not Status.SKEWED:

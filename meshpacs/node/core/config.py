@@ -67,6 +67,7 @@ class Config:
     keep_free_mib: int = KEEP_FREE_MIB
     check_days: int = CHECK_DAYS
     corrections: CorrectionPolicy = CorrectionPolicy.NEWER
+    search_text: bool = True
     copies_least: int = 0
     copies_most: int = COPIES_MOST
     copies_space_gib: int = 0
@@ -218,6 +219,11 @@ SETTINGS = {
         'What to use if an AE resends a study with corrected attributes: the "newer" or the '
         '"first" ones. With "ask", the first stay until you decide with `meshpacs conflicts`.',
         restart=True,
+    ),
+    "search_text": Setting(
+        "search.text", "false",
+        "Index all attributes and reports, so that `meshpacs find --text` finds this clinic's "
+        "studies.", restart=True,
     ),
     "copies_least": Setting(
         "copies.least", f"{COPIES_LEAST}",

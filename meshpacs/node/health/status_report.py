@@ -28,6 +28,7 @@ from meshpacs.node.health.views import (
     QueryTraceView,
     RosterView,
     StatusView,
+    TextIndexView,
 )
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.relay_links import RelayLinks
@@ -315,7 +316,20 @@ class StatusReporter:
             disk_keep_free_bytes=archive.keep_free_bytes,
             disk_sync_p95_us=disk.sync_p95_us,
             checked=archive.is_checked,
+            text_index=None if only_losses else await self._text_index(),
         ), problems
+
+    async def _text_index(self) -> TextIndexView | None:
+        index = self._context.archive.text
+        if not index.is_on:
+            return TextIndexView()
+        with trio.move_on_after(CHECKS_S), suppress(MeshError):
+            return await self._context.executor.read(
+                lambda: TextIndexView(
+                    on=True, pending=index.pending(), unreadable=index.unreadable()
+                )
+            )
+        return None
 
     async def _losses(self, count: int) -> Problem:
         """Name the studies of which the disk has lost instances."""

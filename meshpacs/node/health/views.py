@@ -114,6 +114,17 @@ class QueryTraceView:
 
 
 @dataclass(frozen=True, slots=True)
+class TextIndexView:
+    """State of the text index."""
+
+    on: bool = False
+    pending: int = 0
+    """Studies that are not indexed yet."""
+    unreadable: int = 0
+    """Instances that are left out, because their metadata could not be read."""
+
+
+@dataclass(frozen=True, slots=True)
 class ArchiveView:
     """Content of this node's archive, and state of its disk."""
 
@@ -133,6 +144,8 @@ class ArchiveView:
     """95th percentile of the latest durable writes; None after only a few."""
     checked: bool = True
     """Whether all files have been compared with the index since the start."""
+    text_index: TextIndexView | None = None
+    """None if it cannot be read."""
 
 
 @dataclass(frozen=True, slots=True)

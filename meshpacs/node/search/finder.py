@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 
 import trio
 
@@ -131,8 +132,9 @@ class LocalQuery:
 
     async def result(self) -> QueryResult:
         context = self._context
+        unindexed = await context.executor.unindexed(self._query)
         rows, truncated = await context.executor.search(self._query)
-        return await merge_answers(
+        result = await merge_answers(
             self._query,
             {context.node: rows},
             None,
@@ -140,6 +142,7 @@ class LocalQuery:
             context.names(),
             truncated=truncated,
         )
+        return replace(result, unindexed=unindexed)
 
 
 async def locate_study(context: NodeContext, study_uid: str) -> Located:

@@ -58,7 +58,7 @@ class MatchPages:
         """Number of rows that came in pages."""
         self._cut: dict[NodeId, None] = {}
         """Holders that have more rows than they could send."""
-        self._unresolved = 0
+        self._unresolved = self._unindexed = 0
 
     async def next(self) -> QueryResult | None:
         """The next page; None at the end. Its report covers all pages so far.
@@ -87,11 +87,12 @@ class MatchPages:
             truncated=bool(self._cut),
         )
         self._unresolved += page.unresolved
-        return replace(page, unresolved=self._unresolved)
+        return replace(page, unresolved=self._unresolved, unindexed=self._unindexed)
 
     async def _begin(self) -> None:
         if self._pending is None:
             own = self._context.node
+            self._unindexed = await self._context.executor.unindexed(self._query)
             rows, truncated = await self._context.executor.search(self._query)
             self._first, long = {own: rows}, {own} if truncated else set()
         else:

@@ -17,7 +17,16 @@ from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers,
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.merge import Match, QueryResult, reading_order
 from meshpacs.query.order import ACCESSION, NEWEST_FIRST, STUDY_DATE, comes_after, position_of
-from meshpacs.query.query import MemberAnswer, Order, Position, Query, Row, Scope, Status
+from meshpacs.query.query import (
+    MemberAnswer,
+    Order,
+    Position,
+    Query,
+    Row,
+    Scope,
+    Status,
+    TextIndexOff,
+)
 from meshpacs.query.typed_search import TypedSearch
 
 REFRESH_S = 0.2
@@ -63,12 +72,17 @@ async def search_own_archive(
     """A page of the studies in this node's archive."""
     own = finder.context.node
 
+    async def answer(query: Query) -> Answer:
+        try:
+            unindexed = await finder.context.executor.unindexed(query)
+        except TextIndexOff:
+            return {}, [MemberAnswer(own, Status.TEXT_OFF)]
+        rows, more = await finder.context.executor.search(query)
+        status = Status.TRUNCATED if more else Status.ANSWERED
+        return {own: rows}, [MemberAnswer(own, status, unindexed=unindexed)]
+
     async def ask(queries: Sequence[Query]) -> list[Answer]:
-        results = [await finder.context.executor.search(query) for query in queries]
-        return [
-            ({own: rows}, [MemberAnswer(own, Status.TRUNCATED if more else Status.ANSWERED)])
-            for rows, more in results
-        ]
+        return [await answer(query) for query in queries]
 
     page = _Page(search, order)
     await page.fill(ask)
@@ -148,7 +162,7 @@ class _Page:
                 if has_more and 0 < len(sent) <= 2 * order.count:
                     horizons.append(self._end([position_of(row.record, order) for row in sent]))
                     member = replace(member, status=Status.ANSWERED)  # noqa: PLW2901
-                if member.status is not Status.ANSWERED or member.lost:
+                if member.status is not Status.ANSWERED or member.lost or member.unindexed:
                     self._missing.setdefault(member.node, member)
         self._horizon = (max if order.descending else min)(horizons, default=None)
         for position, holder, row in self._wanted((rows for rows, _ in answers), order):

@@ -103,7 +103,9 @@ class Studies:
     async def show(self, request: Request) -> Response:
         """The search field, and the studies of this clinic. The others follow by `found`."""
         search, node, caller = _kept_search(request) or Search(), self._node, caller_of(request)
-        found = await search_own_archive(node.finder, search.read(), search.order)
+        found, fault = FoundStudies(()), search.fault
+        if fault is None:
+            found = await search_own_archive(node.finder, search.read(), search.order)
         usual = sorted(await node.finder.modalities())
         others = {*MODALITIES, search.filters.modality} - {*usual, X_RAY[0], ""}
         return self._writer.page(
@@ -112,6 +114,7 @@ class Studies:
             periods=("any", *reversed(PERIODS)),
             modalities=([X_RAY[0], *usual], sorted(others)),
             columns=COLUMNS,
+            fault=fault,
             kept_filters=await self._kept_filters(request),
             can_keep=search.filters != Filters(),
             kept=caller.session.keep(search) if caller.session else "",
@@ -198,6 +201,8 @@ def _known_search(request: Request) -> Search:
 def _reason(texts: Texts, answer: MemberAnswer, names: Mapping[NodeId, str]) -> str:
     """Why studies of a member may be missing, as a sentence."""
     name = names.get(answer.node) or short(answer.node)
+    if answer.unindexed:
+        return texts("studies.unindexed", name=name, n=answer.unindexed)
     if answer.status is Status.ANSWERED:
         return texts("studies.lost", name=name)
     if answer.status is Status.UNREACHABLE and not answer.since_us:

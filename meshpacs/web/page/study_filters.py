@@ -15,6 +15,7 @@ from meshpacs.json_file import read_json_file, write_json_file
 from meshpacs.limits import MAX_KEPT_FILTERS
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import Order, Position
+from meshpacs.query.text import with_text
 from meshpacs.query.typed_search import TypedSearch, read_search
 
 PERIODS = {"today": 1, "week": 7, "year": 366}
@@ -73,6 +74,17 @@ class Search:
     filters: Filters = Filters()
     pages: tuple[Position, ...] = ()
     """Where each page before this one has ended."""
+    all_text: bool = False
+    """Whether the text is searched in all attributes."""
+
+    @property
+    def fault(self) -> LocalFault | None:
+        """The error in its text, which the list shows below the field."""
+        try:
+            self.read()
+        except LocalFault as fault:
+            return fault
+        return None
 
     @property
     def narrow(self) -> bool:
@@ -88,16 +100,19 @@ class Search:
         """The queries for it.
 
         Raises:
-            LocalFault: a text is too long.
+            LocalFault: a text is too long, or has an error.
         """
         filters, today = self.filters, datetime.now(UTC).astimezone().date()
-        return read_search(
-            self.text,
+        search = read_search(
+            "" if self.all_text else self.text,
             filters.keys(today),
             today,
             description=filters.description,
             referrer=filters.referrer,
         )
+        if self.all_text and self.text.strip():
+            return replace(search, queries=tuple(with_text(q, self.text) for q in search.queries))
+        return search
 
 
 def search_in(form: Mapping[str, str]) -> Search:
@@ -123,7 +138,7 @@ def search_in(form: Mapping[str, str]) -> Search:
         filters = replace(filters, sort=sort)
     search = Search(form.get("text", ""), filters)
     search.read()
-    return search
+    return replace(search, all_text="all_text" in form)
 
 
 def filters_in(pairs: Iterable[str]) -> Filters:

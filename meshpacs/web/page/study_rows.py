@@ -10,6 +10,7 @@ from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.service import NodeService
 from meshpacs.patient_id import PatientId
 from meshpacs.query.merge import Match
+from meshpacs.query.query import Snippet
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +47,7 @@ class StudyRow:
     at_least: bool
     """Whether there may be more images: clinics have different ones."""
     clinics: tuple[Clinic, ...]
+    snippet: Snippet | None = None
 
     @property
     def title(self) -> str:
@@ -83,6 +85,7 @@ def study_row(node: NodeService, match: Match, names: Mapping[NodeId, str]) -> S
             Clinic(names.get(each) or short(each), each == node.node, each in match.partial)
             for each in match.holders
         ),
+        snippet=match.snippet,
     )
 
 

@@ -139,6 +139,7 @@ def test_every_key_of_the_file_takes_effect():
         keep_free_mib=77,
         check_days=30,
         corrections=CorrectionPolicy.ASK,
+        search_text=False,
         commit_copies=2,
         copies_least=3,
         copies_most=5,

@@ -123,3 +123,16 @@ async def test_a_command_keeps_the_same_filters(browser):
         assert run("eva", "Eyes", wrong).exit_code != 0
     assert run("ben").exit_code != 0
     assert "keeps no filters" in run("eva", "Eyes", "--remove").output
+
+
+async def test_all_text_searches_every_attribute_and_shows_why_a_study_matches(browser):
+    page = await send(browser, "/studies", text="Modality:DX OR zand*", all_text="on", where="here")
+    assert listed(page) == "32"
+    assert "<b>ReferringPhysicianName</b> <bdi>&lt;i&gt; <mark>Zander</mark></bdi>" in page
+    page = await send(browser, "/studies", text="StudyDescription:i", all_text="on", modality="OP")
+    assert (listed(page), "&lt;<mark>i</mark>&gt;OP" in page) == ("1", True)
+    page = await send(browser, "/studies", text='<i> "berg', all_text="on")
+    assert (listed(page), "Close the quotes." in page) == ("", True)
+    browser.node.context.archive.text.is_on = False
+    page = await send(browser, "/studies", text="berg", all_text="on")
+    assert "Nord has switched its text index off." in page

@@ -1,0 +1,54 @@
+"""Fills the text index in the background, while the archive is not in use."""
+
+from functools import partial
+
+import trio
+
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.periodic import logged, repeat
+
+LOOK_S = 5.0
+"""Pause between two looks for changes. A study is indexed once it has had none for so long."""
+
+BUSY_S = 10.0
+"""Each step waits so long for other work at most."""
+
+SCRUB_PAUSE = 50
+"""Pause after a scrub, which rewrites the whole index, in durations of it."""
+
+
+class TextIndexing:
+    """The task that keeps the text index of the clinic's archive up to date."""
+
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
+        self._index = context.archive.text
+        self._index.is_on = context.config.config.search_text
+        _, self._quiet = context.archive.transactions
+        """The last transaction at the look before."""
+        self._scrub_s = 0.0
+
+    async def run(self) -> None:
+        if not self._index.is_on:
+            with logged("text_index_not_removed"):  # it would keep values that are erased later
+                await trio.to_thread.run_sync(self._index.remove)
+            return
+        await trio.sleep(LOOK_S)
+        await repeat(self.look, LOOK_S, "text_not_indexed")
+
+    async def look(self) -> None:
+        """Index what has changed, and overwrite what was removed."""
+        index, context = self._index, self._context
+        while not index.is_current:
+            look_s, (_, ended) = trio.current_time() + LOOK_S, context.archive.transactions
+            step, has_worked = partial(index.step, self._quiet, slowly=True), True
+            while has_worked and trio.current_time() < look_s:
+                await context.wait_for_others(BUSY_S)
+                has_worked = await trio.to_thread.run_sync(step, abandon_on_cancel=True)
+            self._quiet = ended
+            if (began_s := trio.current_time()) >= self._scrub_s and await trio.to_thread.run_sync(
+                index.scrub, abandon_on_cancel=True
+            ):
+                self._scrub_s = began_s + SCRUB_PAUSE * (trio.current_time() - began_s)
+            if not has_worked:
+                return
