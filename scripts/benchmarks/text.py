@@ -82,6 +82,7 @@ def _fill(folder: Path, file: Path, draw: random.Random) -> None:
         rows = con.execute("SELECT study, study_uid, changed, instance_count FROM studies")
         studies = rows.fetchall()
     with closing(sqlite3.connect(file)) as con, con:
+        con.execute("PRAGMA cache_size = -200000")
         con.executemany("INSERT INTO studies VALUES (?, ?, ?, ?, x'')", studies)
         for study, uid, _, _ in studies:
             day = f"{draw.randrange(2016, 2026)}{draw.randint(1, 12):02}{draw.randint(1, 28):02}"
@@ -120,4 +121,8 @@ def _stores(context: BenchmarkContext) -> list[Figure]:
                 rates[name].append(count / took_s)
             shutil.rmtree(images)
     how = f"storescu, {count} images of 0.5 MB"
-    return [Figure(f"C-STORE, index {name}", "1/s", tuple(rates[name]), how) for name in rates]
+    ratios = tuple(on / off for on, off in zip(*rates.values(), strict=True))
+    return [
+        *(Figure(f"C-STORE, index {name}", "1/s", tuple(rates[name]), how) for name in rates),
+        Figure("on to off", "×", ratios, "of runs that follow each other"),
+    ]

@@ -8,6 +8,7 @@ of several archives can be merged while they are read.
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
+from typing import Protocol
 
 from meshpacs.archive.index.conditions import (
     DATES,
@@ -22,7 +23,6 @@ from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.reader import StudyStateCache
 from meshpacs.archive.index.sort_keys import sorted_studies
 from meshpacs.archive.index.writer import SEPARATOR
-from meshpacs.archive.text.matches import Matches
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -41,7 +41,7 @@ from meshpacs.limits import MAX_ROWS_PER_HOLDER, MAX_VALUES_PER_KEY, ROWS_PER_PA
 from meshpacs.query.matching import Matcher, search_level, universal
 from meshpacs.query.order import COLUMNS as SORT_COLUMNS
 from meshpacs.query.order import DESCRIPTION, REFERRER, folding_matcher
-from meshpacs.query.query import Order, Query, Row
+from meshpacs.query.query import Order, Query, Row, Snippet
 
 PATIENT_COUNTS = tuple(map(tag_of, (
     "NumberOfPatientRelatedStudies", "NumberOfPatientRelatedSeries",
@@ -157,6 +157,17 @@ class Issuers:
         return found.pop() if len(found) == 1 else ""
 
 
+class TextMatches(Protocol):
+    """The studies that contain a query's text, by their rows; see `text/matches.py`."""
+
+    studies: set[int]
+
+    @property
+    def as_json(self) -> str: ...
+
+    def snippet(self, study: int, study_uid: str) -> Snippet | None: ...
+
+
 class Search:
     """One search, in the state of the index that its connection sees."""
 
@@ -167,7 +178,7 @@ class Search:
         states: StudyStateCache,
         issuers: Issuers,
         withheld: Collection[str] = (),
-        text: Matches | None = None,
+        text: TextMatches | None = None,
     ) -> None:
         """Prepare the search. `withheld` are studies of which the result must say nothing.
 
@@ -276,9 +287,7 @@ class Search:
         other = self._query.level is Level.PATIENT and self._match_level is not Level.PATIENT
         record = self._patient(number) if other else candidate
         kept = {tag: value for tag, value in record.items() if tag in self._tags}
-        found = self._text and self._text.match(number)
-        # The row's number may have been given to another study since the text was searched.
-        snippet = found.place if found and found.study_uid == study[1] else None
+        snippet = None if self._text is None else self._text.snippet(number, study[1])
         return Row(kept, self._study_states(*study), self._origin, snippet)
 
     def _candidates(

@@ -24,7 +24,7 @@ from meshpacs.archive.context import Storage
 from meshpacs.archive.metadata import Metadata
 from meshpacs.archive.text.documents import Document, make_document, pack_document, unpack_document
 from meshpacs.archive.text.matches import OF_STUDY, SERIES_BITS, Matches, TextMatch
-from meshpacs.archive.text.tokens import NAME, TOKENIZER, tokens_of
+from meshpacs.archive.text.tokens import NAME, TOKENIZER, numbers_of, tokens_of
 from meshpacs.dataset.words import split_words
 from meshpacs.disk import disk_fault, disk_faults, open_private
 from meshpacs.errors import MeshError, Unavailable
@@ -33,7 +33,7 @@ from meshpacs.query.text import parse_text
 
 FILE = "text.sqlite"
 
-VERSION = 1
+VERSION = 2
 """Changes with the schema, the documents and their tokens."""
 
 SCHEMA = f"""
@@ -52,7 +52,7 @@ CREATE TABLE series (
 CREATE TABLE documents (document INTEGER PRIMARY KEY, packed BLOB NOT NULL);
 CREATE TABLE unscrubbed (one INTEGER PRIMARY KEY);
 CREATE VIRTUAL TABLE tokens USING fts5(text, content='', columnsize=0, tokenize="{TOKENIZER}");
-CREATE VIRTUAL TABLE places USING fts5vocab(tokens, instance);
+CREATE TABLE numbers (tag, document, number, PRIMARY KEY (tag, document, number)) WITHOUT ROWID;
 """
 
 FREQUENT_PATIENTS = 10
@@ -403,13 +403,18 @@ def add_document(
     con.execute("INSERT INTO series VALUES (?, ?, ?)", (document, series_uid, instances))
     con.execute("INSERT INTO documents VALUES (?, ?)", (document, pack_document(values)))
     con.execute("INSERT INTO tokens (rowid, text) VALUES (?, ?)", (document, tokens_of(values)))
+    numbers = ((tag, document, number) for tag, number in numbers_of(values))
+    con.executemany("INSERT OR IGNORE INTO numbers VALUES (?, ?, ?)", numbers)
 
 
 def _remove_document(con: sqlite3.Connection, document: int) -> None:
     query = "DELETE FROM documents WHERE document = ? RETURNING packed"
     ((packed,),) = con.execute(query, (document,)).fetchall()
+    values = unpack_document(packed)
     con.execute("DELETE FROM series WHERE document = ?", (document,))
+    tags = ((tag, document) for tag, _, _ in values)
+    con.executemany("DELETE FROM numbers WHERE tag = ? AND document = ?", tags)
     con.execute(
         "INSERT INTO tokens (tokens, rowid, text) VALUES ('delete', ?, ?)",
-        (document, tokens_of(unpack_document(packed))),
+        (document, tokens_of(values)),
     )

@@ -18,12 +18,18 @@ import msgspec
 from meshpacs.archive.text.documents import unpack_document
 from meshpacs.archive.text.tokens import phrases_of, ranges_of, snippets_of
 from meshpacs.query.query import Snippet
-from meshpacs.query.text import AllOf, Not, Term, TextQuery, terms_of
+from meshpacs.query.text import AnyOf, Not, Term, TextQuery, terms_of
 
 SERIES_BITS = 20
 """A document's number is that of its study's row in the archive's index, followed by these bits."""
 
 OF_STUDY = f"document BETWEEN ?1 << {SERIES_BITS} AND (?1 + 1 << {SERIES_BITS}) - 1"
+
+_IN_RANGE = "document FROM numbers WHERE tag = ?1 AND number BETWEEN ?2 AND ?3"
+_IN_RANGE_OF_STUDIES = (
+    "document FROM json_each(?4) CROSS JOIN numbers WHERE tag = ?1 AND number BETWEEN ?2 AND ?3"
+    f" AND document BETWEEN value << {SERIES_BITS} AND (value + 1 << {SERIES_BITS}) - 1"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,38 +66,38 @@ class Matches:
         self._con = con
         self._faults = faults
         self._query = query
-        self._documents = {term: self._find(term) for term in dict.fromkeys(terms_of(query))}
-        # Sets of documents would take longer, as the low bits of their numbers are alike.
+        self._documents: dict[Term, list[int]] = {term: [] for term in terms_of(query)}
+        """Those of each term that were found. Sets would be slow, as the low bits are alike."""
         self._sorted = cache(lambda term: sorted(self._documents[term]))
         wanted = terms_of(query, negated=False)
         self._shown = sorted(wanted, key=lambda term: (term.tag is not None, not term.words))
         """The terms for a snippet, the least obvious first."""
-        found = _evaluate(
-            query,
-            lambda term: map(rshift, self._documents[term], repeat(SERIES_BITS)),
-            lambda: self._numbers("study FROM studies"),
-        )
+        found = _evaluate(query, self._find, partial(self._numbers, "study FROM studies"))
         self.studies = {*found}.difference(outdated)
         """Numbers of rows in the archive's index."""
 
-    def _numbers(self, source: str, *values: str) -> list[int]:
+    def _numbers(self, source: str, *values: object) -> list[int]:
         # One text is read five times as fast as a row for each number.
         column, _, rest = source.partition(" ")
         (text,) = self._con.execute(f"SELECT json_group_array({column}) {rest}", values).fetchone()
         return msgspec.json.decode(text, type=list[int])
 
-    def _find(self, term: Term) -> list[int]:
-        found = list[int]()
+    def _find(self, term: Term, within: set[int] | None) -> Iterable[int]:
+        """The studies of a term; those that are not `within` may be missing."""
+        found = self._documents[term]
         if phrases := phrases_of(term):
-            found = self._numbers("rowid FROM tokens WHERE tokens MATCH ?", phrases)
+            found += self._numbers("rowid FROM tokens WHERE tokens MATCH ?", phrases)
         for bounds in ranges_of(term):
-            found += self._numbers("doc FROM places WHERE term >= ? AND term <= ?", *bounds)
-        return found
+            if within is None:
+                found += self._numbers(_IN_RANGE, term.tag, *bounds)
+            else:
+                found += self._numbers(_IN_RANGE_OF_STUDIES, term.tag, *bounds, _json(within))
+        return map(rshift, found, repeat(SERIES_BITS))
 
     @cached_property
     def as_json(self) -> str:
         """The studies, for SQLite's `json_each`."""
-        return msgspec.json.encode(sorted(self.studies)).decode()
+        return _json(self.studies)
 
     def study_uids(self) -> dict[int, str]:
         query = "SELECT study, study_uid FROM json_each(?) CROSS JOIN studies ON study = value"
@@ -104,7 +110,7 @@ class Matches:
     def series_uids(self) -> set[str]:
         """Of each study the series that match by themselves; else those with a term; else all."""
         everything = partial(self._numbers, "document FROM series")
-        alone = {*_evaluate(self._query, self._documents.__getitem__, everything)}
+        alone = {*_evaluate(self._query, lambda term, _: self._documents[term], everything)}
         partly = set[int]().union(*(self._documents[term] for term in self._shown))
         return {
             series[document]
@@ -112,12 +118,14 @@ class Matches:
             for document in alone.intersection(series) or partly.intersection(series) or series
         }
 
+    def snippet(self, study: int, study_uid: str) -> Snippet | None:
+        """The snippet for a row of the archive's index, which may be another study's by now."""
+        with self._faults():
+            found = self.match(study)
+        return found.place if found.study_uid == study_uid else None
+
     def match(self, study: int) -> TextMatch:
         """Why one of the studies matches."""
-        with self._faults():
-            return self._match(study)
-
-    def _match(self, study: int) -> TextMatch:
         query = "SELECT study_uid FROM studies WHERE study = ?"
         (study_uid,) = self._con.execute(query, (study,)).fetchone()
         series, query = self._series(study), "SELECT packed FROM documents WHERE document = ?"
@@ -131,12 +139,26 @@ class Matches:
         return TextMatch(study_uid)
 
 
+def _json(numbers: set[int]) -> str:
+    return msgspec.json.encode(sorted(numbers)).decode()
+
+
 def _evaluate(
-    query: TextQuery, find: Callable[[Term], Iterable[int]], everything: Callable[[], list[int]]
+    query: TextQuery,
+    find: Callable[[Term, set[int] | None], Iterable[int]],
+    everything: Callable[[], list[int]],
+    within: set[int] | None = None,
 ) -> Iterable[int]:
+    """The matches. With `within`, the result is right only for those numbers."""
     if isinstance(query, Term):
-        return find(query)
+        return find(query, within)
     if isinstance(query, Not):
-        return {*everything()}.difference(_evaluate(query.part, find, everything))
-    first, *others = (_evaluate(part, find, everything) for part in query.parts)
-    return {*first}.intersection(*others) if isinstance(query, AllOf) else {*first}.union(*others)
+        others = {*everything()} if within is None else within
+        return others.difference(_evaluate(query.part, find, everything, within))
+    if isinstance(query, AnyOf):
+        return set[int]().union(*(_evaluate(p, find, everything, within) for p in query.parts))
+    # Words first: they leave few studies in which numbers must be looked up.
+    for part in sorted(query.parts, key=lambda part: any(map(ranges_of, terms_of(part)))):
+        found = _evaluate(part, find, everything, within)
+        within = {*found} if within is None else within.intersection(found)
+    return within or ()

@@ -1,17 +1,19 @@
-"""The tokens that FTS5 gets for a document, and those that a term looks for.
+"""The tokens and numbers under which a document is indexed, and those that a term looks for.
 
 Words are split here, as FTS5's tokenizers neither fold `ß` and `ł` nor split Japanese. Each word is
 a token by itself, and once more after its attribute's tag. A sign tells the other tokens apart:
 
-    _00081030_lung   a word in an attribute     @00080020_20260131   a date or time
-    =1.2.840.1       a UID, which is one word   #00180050_c000…      a number, sortable as text
-    ^meier           a word of a person's name  _                    the end of a value
+    _00081030_lung   a word in an attribute     =1.2.840.1   a UID, which is one word
+    ^meier           a word of a person's name  _            the end of a value
+
+Numbers, dates and times are in a table of their own. As tokens, a range would read all its series,
+also if a word has left few of them: 278 ms for a combined query in 200,000 series (measured).
 """
 
 import re
-import struct
 from collections.abc import Iterator
 from functools import lru_cache
+from typing import Any
 
 from meshpacs.archive.text.documents import Document, Kind
 from meshpacs.dataset.person_names import spellings
@@ -19,8 +21,11 @@ from meshpacs.dataset.words import split_words, word_spans
 from meshpacs.query.query import Snippet
 from meshpacs.query.text import Term, attribute_name, moment_in, number_in
 
-TOKENIZER = "ascii tokenchars '_=^@#.'"
+TOKENIZER = "ascii tokenchars '_=^.'"
 NAME = "^"
+
+Sortable = float | str
+"""A number, or the digits of a date or time. SQLite sorts all numbers before all texts."""
 
 AROUND = 50
 """Characters of a snippet before and after the match."""
@@ -34,6 +39,7 @@ def tokens_of(document: Document) -> str:
     return " ".join(
         (_cached_tokens if len(value) <= 64 else _tokens)(tag, kind, value)
         for tag, kind, values in document
+        if kind not in _WITHOUT_WORDS
         for value in values
     )
 
@@ -42,10 +48,8 @@ def _tokens(tag: int, kind: Kind, value: str) -> str:
     if kind is Kind.UID:
         uid = ".".join(split_words(value))
         return f"={uid} ={tag:08x}_{uid}"
-    tokens = [_sortable(tag, kind, value)]
-    if kind not in _WITHOUT_WORDS:
-        words = split_words(value)
-        tokens += [*words, "_", *(f"_{tag:08x}_{word}" for word in words), "_"]
+    words = split_words(value)
+    tokens = [*words, "_", *(f"_{tag:08x}_{word}" for word in words), "_"]
     if kind is Kind.NAME:
         tokens += [NAME + word for each in sorted(spellings(value)) for word in split_words(each)]
     return " ".join(tokens)
@@ -54,20 +58,20 @@ def _tokens(tag: int, kind: Kind, value: str) -> str:
 _cached_tokens = lru_cache(maxsize=4096)(_tokens)
 
 
-def _sortable(tag: int, kind: Kind, value: str) -> str:
-    """The token by which ranges find a value; empty for text."""
+def numbers_of(document: Document) -> Iterator[tuple[int, Sortable]]:
+    """Tag and value of each number, date and time."""
+    for tag, kind, values in document:
+        if kind in (Kind.NUMBER, Kind.DATE, Kind.TIME):
+            yield from ((tag, _sortable(kind, value)) for value in values)
+
+
+@lru_cache(maxsize=4096)
+def _sortable(kind: Kind, value: str) -> Sortable:
     if kind is Kind.NUMBER:
-        return _number(tag, number_in(value) or 0)
-    if kind in (Kind.DATE, Kind.TIME):
-        digits = re.sub(r"\D", "", value if kind is Kind.DATE else re.split("[.+-]", value)[0])
-        return f"@{tag:08x}_{digits:0<14}"
-    return ""
-
-
-def _number(tag: int, number: float) -> str:
-    """IEEE 754 numbers sort like their bits, once the sign and negative ones are inverted."""
-    (bits,) = struct.unpack(">Q", struct.pack(">d", number + 0.0))
-    return f"#{tag:08x}_{bits ^ (2**64 - 1 if bits >> 63 else 2**63):016x}"
+        return number_in(value) or 0.0
+    if kind is Kind.DATE:
+        return re.sub(r"\D", "", value)
+    return re.sub(r"\D", "", re.split("[.+-]", value)[0]).ljust(14, "0")
 
 
 def phrases_of(term: Term) -> str:
@@ -81,19 +85,19 @@ def phrases_of(term: Term) -> str:
     return " OR ".join(f'"{phrase}"{end}' for phrase in phrases)
 
 
-@lru_cache(maxsize=64)
-def ranges_of(term: Term) -> tuple[tuple[str, str], ...]:
-    """The first and last token of the numbers, and of the dates or times, that a term can mean."""
+def ranges_of(term: Term) -> list[tuple[Sortable, Sortable]]:
+    """The first and last of the numbers, and of the dates or times, that a term can mean."""
+    ranges: list[tuple[Sortable, Sortable]] = []
     if term.tag is None or term.is_prefix:
-        return ()
-    low, high, ranges = term.low or term.typed, term.high or term.typed, []
+        return ranges
+    low, high = term.low or term.typed, term.high or term.typed
     least, most = number_in(low or "-1e999"), number_in(high or "1e999")
     if least is not None and most is not None:
-        ranges.append((_number(term.tag, least), _number(term.tag, most)))
+        ranges.append((least, most))
     first, last = low and moment_in(low), high and moment_in(high)
     if first is not None and last is not None:
-        ranges.append((f"@{term.tag:08x}_{first}", f"@{term.tag:08x}_{last}~"))
-    return tuple(ranges)
+        ranges.append((first, last + "~"))
+    return ranges
 
 
 def snippets_of(document: Document, term: Term) -> Iterator[Snippet]:
@@ -102,10 +106,15 @@ def snippets_of(document: Document, term: Term) -> Iterator[Snippet]:
     for tag, kind, values in document:
         if term.tag is None or term.tag == tag:
             for value in values:
-                if ranges and any(a <= _sortable(tag, kind, value) <= b for a, b in ranges):
+                if ranges and any(_is_within(kind, value, *each) for each in ranges):
                     yield _snippet(tag, value, 0, len(value))
                 elif span := _span(term, kind, value):
                     yield _snippet(tag, value, *span)
+
+
+def _is_within(kind: Kind, value: str, low: Any, high: Any) -> bool:
+    kinds = (Kind.DATE, Kind.TIME) if isinstance(low, str) else (Kind.NUMBER,)
+    return kind in kinds and bool(low <= _sortable(kind, value) <= high)
 
 
 def _span(term: Term, kind: Kind, value: str) -> tuple[int, int] | None:

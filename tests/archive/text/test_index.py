@@ -138,7 +138,7 @@ def test_a_removed_value_is_not_found_at_once_and_leaves_the_file(
 ) -> None:
     fill(archive)
     take(archive, file_of("3.1.1"))
-    take(archive, file_of("3.1.2", PatientName="Xylophon"))
+    take(archive, file_of("3.1.2", PatientName="Xylophon", PatientBirthDate="19310417"))
     archive.text.catch_up()
     assert found(archive, "xylophon") == [3]
     assert b"ylophon" in index_bytes(archive)
@@ -149,6 +149,7 @@ def test_a_removed_value_is_not_found_at_once_and_leaves_the_file(
     archive.text.catch_up()
     assert found(archive, "xylophon") == []
     assert b"ylophon" not in index_bytes(archive)
+    assert (b"19310417" in index_bytes(archive)) == (how == "corrected")
     assert found(archive, "P3") == ([3] if how in ("rejected", "corrected") else [])
     assert found(archive, "right") == ([3] if how == "corrected" else [])
 
