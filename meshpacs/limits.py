@@ -269,6 +269,9 @@ MAX_MASKS = 200
 OCR_BYTES = 512 * MIB
 """A process that finds text may use as much memory as one that decodes pixels of this size."""
 
+EXPORT_REVIEW_S = 7 * 86_400
+"""How long the review of a de-identified export is kept after its last change."""
+
 MAX_EXPORT_INSTANCES = 200_000
 """One export. Its DICOMDIR is in memory, with 300 bytes for each."""
 MAX_EXPORT_CONVERTED_BYTES = 64 * MIB

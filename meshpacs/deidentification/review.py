@@ -216,9 +216,8 @@ class Review:
         """
         assert plan.series.why is None
         series, (syntax, data) = plan.series, await read(name)
-        is_checked = series.is_searched or series.is_looked_at
         job = Cleaning(
-            syntax, self._workers.codec, key, patient, plan.ticked, series.masks, is_checked
+            syntax, self._workers.codec, key, patient, plan.ticked, series.masks, series.is_checked
         )
         return await self._workers.pool.run(job, data)
 

@@ -41,6 +41,11 @@ class SeriesView:
     why: Why | None
     """Set if it is left out."""
 
+    @property
+    def is_checked(self) -> bool:
+        """Whether OCR or a person has looked for text."""
+        return self.is_searched or self.is_looked_at
+
 
 @dataclass(frozen=True, slots=True)
 class LeftOutView:

@@ -235,7 +235,7 @@ class _Basics:
         self.decoders = DecoderPool()
         self.transcoder = Transcoder(self.decoders)
         self.gate = Gate(context.executor, self.transcoder, self.audit, context.names)
-        self.reviews = Reviews(context, self.gate, self.audit)
+        self.reviews = Reviews(context, self.gate, self.audit, lambda: network.nursery)
         self.sources = MemberSources(self.gate, archive, manifests, self.exchange.catch_up)
         self.bulk_server = BulkServer(
             roster.members, connections.report_fault, self.sources.open, context.requests.handlers
@@ -344,7 +344,9 @@ class _Features:
             gate=base.gate,
             retrievals=retrievals,
             reviews=base.reviews,
-            exports=Exports(context, base.gate, retrievals, patients, base.transcoder),
+            exports=Exports(
+                context, base.gate, retrievals, patients, base.transcoder, base.reviews
+            ),
             attachments=Attachments(
                 finder, patients, base.gate, base.ownership, base.manifests, base.transcoder, audit
             ),
@@ -415,7 +417,7 @@ class _Features:
             self._text_indexing.run,
             ImageChecks(context, base.fetcher).run, partial(keep_last_heard, context),
             service.access_changes.run, self._restored.run, service.backup_schedule.run,
-            base.reviews.forget_absent,
+            base.reviews.forget_absent, service.exports.discard_old_reviews,
             partial(recover_manifests, context, base.services, base.exchange, decided.erasures),
         )  # fmt: skip
 

@@ -5,6 +5,7 @@ from functools import partial
 
 import msgspec
 from starlette.requests import Request
+from starlette.responses import JSONResponse
 from starlette.types import ASGIApp
 
 from meshpacs.errors import LocalFault
@@ -22,6 +23,8 @@ class MediumBody(Body):
     studies: tuple[str, ...] = ()
     patient: str = ""
     """Instead of studies: a Patient ID."""
+    review: str = ""
+    """Instead of both: the name of a review, whose studies are exported de-identified."""
     language: str = "en"
     """That of `index.html`."""
 
@@ -32,6 +35,7 @@ def file_endpoints(
     """Method, path and function of each request."""
     return (
         ("POST", "/v1/export/medium", partial(_export, node)),
+        ("POST", "/v1/export/review", partial(_review, node)),
         ("POST", "/v1/attach", partial(_attach, node)),
     )
 
@@ -43,14 +47,26 @@ async def _export(node: NodeService, request: Request) -> ASGIApp:
         raise LocalFault(
             f"There are no texts in {body.language!r}.", f"Use {' or '.join(languages())}."
         )
-    medium = await node.exports.for_patient(body.studies, body.patient)
+    exports = node.exports
+    medium = await (
+        exports.deidentified(body.review)
+        if body.review
+        else exports.for_patient(body.studies, body.patient)
+    )
+    write_index = index_writer(node, texts_in(body.language), is_deidentified=bool(body.review))
 
     async def work(send: Write) -> None:
         async with tar_stream(send) as new_file:
-            view = await medium.write(new_file, index_writer(node, texts_in(body.language)))
+            view = await medium.write(new_file, write_index)
             await add_file(new_file, "result.json", msgspec.json.encode(to_json(view)))
 
     return FileStream(work, "application/x-tar", "export.tar")
+
+
+async def _review(node: NodeService, request: Request) -> ASGIApp:
+    """Fetch studies, and begin or continue the review of their de-identified export."""
+    body = await read_json(request, MediumBody)
+    return JSONResponse({"name": await node.exports.review(body.studies, body.patient)})
 
 
 async def _attach(node: NodeService, request: Request) -> ASGIApp:

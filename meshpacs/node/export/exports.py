@@ -1,19 +1,31 @@
 """`Exports`: selects the studies of an export, fetches them, and opens them at the gate."""
 
+import hashlib
+import secrets
+import time
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
-from meshpacs.errors import LocalFault, Unavailable
+from meshpacs.deidentification.pseudonyms import KEY_BYTES
+from meshpacs.deidentification.views import ReviewView
+from meshpacs.errors import LocalFault, MeshError, Unavailable
 from meshpacs.fetch_results import FetchDone
-from meshpacs.limits import MAX_EXPORT_INSTANCES
+from meshpacs.limits import EXPORT_REVIEW_S, MAX_EXPORT_INSTANCES
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.export.deidentified import DeidentifiedMedium
 from meshpacs.node.export.medium import Medium, SelectedStudy
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor, LocalUser, Recipient, noted_as
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.patients.identity import Patients, parse_patient_id
+from meshpacs.node.reviews.reviews import INTERRUPTED, Reviews, Subject, no_review
+from meshpacs.patient_id import PatientId
 from meshpacs.query.query import Query, Status
 from meshpacs.transcoding.worker_pool import Transcoder
+
+REVIEW = "export-"
+"""Begins the name of an export's review."""
 
 
 class Exports:
@@ -26,12 +38,14 @@ class Exports:
         retrievals: Retrievals,
         patients: Patients,
         transcoder: Transcoder,
+        reviews: Reviews,
     ) -> None:
         self._context = context
         self._gate = gate
         self._retrievals = retrievals
         self._patients = patients
         self._transcoder = transcoder
+        self._reviews = reviews
 
     async def for_patient(self, study_uids: Sequence[str], patient_id: str = "") -> Medium:
         """Export some studies of one patient, or all with a Patient ID, from any clinic.
@@ -40,6 +54,65 @@ class Exports:
             LocalFault: the studies are of several patients, or there are none or too many.
             Unavailable: one cannot be fetched.
         """
+        missing, unheard = await self._fetch(study_uids, patient_id)
+        with noted_as("for the patient"):
+            selected = [await self._open(LocalUser(), uid, (), missing[uid]) for uid in missing]
+        return self._medium(selected, unheard)
+
+    async def review(self, study_uids: Sequence[str], patient_id: str = "") -> str:
+        """Begin the review for a de-identified export, and return its name. See `for_patient`.
+
+        The same studies continue their review, and keep its pseudonym, until it expires.
+        """
+        missing, _ = await self._fetch(study_uids, patient_id)
+        await self.discard_old_reviews()
+        name = REVIEW + hashlib.sha256(" ".join(sorted(missing)).encode()).hexdigest()[:16]
+        key = secrets.token_bytes(KEY_BYTES)
+        if await self._reviews.role(name):
+            key, _ = await self._reviews.subjects(name)
+        subjects = [Subject(uid, PatientId(name, "")) for uid in missing]
+        await self._reviews.start(name, key, subjects, LocalUser(), "staff")
+        return name
+
+    async def continued_review(self, name: str) -> ReviewView:
+        """The review of an export. It goes on if its preparation has stopped."""
+        view = await self._reviews.view(_own(name))
+        if view.fault == INTERRUPTED:
+            key, subjects = await self._reviews.subjects(name)
+            await self._reviews.start(name, key, subjects, LocalUser(), "staff")
+            return await self._reviews.view(name)
+        return view
+
+    async def deidentified(self, name: str) -> DeidentifiedMedium:
+        """Export what a review lets leave.
+
+        Raises:
+            LocalFault: that is nothing.
+        """
+        view = await self._reviews.view(_own(name))
+        if not view.instances:
+            raise LocalFault("The review lets no instance leave.", "Look at the review again.")
+        _, subjects = await self._reviews.subjects(name)
+        missing, unheard = await self._fetch([each.study_uid for each in subjects])
+        return DeidentifiedMedium(
+            self._reviews, self._transcoder, name, view, missing, sorted(unheard)
+        )
+
+    async def discard_review(self, name: str) -> None:
+        """Delete the review of an export, with its key."""
+        await self._reviews.discard(_own(name))
+
+    async def discard_old_reviews(self) -> None:
+        """Delete the reviews of exports that nobody has changed for `EXPORT_REVIEW_S`."""
+        with suppress(MeshError):
+            for name, changed in (await self._reviews.changed_at()).items():
+                if name.startswith(REVIEW) and changed < time.time() - EXPORT_REVIEW_S:
+                    await self._reviews.discard(name)
+
+    async def _fetch(
+        self, study_uids: Sequence[str], patient_id: str = ""
+    ) -> tuple[dict[str, int], set[str]]:
+        """Returns the missing instances of each study, and the clinics that may have more."""
         if bool(study_uids) == bool(patient_id):
             raise LocalFault("Nothing is selected to export.", "Name studies, or else a patient.")
         unheard: set[str] = set()
@@ -60,9 +133,7 @@ class Exports:
                         missing[study_uid] = event.missing_total
                         unheard |= {event.names[node] for node in event.unheard}
             await self._check_one_patient(study_uid)
-        with noted_as("for the patient"):
-            selected = [await self._open(LocalUser(), uid, (), missing[uid]) for uid in missing]
-        return self._medium(selected, unheard)
+        return missing, unheard
 
     async def for_link(self, study_uid: str, series: Collection[str]) -> Medium:
         """Export a study as this archive has it, or some series, for the visitor of a link."""
@@ -108,3 +179,10 @@ class Exports:
                 "Export fewer studies at a time.",
             )
         return Medium(self._context, self._transcoder.renderable, selected, sorted(unheard))
+
+
+def _own(name: str) -> str:
+    """The reviews of other features are not exported."""
+    if not name.startswith(REVIEW):
+        raise no_review()
+    return name

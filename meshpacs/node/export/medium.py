@@ -186,10 +186,10 @@ class Medium:
                 view.documents.append(f"{folder}/DO{len(view.documents) + 1:06}.PDF")
                 await add_file(new_file, view.documents[-1], pdf)
         images = [each for each in instances if _number(each.document, "Rows")]
-        view.frames = sum(_frames(each.document) for each in images)
-        for image in (images[i] for i in _spread(len(images), MAX_EXPORT_PICTURES)):
+        view.frames = sum(frames_of(each.document) for each in images)
+        for image in (images[i] for i in spread(len(images), MAX_EXPORT_PICTURES)):
             is_clip = len(images) > 1 or image.entry.modality == "US"
-            for frame in _spread(_frames(image.document), 1 if is_clip else MAX_EXPORT_PICTURES):
+            for frame in spread(frames_of(image.document), 1 if is_clip else MAX_EXPORT_PICTURES):
                 if picture := await self._picture(study, image, frame + 1):
                     view.pictures.append(f"{folder}/IM{len(view.pictures) + 1:06}.JPG")
                     await add_file(new_file, view.pictures[-1], picture)
@@ -199,14 +199,18 @@ class Medium:
         """A JPEG file; None if it cannot be rendered. The index says how many there are."""
         if image.entry.transfer_syntax not in self._renderable:
             return None
-        is_large = max(_number(image.document, each) for each in ("Rows", "Columns")) > PICTURE_SIDE
-        viewport = (PICTURE_SIDE, PICTURE_SIDE) if is_large else None
-        rendering = Rendering(frames=(frame,), viewport=viewport, quality=PICTURE_QUALITY)
         with suppress(MeshError):
             async with study.frames(image.entry) as frames:
                 if frame <= frames.count:
-                    return (await frames.rendered(rendering))[0]
+                    return (await frames.rendered(rendering_of(image.document, frame)))[0]
         return None
+
+
+def rendering_of(document: Json, frame: int, source: str = "") -> Rendering:
+    """How a frame of an image becomes a picture for `index.html`."""
+    is_large = max(_number(document, each) for each in ("Rows", "Columns")) > PICTURE_SIDE
+    viewport = (PICTURE_SIDE, PICTURE_SIDE) if is_large else None
+    return Rendering(source, frames=(frame,), viewport=viewport, quality=PICTURE_QUALITY)
 
 
 async def _document(study: OpenStudy, entry: InstanceEntry) -> bytes:
@@ -258,11 +262,11 @@ def _number(document: Json, keyword: str) -> int:
     return int(text) if text.isascii() and text.isdigit() and len(text) <= 12 else 0
 
 
-def _frames(document: Json) -> int:
+def frames_of(document: Json) -> int:
     return max(_number(document, "NumberOfFrames"), 1)
 
 
-def _spread(count: int, most: int) -> list[int]:
+def spread(count: int, most: int) -> list[int]:
     """Up to `most` indexes below `count`, each in the middle of its part."""
     parts = min(count, most)
     return [(2 * part + 1) * count // (2 * parts) for part in range(parts)]

@@ -10,12 +10,13 @@ import shutil
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from sqlite3 import Connection
 from typing import get_args
 
 import msgspec
+import structlog
 import trio
 
 from meshpacs.dataset.character_sets import default_codec
@@ -32,6 +33,10 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.outgoing.gate import Gate, OpenStudy, Recipient, Withheld, noted_as
 from meshpacs.patient_id import PatientId
+
+log = structlog.get_logger()
+
+INTERRUPTED = "The preparation was interrupted. Prepare it again."
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,199}")
 
@@ -52,7 +57,10 @@ class Subject:
 class Reviews:
     """The reviews of a node, by their names."""
 
-    def __init__(self, context: NodeContext, gate: Gate, audit: AuditLog) -> None:
+    def __init__(
+        self, context: NodeContext, gate: Gate, audit: AuditLog, nursery: Callable[[], trio.Nursery]
+    ) -> None:
+        self._nursery = nursery
         self._context = context
         self._gate = gate
         self._audit = audit
@@ -71,6 +79,8 @@ class Reviews:
         subjects: Sequence[Subject],
         to: Recipient,
         role: str = "administrator",
+        *,
+        on_begun: Callable[[], None] = lambda: None,
     ) -> None:
         """Inspect studies, which replace the earlier ones of this review. Decisions stay.
 
@@ -92,6 +102,7 @@ class Reviews:
                         "kind": type(to).__name__,
                     }
                     await review.do(partial(_begin, subjects, settings))
+                    on_begun()
                     await self._inspect(review, subjects, to)
         except MeshError as error:
             with suppress(MeshError):
@@ -99,6 +110,31 @@ class Reviews:
             raise
         finally:
             self._preparing[name].discard(scope)
+
+    async def start(
+        self,
+        name: str,
+        key: bytes,
+        subjects: Sequence[Subject],
+        to: Recipient,
+        role: str = "administrator",
+    ) -> None:
+        """Run `prepare` in the background. Returns once the review shows its progress."""
+        begun, faults = trio.Event(), list[MeshError]()
+
+        async def prepare() -> None:
+            try:
+                await self.prepare(name, key, subjects, to, role, on_begun=begun.set)
+            except MeshError as error:
+                faults.append(error)
+            except Exception:
+                log.exception("review_failed")
+            begun.set()
+
+        self._nursery().start_soon(prepare)
+        await begun.wait()
+        if faults:
+            raise faults[0]
 
     async def _inspect(self, review: Review, subjects: Sequence[Subject], to: Recipient) -> None:
         executor = self._context.executor
@@ -160,7 +196,15 @@ class Reviews:
 
     async def get(self, name: str) -> ReviewView | None:
         """The review; None if there is none."""
-        return await self._review(name).view() if await self.role(name) else None
+        return await self.view(name) if await self.role(name) else None
+
+    async def view(self, name: str) -> ReviewView:
+        """The review. Raises `LocalFault` if there is none."""
+        was_preparing = self.is_preparing(name)
+        view = await (await self._existing(name)).view()
+        if view.is_ready or view.fault or was_preparing or self.is_preparing(name):
+            return view
+        return replace(view, fault=INTERRUPTED)
 
     async def role(self, name: str) -> str | None:
         """The least role that may see a review; None if there is none."""
@@ -286,16 +330,17 @@ class Reviews:
 
     def _review(self, name: str) -> Review:
         if not NAME.fullmatch(name):
-            raise _no_review()
+            raise no_review()
         return self._open.setdefault(name, Review(self._folder / name, self._workers))
 
     async def _existing(self, name: str) -> Review:
         if not await self.role(name):
-            raise _no_review()
+            raise no_review()
         return self._review(name)
 
 
-def _no_review() -> LocalFault:
+def no_review() -> LocalFault:
+    """The refusal of a name."""
     return LocalFault("There is no such review.", "Prepare it again.")
 
 

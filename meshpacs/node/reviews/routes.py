@@ -4,7 +4,6 @@ import base64
 from typing import Protocol
 
 from meshpacs.deidentification.views import Decisions, ReviewView
-from meshpacs.errors import LocalFault
 from meshpacs.node.core.routes import Body, Parameters, Routes
 from meshpacs.node.reviews.reviews import Reviews
 
@@ -28,21 +27,15 @@ class PictureBody(Body):
 ROUTES = Routes[Node]()
 
 
-async def _view(node: Node, name: str) -> ReviewView:
-    if (view := await node.reviews.get(name)) is None:
-        raise LocalFault("There is no such review.", "Prepare it again.")
-    return view
-
-
 @ROUTES.get("/v1/reviews/show")
 async def _show(node: Node, parameters: Parameters) -> ReviewView:
-    return await _view(node, parameters.get("name", ""))
+    return await node.reviews.view(parameters.get("name", ""))
 
 
 @ROUTES.post("/v1/reviews/decide", DecideBody)
 async def _decide(node: Node, body: DecideBody) -> ReviewView:
     await node.reviews.decide(body.name, body.decisions)
-    return await _view(node, body.name)
+    return await node.reviews.view(body.name)
 
 
 @ROUTES.post("/v1/reviews/picture", PictureBody)

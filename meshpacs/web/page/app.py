@@ -25,6 +25,7 @@ from meshpacs.web.page.modalities import ModalityViews
 from meshpacs.web.page.patient_correction import PatientCorrectionViews
 from meshpacs.web.page.patients import PatientViews
 from meshpacs.web.page.privacy import PrivacyViews
+from meshpacs.web.page.review import ReviewViews
 from meshpacs.web.page.scheduled import ScheduledViews
 from meshpacs.web.page.settings import SettingViews
 from meshpacs.web.page.settings_forms import SettingsForms
@@ -47,7 +48,7 @@ def page_app(
     parts = (
         SignIn, Studies, Images, Transfers, Upload, PatientViews, ImageDisplay, MeshViews,
         ModalityViews, ConflictViews, SettingViews, PatientCorrectionViews,
-        ViewerTools, ExportViews, AttachViews,
+        ViewerTools, ExportViews, AttachViews, ReviewViews,
         SettingsForms, PrivacyViews, AuditViews, MemberViews,
         TimelineViews, ScheduledViews,
     )  # fmt: skip

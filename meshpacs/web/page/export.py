@@ -12,6 +12,7 @@ from starlette.types import ASGIApp
 from meshpacs.dataset.attributes import PATIENT_NAME, STUDY_INSTANCE_UID, first_text
 from meshpacs.dataset.dicom_json import readable
 from meshpacs.dataset.person_names import readable_names
+from meshpacs.node.export.deidentified import DeidentifiedMedium
 from meshpacs.node.export.medium import Medium, WriteIndex
 from meshpacs.node.export.packing import Write, zip_stream
 from meshpacs.node.export.views import ExportedStudy
@@ -21,7 +22,7 @@ from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.admin_json import FileStream
 from meshpacs.web.page.stacks import text
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import TEMPLATES, PageWriter, View, texts_of
+from meshpacs.web.page.view_base import TEMPLATES, PageWriter, View, read_form, redirect, texts_of
 from meshpacs.web.users import UserRole
 
 
@@ -34,7 +35,12 @@ class ExportViews:
 
     def views(self) -> tuple[View, ...]:
         path, role = "/export/{study}", UserRole.STAFF
-        return View(path, self.show, role=role), View(path, self.export, "POST", role)
+        return (
+            View(path, self.show, role=role),
+            View(path, self.export, "POST", role),
+            View("/export/review/{name}", self.review, role=role),
+            View("/export/review/{name}", self.export_reviewed, "POST", role),
+        )
 
     async def show(self, request: Request) -> Response:
         return await self._page(request, none_chosen=False)
@@ -68,28 +74,57 @@ class ExportViews:
         chosen = [value for name, value in fields if name == "study"]
         if not chosen:
             return await self._page(request, none_chosen=True)
+        if "deidentify" in dict(fields):
+            return redirect(request, f"/export/review/{await self._node.exports.review(chosen)}")
         medium = await self._node.exports.for_patient(chosen)
         return zip_download(self._node, medium, texts_of(request), datetime.now(UTC))
 
+    async def review(self, request: Request) -> Response:
+        name = request.path_params["name"]
+        view = await self._node.exports.continued_review(name)
+        return self._writer.page(request, "export_review.html", name=name, view=view)
 
-def zip_download(node: NodeService, medium: Medium, texts: Texts, made: datetime) -> ASGIApp:
+    async def export_reviewed(self, request: Request) -> ASGIApp:
+        name = request.path_params["name"]
+        if "discard" in await read_form(request):
+            await self._node.exports.discard_review(name)
+            return redirect(request, "/studies")
+        medium = await self._node.exports.deidentified(name)
+        return zip_download(self._node, medium, texts_of(request), datetime.now(UTC))
+
+
+def zip_download(
+    node: NodeService, medium: Medium | DeidentifiedMedium, texts: Texts, made: datetime
+) -> ASGIApp:
     """An export as a zip file. Its name has no patient, and says if instances are missing."""
-    made = made.astimezone()
+    made, is_deidentified = made.astimezone(), isinstance(medium, DeidentifiedMedium)
 
     async def work(send: Write) -> None:
         async with zip_stream(send, made) as new_file:
-            await medium.write(new_file, index_writer(node, texts))
+            await medium.write(new_file, index_writer(node, texts, is_deidentified=is_deidentified))
 
     name = texts("export.file_incomplete" if medium.missing else "export.file")
+    if is_deidentified:
+        name += "-" + texts("export.file_deidentified")
     return FileStream(work, "application/zip", f"{name}-{made:%Y-%m-%d-%H%M}.zip")
 
 
-def index_writer(node: NodeService, texts: Texts) -> WriteIndex:
+def index_writer(node: NodeService, texts: Texts, *, is_deidentified: bool = False) -> WriteIndex:
     """A function that writes the `index.html` of an export in one language."""
-    return partial(_write_index, node.names().get(node.node, ""), texts)
+    return partial(
+        _write_index, node.names().get(node.node, ""), texts, is_deidentified=is_deidentified
+    )
 
 
-def _write_index(clinic: str, texts: Texts, studies: Sequence[ExportedStudy]) -> str:
+def _write_index(
+    clinic: str, texts: Texts, studies: Sequence[ExportedStudy], *, is_deidentified: bool
+) -> str:
     newest_first = sorted(studies, key=lambda study: (study.date, study.time), reverse=True)
     index = TEMPLATES.get_template("export_index.html")
-    return index.render(t=texts, clinic=clinic, studies=newest_first, names=readable_names)
+    return index.render(
+        t=texts,
+        clinic=clinic,
+        studies=newest_first,
+        names=readable_names,
+        is_deidentified=is_deidentified,
+    )

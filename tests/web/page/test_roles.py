@@ -33,6 +33,9 @@ ROUTES = {
         GET /upload  POST /upload/file  POST /upload/answer  POST /upload/link
         GET /conflicts  POST /conflicts
         GET /export/{study}  POST /export/{study}  GET /attach/{study}  POST /attach/{study}
+        GET /export/review/{name}  POST /export/review/{name}
+        GET /reviews/{name}  POST /reviews/{name}  GET /reviews/{name}/progress
+        GET /reviews/{name}/series/{series}  GET /reviews/{name}/series/{series}/{number}
         GET /share/{study}  POST /share/{study}  POST /share/{study}/revoke
         POST /timeline/{study}
         POST /patients/{study}/find  POST /patients/{study}/link  POST /patients/{study}/unlink

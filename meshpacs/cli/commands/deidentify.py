@@ -1,0 +1,138 @@
+"""`meshpacs deidentify`: writes de-identified copies of files. It needs no node."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import click
+
+from meshpacs.cli.options import json_option
+from meshpacs.cli.output import Json, plural, print_json, print_list, progress_text, safe
+from meshpacs.cli.review import POLL_S, REASONS, print_review, word_options
+
+COMMANDS = {"Studies": {"deidentify": "Write de-identified copies of DICOM files."}}
+
+
+@click.command()
+@click.argument("source", metavar="IN", type=click.Path(exists=True, path_type=Path))
+@click.argument("target", metavar="OUT", type=click.Path(file_okay=False, path_type=Path))
+@click.option(
+    "--review",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="FOLDER",
+    help="The folder of the review.  [default: OUT.review]",
+)
+@click.option(
+    "--key",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="A file with the key, which gives the same pseudonyms again. It is made if it is new.",
+)
+@word_options
+@json_option
+def deidentify(
+    source: Path,
+    target: Path,
+    *,
+    review: Path | None,
+    key: Path | None,
+    tick: tuple[str, ...],
+    untick: tuple[str, ...],
+    as_json: bool,
+) -> int:
+    """Write de-identified copies of the DICOM files in IN to the folder OUT.
+
+    \b
+        meshpacs deidentify scans copies
+        meshpacs deidentify scans copies --tick 'thorax siemens' --key study.key
+
+    Words in texts become X, and images that may have text in their pixels are left out, until you
+    have reviewed them: open index.html in the folder of the review, and then repeat the command.
+    That also continues after an interruption. The copies are pseudonymised, not anonymous. Exits
+    with 1 if an instance is left out.
+    """  # noqa: D301 - click's sign for lines that it must not wrap
+    import trio
+
+    from meshpacs.errors import ungrouped
+
+    folder = review or Path(f"{target.resolve()}.review")
+    words = {"tick": tick, "untick": untick}
+    with progress_text("inspecting", quiet=as_json) as show_progress, ungrouped():
+        done = trio.run(_run, source, target, folder, key, words, show_progress)
+    if as_json:
+        print_json(done)
+    else:
+        _show(done)
+    return int(any(each["why"] != "not_dicom" for each in done["left_out"]))
+
+
+async def _run(
+    source: Path,
+    target: Path,
+    folder: Path,
+    key: Path | None,
+    words: Json,
+    show_progress: Callable[[str], None],
+) -> Json:
+    import msgspec
+    import trio
+
+    from meshpacs.cli.review_tables import WORDS, read_tables, write_tables
+    from meshpacs.deidentification import store
+    from meshpacs.deidentification.folders import Folders
+    from meshpacs.deidentification.review import Workers
+    from meshpacs.deidentification.views import Decisions
+    from meshpacs.node.core.view_json import to_json
+
+    workers, step = Workers(), "inspecting"
+    folders = Folders(source, target, folder, workers)
+    review = folders.review
+
+    async def report() -> None:
+        while True:
+            show_progress(f"{step}: {review.done} of {review.total}")
+            await trio.sleep(POLL_S)
+
+    async def decide(decisions: Json) -> None:
+        await review.do(lambda con: store.decide(con, msgspec.convert(decisions, Decisions)))
+
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(report)
+            await folders.open(key)
+            if (folder / WORDS).exists():
+                await decide(read_tables(folder, to_json(await review.view())))
+            await decide(words)
+            await folders.inspect()
+            view = to_json(await review.view())
+            await review.do(
+                lambda con: write_tables(folder, view, lambda *at: store.picture(con, *at) or b"")
+            )
+            step = "writing"
+            result = await folders.write()
+            nursery.cancel_scope.cancel()
+    except BaseExceptionGroup as group:
+        if group.subgroup(KeyboardInterrupt):
+            raise KeyboardInterrupt from None
+        raise
+    finally:
+        with trio.CancelScope(shield=True):
+            await workers.close()
+    return {
+        "written_to": str(target.absolute()),
+        "written": result.written,
+        "unchanged": result.unchanged,
+        "left_out": [{"path": path, "why": why.value} for path, why in result.left_out],
+        "review_in": str(folder.absolute()),
+        "review": view,
+    }
+
+
+def _show(done: Json) -> None:
+    files = plural(done["written"] + done["unchanged"], "pseudonymised file")
+    earlier = f", {done['unchanged']} of them from an earlier run" if done["unchanged"] else ""
+    click.echo(f"{files} in {safe(done['written_to'])}{earlier}.")
+    print_review(done["review"])
+    if done["left_out"]:
+        click.echo(f"Left out: {plural(len(done['left_out']), 'file')}.")
+        print_list([f"{each['path']}: {REASONS[each['why']]}" for each in done["left_out"]])
+    index = safe(Path(done["review_in"], "index.html"))
+    click.echo(f"To review words and pictures, open {index}. That folder identifies patients.")

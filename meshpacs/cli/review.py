@@ -1,0 +1,133 @@
+"""A review in the terminal: the options that change it, and its summary."""
+
+import base64
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, fields
+from functools import wraps
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from meshpacs.cli.output import Json, plural, print_list, progress_text, safe
+from meshpacs.errors import Unavailable
+
+if TYPE_CHECKING:
+    from meshpacs.cli.client import Client
+
+POLL_S = 0.2
+
+REASONS = {
+    "document": "a PDF, CDA or scanned document",
+    "raw_data": "raw data",
+    "recording": "video or sound",
+    "unknown_class": "a private SOP class",
+    "not_dicom": "no DICOM instance",
+    "unreadable": "damaged or unreadable",
+    "too_large": "too large",
+    "needs_pixel": "compressed; needs `pip install 'meshpacs[pixel]'`",
+    "undecodable": "its pixels cannot be decoded",
+    "may_have_text": "may have text in its pixels; look at it in the review",
+    "chosen": "left out in the review",
+    "duplicate": "another file has its SOP Instance UID",
+    "two_patients": "its study has images of two patients",
+    "unavailable": "restricted, or not in the archive",
+}
+
+WARNINGS = {
+    "faces": "Head scans and photographs can show a face. Nothing is defaced.",
+    "no_ocr": "Not all images were searched for text. `pip install 'meshpacs[ocr]'` does that.",
+    "no_pictures": "The review has no pictures without `pip install 'meshpacs[pixel]'`.",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ReviewOptions:
+    """What `review_options` passes to a command as `review`."""
+
+    tick: tuple[str, ...] = ()
+    untick: tuple[str, ...] = ()
+    save: Path | None = None
+    load: Path | None = None
+
+
+def word_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add `--tick` and `--untick`."""
+    for name, does in (("--untick", "Replace these words by X."), ("--tick", "Keep these words.")):
+        command = click.option(name, multiple=True, metavar="WORDS", help=does)(command)
+    return command
+
+
+def review_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options for a node's review."""
+    folder = {"type": click.Path(file_okay=False, path_type=Path), "metavar": "FOLDER"}
+
+    @word_options
+    @click.option("--save", help="Write the review there, as tables and pictures.", **folder)  # type: ignore[arg-type]
+    @click.option("--load", help="Apply the edited tables of --save.", **folder)  # type: ignore[arg-type]
+    @wraps(command)
+    def with_review(*arguments: Any, **options: Any) -> Any:
+        chosen = {each.name: options.pop(each.name) for each in fields(ReviewOptions)}
+        return command(*arguments, review=ReviewOptions(**chosen), **options)
+
+    return with_review
+
+
+def run_review(
+    client: "Client", name: str, options: ReviewOptions, *, as_json: bool = False
+) -> Json:
+    """Wait for a node's review, change it, and return it. It is printed unless `as_json`.
+
+    Raises:
+        MeshError: its preparation has stopped, or a table is wrong.
+    """
+    from meshpacs.cli.review_tables import read_tables, write_tables
+
+    with progress_text("inspecting", quiet=as_json) as show_progress:
+        path = f"/v1/reviews/show?name={name}"
+        while not (view := client.get(path, may_take_long=True))["is_ready"]:
+            if view["fault"]:
+                raise Unavailable(view["fault"])
+            show_progress(f"inspecting: {view['done']} of {view['total']}")
+            time.sleep(POLL_S)
+    from_tables = read_tables(options.load, view) if options.load else {}
+    for decisions in (from_tables, {"tick": options.tick, "untick": options.untick}):
+        if any(decisions.values()):
+            body = {"name": name, "decisions": decisions}
+            view = client.post("/v1/reviews/decide", body, answer_s=None)
+
+    def picture(series: str, number: int) -> bytes:
+        body = {"name": name, "series": series, "number": number}
+        return base64.b64decode(client.post("/v1/reviews/picture", body)["jpeg"])
+
+    if options.save:
+        write_tables(options.save, view, picture)
+    if not as_json:
+        print_review(view)
+        if view["left_out"]:
+            click.echo("Left out:")
+            print_list([_left_out(each) for each in view["left_out"]])
+        if options.save:
+            click.echo(
+                f"Open {safe(options.save / 'index.html')}, and apply the tables with --load."
+            )
+    return view
+
+
+def _left_out(row: Json) -> str:
+    what = f"{row['modality']} {row['description']}".strip() or row["study_uid"]
+    return f"{what} ({plural(row['instances'], 'instance')}): {REASONS[row['why']]}"
+
+
+def print_review(view: Json) -> None:
+    """Print the numbers of words and masks, and the warnings."""
+    unticked = [each["word"] for each in view["words"] if not each["is_ticked"]]
+    some = f": {', '.join(unticked[:8])}{', …' * (len(unticked) > 8)}" if unticked else "."
+    click.echo(
+        f"Words: {len(view['words']) - len(unticked)} ticked, {len(unticked)} become X{some}"
+    )
+    masked = sum(bool(each["masks"]) for each in view["series"])
+    click.echo(f"Masks: in {masked} of {len(view['series'])} series.")
+    for warning in view["warnings"]:
+        click.echo(WARNINGS[warning], err=True)

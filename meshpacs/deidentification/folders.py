@@ -1,0 +1,214 @@
+"""De-identifies the files of a folder, without a node. A later run does only what has changed."""
+
+import hashlib
+import os
+import secrets
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from sqlite3 import Connection
+
+import msgspec
+import trio
+
+from meshpacs import __version__
+from meshpacs.dataset.part10 import read_file_meta
+from meshpacs.deidentification import store
+from meshpacs.deidentification.jobs import Why
+from meshpacs.deidentification.pseudonyms import KEY_BYTES, Pseudonyms
+from meshpacs.deidentification.review import FILE, Review, Workers, batches
+from meshpacs.disk import disk_faults, unreadable_source, write_secret
+from meshpacs.errors import LocalFault, Reason, Refused
+from meshpacs.limits import MAX_CONVERTED_BYTES
+from meshpacs.patient_id import PatientId
+
+SCOPE = ""
+
+
+@dataclass(slots=True)
+class Written:
+    """The result of a run."""
+
+    written: int = 0
+    unchanged: int = 0
+    left_out: list[tuple[str, Why]] = field(default_factory=list)
+    """Paths of originals."""
+
+
+class Folders:
+    """The originals, the folder for their de-identified copies, and the review."""
+
+    def __init__(self, source: Path, target: Path, review: Path, workers: Workers) -> None:
+        self._source, self._target = source.resolve(), target.resolve()
+        self._base = self._source if self._source.is_dir() else self._source.parent
+        self._workers = workers
+        self.review = Review(review.resolve(), workers)
+        self._key = b""
+
+    async def open(self, key_file: Path | None) -> None:
+        """Create the review or continue it. A key file that does not exist is made.
+
+        Raises:
+            LocalFault: the copies could be mixed with originals, or with what identifies them.
+        """
+        source, target, folder = self._source, self._target, self.review.file.parent
+        if target.is_relative_to(source) or source.is_relative_to(target):
+            raise LocalFault(f"{source} and {target} overlap.", "Choose a folder beside it as OUT.")
+        for private in (folder, key_file):
+            if private and private.resolve().is_relative_to(target):
+                what = f"{private} identifies patients, and must not be in {target}."
+                raise LocalFault(what, "Choose another place for it.")
+        with disk_faults(target):
+            has_files = target.exists() and any(target.iterdir())
+            is_new = not self.review.file.exists()
+            if is_new and folder.exists() and any(folder.iterdir()):
+                raise LocalFault(f"{folder} has other files.", "Choose a new folder with --review.")
+        not_ours = LocalFault(
+            f"{target} has files that were not written with the review in {folder}.",
+            "Choose an empty folder as OUT.",
+        )
+        if has_files and is_new:
+            raise not_ours
+        await self.review.create()
+
+        def settle(con: Connection) -> bytes:
+            if has_files and store.setting(con, "target") != os.fsencode(target):
+                raise not_ours
+            earlier = store.setting(con, "key")
+            key = earlier or secrets.token_bytes(KEY_BYTES)
+            key = _key_in(key_file, key) if key_file else key
+            if has_files and key != earlier:
+                raise LocalFault(
+                    f"The files in {target} were made with another key.",
+                    "Use that key, or an empty folder as OUT.",
+                )
+            store.set_settings(con, key=key, target=os.fsencode(target))
+            con.execute("INSERT OR IGNORE INTO scopes (scope) VALUES (?)", (SCOPE,))
+            return key
+
+        self._key = await self.review.do(settle)
+
+    async def inspect(self) -> None:
+        """Inspect the files that are new or have changed."""
+        stamps = await trio.to_thread.run_sync(lambda: dict(self._stamps()))
+        if not stamps:
+            raise LocalFault(f"{self._source} has no files.", "Name a folder with DICOM files.")
+        self.review.done, self.review.total = 0, len(stamps)
+        await self.review.inspect(SCOPE, stamps, self._read)
+        await self.review.find_text()
+        await self.review.do(partial(store.set_settings, is_ready=True))
+
+    def _stamps(self) -> Iterator[tuple[bytes, str]]:
+        def refuse(error: OSError) -> None:
+            raise LocalFault(f"{error.filename} cannot be read: {error.strerror}.")
+
+        walk = os.walk(self._source, onerror=refuse)
+        one = [(str(self._base), list[str](), [self._source.name])]
+        for folder, below, names in walk if self._source.is_dir() else one:
+            links = [name for name in below if Path(folder, name).is_symlink()]
+            below[:] = sorted(name for name in below if not Path(folder, name, FILE).exists())
+            for path in (Path(folder, name) for name in sorted(names + links)):
+                try:
+                    found = path.stat()
+                    stamp = f"{found.st_size} {found.st_mtime_ns}"
+                except OSError:
+                    stamp = ""
+                yield os.fsencode(path.relative_to(self._base)), stamp
+
+    async def _read(self, name: bytes) -> tuple[str, Sequence[bytes]]:
+        def read() -> tuple[str, Sequence[bytes]]:
+            path = self._base / os.fsdecode(name)
+            try:
+                if not path.is_file():
+                    raise Refused(Reason.UNREADABLE, f"{path} is no file.")
+                if path.stat().st_size > MAX_CONVERTED_BYTES:
+                    raise Refused(Reason.TOO_LARGE, f"{path} is too large.")
+                content = path.read_bytes()
+            except OSError as error:
+                raise unreadable_source(error) from error
+            meta = read_file_meta(content, whole=True)
+            assert meta is not None
+            return meta.transfer_syntax, [content[meta.offset :]]
+
+        return await trio.to_thread.run_sync(read)
+
+    async def write(self) -> Written:
+        """Write the copies as the review says, and remove those that it leaves out by now."""
+        result, plans = Written(), await self.review.plans(SCOPE)
+        self.review.done = 0
+        self.review.total = sum(len(plan.instances) for plan in plans if not plan.series.why)
+        for plan in plans:
+            if why := plan.series.why:
+                for each in plan.instances:
+                    result.left_out.append((str(self._base / os.fsdecode(each.name)), why))
+                    if store.can_be_taken(plan.series):
+                        with disk_faults(self._target):
+                            self._path(plan, each).unlink(missing_ok=True)
+        jobs = [(plan, each) for plan in plans if not plan.series.why for each in plan.instances]
+        for batch in batches(jobs):
+            rows = await self._workers.map(partial(self._write, result), batch)
+            update = "UPDATE instances SET written = ? WHERE series = ? AND name = ?"
+            await self.review.do(partial(_execute, update, rows))
+        result.left_out.sort()
+        return result
+
+    async def _write(
+        self, result: Written, job: tuple[store.Plan, store.Instance]
+    ) -> tuple[str, str, bytes]:
+        """Write a file unless it is there. Returns a note by which the next run knows that."""
+        plan, instance = job
+        path, series = self._path(plan, instance), plan.series
+        decided = (__version__, sorted(plan.ticked), series.masks, series.is_checked)
+        digest = hashlib.sha256(self._key + msgspec.json.encode(decided)).hexdigest()[:16]
+
+        def note() -> str:
+            found = path.stat() if path.exists() else None
+            return f"{digest} {found and (found.st_size, found.st_mtime_ns)}"
+
+        def write(file: bytearray) -> None:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            (part := path.with_suffix(".part")).write_bytes(file)
+            part.replace(path)
+
+        with disk_faults(self._target):
+            if instance.written == note():
+                result.unchanged += 1
+            else:
+                patient = _patient(plan)
+                file = await self.review.cleaned(
+                    plan, self._key, patient, instance.name, self._read
+                )
+                await trio.to_thread.run_sync(write, file)
+                result.written += 1
+            self.review.done += 1
+            return note(), series.id, instance.name
+
+    def _path(self, plan: store.Plan, instance: store.Instance) -> Path:
+        pseudonyms = Pseudonyms(self._key)
+        study, series, uid = map(
+            pseudonyms.uid, (plan.series.study_uid, plan.series.series_uid, instance.uid)
+        )
+        return self._target / pseudonyms.patient(_patient(plan)) / study / series / f"{uid}.dcm"
+
+
+def _patient(plan: store.Plan) -> PatientId:
+    return plan.patient if plan.patient.number else PatientId(plan.series.study_uid, "")
+
+
+def _execute(statement: str, rows: Sequence[Sequence[object]], con: Connection) -> None:
+    con.executemany(statement, rows)
+
+
+def _key_in(file: Path, new: bytes) -> bytes:
+    """The key in a file, which gets `new` if it does not exist."""
+    with disk_faults(file):
+        if not file.exists():
+            write_secret(file, new.hex().encode() + b"\n")
+        with file.open("rb") as opened:
+            text = opened.read(1024).decode("latin_1").strip()
+    if len(text) != 2 * KEY_BYTES or text.lower().strip("0123456789abcdef"):
+        raise LocalFault(
+            f"{file} has no key.", "Name an earlier key, or a file that does not exist."
+        )
+    return bytes.fromhex(text)

@@ -1,0 +1,110 @@
+"""The routes of a review, which other views show by the macro in `templates/review.html`."""
+
+import re
+from urllib.parse import parse_qs, quote
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+
+from meshpacs.deidentification.views import Decisions, Mask, ReviewView
+from meshpacs.errors import LocalFault
+from meshpacs.web.admin_authentication import read_body
+from meshpacs.web.page.view_base import HEADERS, PageWriter, View, caller_of, redirect
+from meshpacs.web.users import UserRole
+
+
+class ReviewViews:
+    """Lets the role that a review names look at it, and change it."""
+
+    def __init__(self, writer: PageWriter) -> None:
+        self._writer = writer
+        self._node = writer.node
+
+    def views(self) -> tuple[View, ...]:
+        path, role = "/reviews/{name}", UserRole.STAFF
+        return (
+            View(path, self.show, role=role),
+            View(path, self.decide, "POST", role),
+            View(f"{path}/progress", self.progress, role=role),
+            View(f"{path}/series/{{series}}", self.series, role=role),
+            View(f"{path}/series/{{series}}/{{number}}", self.picture, role=role),
+        )
+
+    async def _name(self, request: Request) -> str:
+        name: str = request.path_params["name"]
+        role = await self._node.reviews.role(name)
+        if role is None or not caller_of(request).role.includes(UserRole(role)):
+            raise LocalFault("There is no such review.", "Prepare it again.")
+        return name
+
+    async def _view(self, request: Request) -> ReviewView:
+        return await self._node.reviews.view(await self._name(request))
+
+    async def show(self, request: Request) -> Response:
+        """Further words and series than the view that has the review shows."""
+        first = {each: _number(request.query_params.get(each, "0")) for each in ("word", "series")}
+        return self._page(request, "review_more.html", view=await self._view(request), first=first)
+
+    async def progress(self, request: Request) -> Response:
+        view = await self._view(request)
+        has_ended = view.is_ready or bool(view.fault)
+        return JSONResponse(
+            {"done": view.done, "total": view.total, "ended": has_ended}, 200, HEADERS
+        )
+
+    async def series(self, request: Request) -> Response:
+        """The pictures of a series, in which masks are drawn."""
+        for series in (await self._view(request)).series:
+            if series.id == request.path_params["series"]:
+                return self._page(request, "review_series.html", series=series)
+        raise LocalFault("The review has no such series.", "Look at the review again.")
+
+    def _page(self, request: Request, template: str, **values: object) -> Response:
+        name, back = request.path_params["name"], _own_path(request.query_params.get("back", ""))
+        return self._writer.page(request, template, status=200, name=name, back=back, **values)
+
+    async def picture(self, request: Request) -> Response:
+        series, number = request.path_params["series"], _number(request.path_params["number"])
+        file = await self._node.reviews.picture(await self._name(request), series, number)
+        return Response(file, 200, HEADERS, "image/jpeg")
+
+    async def decide(self, request: Request) -> Response:
+        """Apply any form of the review. `shown` are the words whose boxes it had."""
+        name = await self._name(request)
+        form = parse_qs((await read_body(request.receive)).decode("ascii", "replace"))
+
+        def values(field: str) -> tuple[str, ...]:
+            return tuple(form.get(field, ()))
+
+        def masks(numbers: tuple[str, ...] | list[str]) -> tuple[Mask, ...]:
+            if len(numbers) != 4:
+                return ()
+            left, top, width, height = map(_number, numbers)
+            return (Mask("".join(values("series")), (left, top, width, height), "similar" in form),)
+
+        removed = masks("".join(values("remove")).split())
+        decisions = Decisions(
+            tick=values("tick"),
+            untick=tuple(set(values("shown")) - set(values("tick"))),
+            add_masks=() if removed else masks(values("box")),
+            remove_masks=removed,
+            leave_out=values("leave_out"),
+            take_back=values("take_back"),
+            looked_at=values("looked_at"),
+            not_looked_at=values("not_looked_at"),
+        )
+        await self._node.reviews.decide(name, decisions)
+        if "next" not in form:  # the script saves a tick
+            return Response(None, 204, HEADERS)
+        return redirect(request, quote(_own_path(form["next"][-1]), "/?&=%#+:"))
+
+
+def _number(text: str) -> int:
+    if not re.fullmatch("[0-9]{1,9}", text):
+        raise LocalFault("The request has no form.", "Send it from the page.")
+    return int(text)
+
+
+def _own_path(path: str) -> str:
+    """A path of this page, and never the address of another site."""
+    return path if re.match(r"/\w", path) else "/studies"

@@ -1,0 +1,84 @@
+"""`meshpacs deidentify` lets a person review in a spreadsheet, and never mixes up its folders."""
+
+import csv
+import json
+
+import pytest
+from click.testing import CliRunner
+
+from meshpacs.cli.commands.deidentify import deidentify
+from tests.deidentification.samples import ULTRASOUND, as_file, image, read
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "in").mkdir()
+    (tmp_path / "in" / "ct").write_bytes(as_file(image(SeriesDescription="=Schädel 007 Wendelin")))
+    (tmp_path / "in" / "us").write_bytes(as_file(image("1.9.2.1", **ULTRASOUND)))
+    (tmp_path / "in" / "letter.txt").write_text("Dear colleague")
+    return tmp_path
+
+
+def run(*arguments):
+    result = CliRunner().invoke(deidentify, [*arguments, "--json"], standalone_mode=False)
+    return json.loads(result.stdout) if result.exception is None else str(result.exception)
+
+
+def copies(folder):
+    files = (read(path.read_bytes()) for path in folder.rglob("*") if path.is_file())
+    return {each.Modality: each for each in files}
+
+
+def edit(file, change):
+    """Save a table as a German Excel does, which also takes 007 for a number."""
+    with file.open(encoding="utf-8-sig", newline="") as table:
+        rows = list(csv.DictReader(table))
+    assert not any(cell.startswith("=") for row in rows for cell in row.values())
+    with file.open("w", encoding="cp1252", newline="") as table:
+        writer = csv.DictWriter(table, rows[0], delimiter=";")
+        writer.writeheader()
+        for row in rows:
+            mangled = {"word": row["word"].lstrip("0")} if "word" in row else {}
+            writer.writerow(row | change(row) | mangled)
+
+
+def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(folder):
+    done = run("in", "out", "--key", "key")
+    left_out = {each["path"].rpartition("/")[2]: each["why"] for each in done["left_out"]}
+    assert left_out == {"us": "may_have_text", "letter.txt": "not_dicom"}
+    assert copies(folder / "out")["CT"].SeriesDescription == "=X X X"
+
+    words, series = folder / "out.review" / "words.csv", folder / "out.review" / "series.csv"
+    edit(words, lambda row: {"keep": "" if row["word"] == "wendelin" else "Ja"})
+    edit(series, lambda row: {"looked_at": "x", "masks": "0 0 8 1"} if row["waits"] else {})
+    assert run("in", "out")["written"] == 2
+    assert copies(folder / "out")["CT"].SeriesDescription == "=Schädel 007 X"
+    assert copies(folder / "out")["US"].PixelData[:18] == bytes(16) + b"\1\2"
+
+    edit(series, lambda row: {"leave_out": "x"} if row["modality"] == "US" else {})
+    done = run("in", "out")
+    assert (done["written"], done["unchanged"], [*copies(folder / "out")]) == (0, 1, ["CT"])
+
+    run("in", "again", "--key", "key")
+    assert copies(folder / "again")["CT"].PatientID == copies(folder / "out")["CT"].PatientID
+    (folder / "other").write_text("ab" * 32)
+    assert "another key" in run("in", "out", "--key", "other")
+    edit(words, lambda row: {"keep": "perhaps"})
+    assert "row 2: 'perhaps' is neither x nor empty" in run("in", "out")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "refusal"),
+    [
+        ("in in/out", "overlap"),
+        ("in out --key out/key", "must not be in"),
+        ("in out --review out/review", "must not be in"),
+        ("in/ct out --key in/letter.txt", "has no key"),
+        ("in used", "has files that were not written"),
+    ],
+)
+def test_nothing_identifying_gets_into_the_folder_of_the_copies(folder, arguments, refusal):
+    (folder / "used" / "Meier").mkdir(parents=True)
+    assert refusal in run(*arguments.split())
+    assert not (folder / "out").exists()

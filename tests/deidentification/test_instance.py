@@ -1,0 +1,199 @@
+"""Nothing identifying passes, wherever it is, and what research needs stays."""
+
+import re
+import shutil
+import struct
+import subprocess
+from datetime import date, timedelta
+
+import numpy as np
+import pydicom
+import pytest
+from pydicom import uid
+from pydicom.data import get_testdata_file
+
+from meshpacs.deidentification.free_text import WordFilter
+from meshpacs.deidentification.jobs import Why
+from meshpacs.deidentification.ocr import masks_for
+from meshpacs.deidentification.pseudonyms import Pseudonyms
+from meshpacs.errors import Refused
+from meshpacs.patient_id import PatientId
+from tests.deidentification.samples import (
+    KEY,
+    PATIENT,
+    ULTRASOUND,
+    cleaned,
+    cleaned_file,
+    image,
+    inspected,
+    item,
+)
+
+pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")  # pydicom warns of odd values
+
+
+@pytest.mark.parametrize("syntax", [uid.ExplicitVRLittleEndian, uid.ImplicitVRLittleEndian])
+def test_no_attribute_of_the_dictionary_passes_a_name_at_any_depth(syntax):
+    inner = item()
+    for tag, (vr, *_, keyword) in pydicom.datadict.DicomDictionary.items():
+        if tag >> 16 >= 8 and vr in {"AE", "CS", "LO", "LT", "PN", "SH", "ST", "UC", "UR", "UT"}:
+            if keyword != "SpecificCharacterSet":
+                inner.add_new(tag, vr, "Wendelin")
+        elif 8 <= tag >> 16 < 0x7FE0 and vr in {"OB", "UN"}:
+            inner.add_new(tag, vr, b"Wendelin")
+    data = image(syntax=syntax, SourceImageSequence=[item(ContentSequence=[inner])])
+    for tag, vr in (
+        (0x0018_FFF1, "LO"),
+        (0x0029_0010, "LO"),
+        (0x6000_0022, "LO"),
+        (0x0018_0050, "LO"),
+    ):
+        data.add_new(tag, vr, "Wendelin")
+    data.preamble = b"Wendelin" * 16
+    data.PixelData += b"Wendelin"
+    file = cleaned_file(data)
+    assert b"wendelin" not in file.lower()
+    assert len(file) > 10_000
+    assert file == cleaned_file(data)
+
+
+@pytest.mark.parametrize(
+    ("text", "passed"),
+    [
+        ("T2 Thorax_Wendelin", "T2 Thorax_X"),
+        ("GROESSMANN Grossmann größmann2 Li", "X X X X"),
+        ("Thorax 4711 0815123", "Thorax X X"),
+        ("am 3.4.2019, 2019-04-03, 04/03/19", "am X.X.X, X-X-X, X/X/X"),
+        ("3 April 2019; April 3, 2019", "X X X; X X, X"),
+        ("01 23 45 67 89", "X X X X X"),
+        ("1.25 mm, 2019", "1.25 mm, 2019"),
+        ("胸部山田", "胸部X"),
+    ],
+)
+def test_ticks_do_not_pass_the_patients_names_nor_dates_and_long_numbers(text, passed):
+    ticked = {"thorax", "groessmann", "grossmann", "grossmann2", "4711", "0815123", "2019", "april"}
+    words = WordFilter(["Größmann^Li=山田", "K-4711"], ticked | set("胸部山田"))
+    assert words.clean(text, "ImageComments") == passed
+    assert not {"grossmann", "4711", "山"} & words.found.keys()
+
+
+def test_references_intervals_and_public_codes_survive():
+    region = item(CodeValue="39607008", CodingSchemeDesignator="SCT", CodeMeaning="Lung")
+    source = item(ReferencedSOPClassUID=uid.CTImageStorage, ReferencedSOPInstanceUID="1.9.1.2")
+    new = cleaned(
+        image(
+            AcquisitionDateTime="20240302101500.5+0100", PatientAge="093Y", KVP=120,
+            SeriesDescription="Schädel", AnatomicRegionSequence=[region],
+            SourceImageSequence=[source], FrameOfReferenceUID="1.2.840.10008.20240301.7",
+        ),
+        ticked=frozenset({"schadel"}),
+    )  # fmt: skip
+    day = date(2024, 3, 1) - timedelta(Pseudonyms(KEY).days_back(PATIENT))
+    assert new.StudyDate == f"{day:%Y%m%d}"
+    assert new.AcquisitionDateTime == f"{day + timedelta(1):%Y%m%d}101500.5+0100"
+    assert (new.PatientAge, new.KVP, new.PatientBirthDate) == ("090Y", 120, "")
+    assert (new.SeriesDescription, new.ImageType[2]) == ("Schädel", "AXIAL")
+    assert new.AnatomicRegionSequence[0] == region
+    assert new.FrameOfReferenceUID.startswith("2.25.")
+    reference = new.SourceImageSequence[0]
+    assert reference.ReferencedSOPClassUID == uid.CTImageStorage
+    assert reference.ReferencedSOPInstanceUID == cleaned(image("1.9.1.2")).SOPInstanceUID
+    assert cleaned(image(), key=bytes(32)).PatientID != new.PatientID
+
+
+def test_an_issuer_is_a_part_of_the_patient():
+    patients = (PatientId("12", "3"), PatientId("1", "23"), PatientId("12", ""))
+    assert len(set(map(Pseudonyms(KEY).patient, patients))) == 3
+
+
+def test_a_private_value_stays_only_as_a_number_of_its_creator():
+    data = image()
+    data.private_block(0x19, "OTHER", create=True).add_new(0x0C, "IS", 77)
+    block = data.private_block(0x19, "SIEMENS MR HEADER", create=True)
+    block.add_new(0x0C, "IS", 1000)
+    block.add_new(0x0B, "UN", b"Wendelin")
+    private = {each.tag: each.value for each in cleaned(data) if each.is_private}
+    assert private == {0x0019_0011: "SIEMENS MR HEADER", 0x0019_110C: 1000}
+
+
+@pytest.mark.parametrize(("signed", "values"), [(0, (5, 0xFFB)), (1, (5, -5))])
+def test_unused_bits_are_cleared(signed, values):
+    data = image(PixelRepresentation=signed, PixelData=struct.pack("<2H", 0x9005, 0x1FFB) * 32)
+    assert cleaned(data).PixelData == struct.pack("<2h", *values) * 32
+
+
+@pytest.mark.parametrize(
+    ("look", "samples", "planar", "black"),
+    [("MONOCHROME2", 1, 0, 0), ("MONOCHROME1", 1, 0, 255), ("RGB", 3, 0, 0), ("RGB", 3, 1, 0),
+     ("YBR_FULL_422", 3, 0, 0)],
+)  # fmt: skip
+def test_a_mask_covers_its_box_in_every_frame_and_nothing_else(look, samples, planar, black):
+    data = image(
+        **ULTRASOUND, BitsAllocated=8, BitsStored=8, HighBit=7, NumberOfFrames=3,
+        PhotometricInterpretation=look, SamplesPerPixel=samples, PlanarConfiguration=planar,
+        PixelData=b"\x80" * 192 * (2 if "422" in look else samples),
+    )  # fmt: skip
+    expected = data.pixel_array.copy()
+    expected[:, 1:3, 4:] = black
+    new = cleaned(data, masks=((4, 1, 100, 2),), is_checked=True)
+    assert np.array_equal(new.pixel_array, expected)
+    assert inspected(data).picture.size == (8, 8)
+
+
+def test_text_in_one_frame_shows_in_the_picture():
+    frames = bytearray(128 * 3)
+    frames[128 + 2 * 9] = 50
+    picture = inspected(image(NumberOfFrames=3, PixelData=bytes(frames))).picture
+    assert picture.greys == bytes(9) + b"\xff" + bytes(54)
+
+
+@pytest.mark.parametrize(
+    "values",
+    [ULTRASOUND | {"BurnedInAnnotation": "NO"}, {"BurnedInAnnotation": "YES"},
+     {"ImageType": ["DERIVED", "SECONDARY"]}, {"ImageType": ""}],
+)  # fmt: skip
+def test_only_a_scanners_slices_pass_without_a_search_for_text(values):
+    assert not inspected(image()).series.may_have_text
+    assert inspected(image(**values)).series.may_have_text
+    with pytest.raises(Refused):
+        cleaned(image(**values))
+
+
+@pytest.mark.parametrize(
+    ("values", "why"),
+    [({"SOPClassUID": uid.EncapsulatedPDFStorage}, Why.DOCUMENT),
+     ({"SOPClassUID": uid.RawDataStorage}, Why.RAW_DATA),
+     ({"SOPClassUID": uid.BasicVoiceAudioWaveformStorage}, Why.RECORDING),
+     ({"SOPClassUID": "1.3.12.2.1107.5.9.1"}, Why.UNKNOWN_CLASS), ({"Rows": 9}, Why.UNDECODABLE)],
+)  # fmt: skip
+def test_what_cannot_be_cleaned_is_left_out(values, why):
+    assert inspected(image(**values)).why is why
+    with pytest.raises(Refused):
+        cleaned(image(**values), is_checked=True)
+
+
+def test_without_decoders_only_compressed_images_are_left_out(monkeypatch):
+    monkeypatch.setattr("meshpacs.deidentification.instance.CAN_DECODE", False)
+    assert inspected(pydicom.dcmread(get_testdata_file("MR_small_RLE.dcm"))).why is Why.NEEDS_PIXEL
+    assert inspected(image()).why is None
+
+
+def test_lines_of_text_become_masks_in_the_size_of_the_image():
+    def line(left, top, right, bottom, text="AB 12", score=0.9):
+        return [(left, top), (right, top), (right, bottom), (left, bottom)], text, score
+
+    anatomy = [line(0, 0, 9, 5, "R."), line(0, 0, 9, 5, score=0.4), line(0, 0, 90, 60)]
+    lines = [line(0, 10, 50, 15), line(90, 20, 100, 90), *anatomy]
+    assert masks_for(lines, (100, 100), 200, 200) == [(0, 18, 102, 14), (176, 36, 24, 148)]
+
+
+@pytest.mark.skipif(not shutil.which("dciodvfy"), reason="dciodvfy is not installed")
+@pytest.mark.parametrize("name", ["CT_small.dcm", "test-SR.dcm", "rtplan.dcm", "MR_small_RLE.dcm"])
+def test_a_copy_has_no_error_that_its_original_lacks(name, tmp_path):
+    def errors(path):
+        said = subprocess.run(["dciodvfy", path], capture_output=True, check=False).stderr
+        return set(re.findall(b"(?m)^Error.*", re.sub(rb"[0-9.]{3,}", b"", said)))
+
+    original = get_testdata_file(name)
+    (tmp_path / "copy").write_bytes(cleaned_file(pydicom.dcmread(original), is_checked=True))
+    assert errors(tmp_path / "copy") <= errors(original)

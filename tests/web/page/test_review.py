@@ -1,0 +1,71 @@
+"""Staff review a study on the page, and export it de-identified."""
+
+import io
+import os
+import re
+import zipfile
+
+import pytest
+import trio
+
+from meshpacs.node.outgoing.gate import LocalUser
+from meshpacs.web.users import UserRole
+from tests.deidentification.samples import KEY, ULTRASOUND, image, read
+from tests.node.reviews.test_reviews import SUBJECTS, take_in
+from tests.node.whole_nodes import local_mesh
+from tests.web.page.test_patients import browser
+
+
+@pytest.fixture
+async def nord(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder("Nordklinik")
+        text = {"SeriesDescription": "<b>Thorax</b> Wendelin", "Manufacturer": "<b>"}
+        await take_in(nord, tmp_path / "in", image(**text), image("1.9.2.1", **ULTRASOUND, **text))
+        yield nord
+
+
+async def test_no_file_of_a_reviewed_export_names_patient_or_clinic(nord, tmp_path):
+    person = await browser(nord.service, tmp_path, UserRole.STAFF)
+    reply = await person.post("/export/1.9", {"study": "1.9", "deidentify": "1"})
+    export = reply.headers["location"]
+    review = export.replace("/export/review", "/reviews")
+    while not (await person.get(f"{review}/progress")).json["ended"]:
+        await trio.sleep(0.05)
+    page = (await person.get(export, accept_language="de")).body.decode()
+    assert "1 Instanz wird herausgegeben" in page
+    series = re.search('name="looked_at" value="(.*?)"', page)[1]
+    for path in (export, review, f"{review}/series/{series}"):
+        page = (await person.get(path)).body.decode()
+        assert "&lt;b&gt;Thorax" in page
+        assert "<b>Thorax" not in page
+    assert (await person.get(f"{review}/series/{series}/0")).headers["content-type"] == "image/jpeg"
+
+    masks = [("series", series), *(("box", n) for n in "0081")]
+    assert (await person.post(review, [*masks[:-1], ("box", "-1")])).status == 400
+    reply = await person.post(review, [*masks, ("next", "//example.org")])
+    assert reply.headers["location"] == "/studies"
+    await person.post(review, [("tick", "thorax"), ("tick", "wendelin"), ("looked_at", series)])
+    await person.post(review, {"shown": "wendelin"})
+    reply = await person.post(export)
+    assert "images-pseudonymised-" in reply.headers["content-disposition"]
+    with zipfile.ZipFile(io.BytesIO(reply.body)) as packed:
+        files = {name: packed.read(name) for name in packed.namelist()}
+    assert read(files["DICOM/ST000001/SE000002/IM000001"]).PixelData[:18] == bytes(16) + b"\1\2"
+    assert len(read(files["DICOMDIR"]).DirectoryRecordSequence) == 6
+    assert b"IHE_PDI/ST000001/SE000002/IM000001.JPG" in files["index.html"]
+    assert b"Thorax" in files["index.html"]
+    for text in ("Größmann", "K-4711", "Wendelin", "Nordklinik", "1961", "20240301", "1.9.1"):
+        assert not re.search(rb"\b" + re.escape(text.encode()), reply.body), text
+
+    os.utime(next(nord.context.home.folder.glob("reviews/*/review.sqlite")), (0, 0))
+    await nord.service.exports.discard_old_reviews()
+    assert (await person.get(export)).status == 400
+
+
+async def test_staff_neither_see_nor_export_an_administrators_review(nord, tmp_path):
+    await nord.service.reviews.prepare("r", KEY, SUBJECTS, LocalUser())
+    person = await browser(nord.service, tmp_path, UserRole.STAFF)
+    for path in ("/reviews/r", "/export/review/r"):
+        for reply in (await person.get(path), await person.post(path, {"tick": "thorax"})):
+            assert b"no such review" in reply.body
