@@ -421,6 +421,20 @@ MAX_IDS_OF_PERSON = 20
 MAX_KNOWN_PATIENTS = 1_000
 """Studies whose patient is remembered for a minute, so that not each image is searched for."""
 
+# ---------------------------------------------------------------- collections
+
+MAX_COLLECTIONS = 50
+"""At one node. Each has an open archive."""
+MAX_WAITING_COLLECTIONS = 10
+"""Those of one creator that a clinic has not accepted."""
+MAX_COLLECTION_MEMBERS = 100
+MAX_COLLECTION_STUDIES = 10_000
+"""Of one source, with withdrawn ones. Their release, at 120 bytes each, must fit into a frame."""
+MAX_COLLECTION_TEXT_CHARACTERS = 1_000
+MAX_COUNTS_A_MONTH = 100
+"""For one asker."""
+MAX_OPT_OUTS = 20_000
+
 # ---------------------------------------------------------------- full viewer
 
 MAX_VIEWER_BYTES = 1024 * MIB

@@ -19,7 +19,7 @@ class Role(StrEnum):
     RELAY = "relay"
     """Only forwards queries."""
     RESEARCHER = "researcher"
-    """Neither queries nor forwards. Reserved for research."""
+    """Neither queries nor forwards. Counts cohorts, and gets pseudonymised collections."""
     OBSERVER = "observer"
     """Neither queries nor forwards. Monitors the mesh."""
 

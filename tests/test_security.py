@@ -67,6 +67,11 @@ TESTS = {
         "test_the_sharing_member_decides_who_may_use_its_destinations",
         "test_comments_for_other_members_have_no_addresses",
     ),
+    "A researcher asks for more": (
+        "test_before_a_release_the_laboratory_gets_no_row_or_byte",
+        "test_an_open_collection_gives_nothing_of_the_clinics_archive",
+        "test_a_clinic_refuses_a_definition_that_gives_the_key_away_or_names_a_patient",
+    ),
     "False delivery reports": ("test_impossible_reports_are_protocol_errors",),
     "Calling without being listed": (
         "test_a_rejection_is_logged_once_with_the_command_that_admits_the_caller",

@@ -29,6 +29,7 @@ from meshpacs.archive.index.patient_studies import (
     patient_studies,
     studies_since,
     studies_with,
+    study_patients,
 )
 from meshpacs.archive.index.reader import ChangePosition, StudyStateCache
 from meshpacs.archive.index.search import Issuers, Page, Position, Search, SearchResult
@@ -276,6 +277,7 @@ class Archive:
     patient_studies = _on_index(patient_studies)
     studies_since = _on_index(studies_since)
     studies_with = _on_index(studies_with)
+    study_patients = _on_index(study_patients)
     studies_from = _on_index(index_reader.studies_from)
     entries_of = _on_index(index_reader.entries_of)
     instance = _on_index(index_reader.instance)

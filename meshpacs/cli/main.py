@@ -34,6 +34,7 @@ GROUPS = (
     "Studies",
     "Patients and corrections",
     "Privacy and retention",
+    "Research and teaching",
     "Modalities and users",
     "Monitoring and backup",
 )

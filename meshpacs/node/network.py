@@ -72,7 +72,7 @@ class Network:
         )
         self.listener = Listener(authenticator, self._serve_link)
         self.local_network = LocalNetwork(roster.mesh)
-        requests = MemberRequests()
+        requests = MemberRequests(self._report_fault)
         typed_addresses: dict[NodeId, str] = {}
 
         def further_addresses(node: NodeId) -> tuple[str, ...]:
@@ -129,6 +129,9 @@ class Network:
 
     async def _withheld(self, asker: NodeId) -> Collection[str]:
         return await self.prepare_answer(asker)
+
+    def _report_fault(self, node: NodeId, what: str) -> None:
+        self.context.connections.report_fault(node, what)
 
     def _own_addresses(self) -> tuple[str, ...]:
         """Where this node itself answers on this host."""

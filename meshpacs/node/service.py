@@ -22,6 +22,7 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.backup.old_home_import import OldHomeImport
 from meshpacs.node.backup.partial_restore import Backups
 from meshpacs.node.backup.schedule import BackupSchedule
+from meshpacs.node.collections.collections import Collections
 from meshpacs.node.core.config import Value
 from meshpacs.node.core.config_change import Prepare, change_settings
 from meshpacs.node.core.config_file import ConfigView
@@ -83,6 +84,7 @@ class NodeService:
     reviews: Reviews
     exports: Exports
     attachments: Attachments
+    collections: Collections
     transcoder: Transcoder
     manifest_store: ManifestStore
     ownership: Ownership

@@ -31,6 +31,9 @@ from meshpacs.node.backup.old_home_import import OldHomeImport
 from meshpacs.node.backup.partial_restore import Backups
 from meshpacs.node.backup.restored_home import RestoredHome
 from meshpacs.node.backup.schedule import BackupSchedule
+from meshpacs.node.collections.cohorts import Cohorts
+from meshpacs.node.collections.collection import Shared
+from meshpacs.node.collections.collections import Collections
 from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
@@ -315,7 +318,16 @@ class _Features:
         )
         status.missing_studies = copies.problems
         status.checks += [decided.rejections.problems, partial(missing_issuer, context)]
+        cohorts = Cohorts(
+            context, base.ownership, stores.notes, base.links, decided.restrictions.studies
+        )
+        shared = Shared(
+            context, base.gate, base.transcoder, base.audit, network.crypto, cohorts.has_changed
+        )
+        self._collections = collections = Collections(shared, cohorts, base.reviews)
         self._service = self._create_service(stores, copies, status)
+        self._service.health.checks.append(collections.problems)
+        collections.notify = self._service.notifier.send
         self._restored = RestoredHome(
             context, base.exchange, base.gate, decided.restrictions.catch_up
         )
@@ -347,6 +359,7 @@ class _Features:
             exports=Exports(
                 context, base.gate, retrievals, patients, base.transcoder, base.reviews
             ),
+            collections=self._collections,
             attachments=Attachments(
                 finder, patients, base.gate, base.ownership, base.manifests, base.transcoder, audit
             ),
@@ -432,8 +445,9 @@ class _Features:
             nursery.start_soon(context.roster_store.run)
             nursery.start_soon(context.engine_driver.run)
             await nursery.start(context.connections.run, context.engine_driver)
-            for first in (base.fetcher, base.exchange, self._decided.erased, network.listener):
+            for first in (base.fetcher, base.exchange, self._decided.erased, self._collections):
                 await nursery.start(first.run)
+            await nursery.start(network.listener.run)
             nursery.start_soon(self._disk_monitor.run)
             await restore_last_heard(context)
             await context.engine_driver.tell(lambda engine, now: engine.start(now))

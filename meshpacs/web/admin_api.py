@@ -29,6 +29,7 @@ from meshpacs.instances import InstanceReference
 from meshpacs.limits import MAX_COMMITMENT_INSTANCES, MAX_ROWS_PER_HOLDER, MAX_TTL
 from meshpacs.node.audit import routes as audit
 from meshpacs.node.backup import routes as backup
+from meshpacs.node.collections import routes as collections
 from meshpacs.node.core.routes import Body, Parameters, Routes, SendEvents, absolute_path
 from meshpacs.node.core.routes import Route as FeatureRoute
 from meshpacs.node.core.view_json import Json, to_json
@@ -141,6 +142,7 @@ FEATURES: tuple[Routes[NodeService], ...] = (
     ROUTES,
     audit.ROUTES,
     backup.ROUTES,
+    collections.ROUTES,
     corrections.ROUTES,
     erasure.ROUTES,
     health.ROUTES,

@@ -332,6 +332,7 @@ class FakeNodeService:
     few_copies: set[str] = field(default_factory=set)
     """SOP Instance UIDs that too few clinics hold."""
 
+    collections = SimpleNamespace(all=tuple)
     links_file: Path = Path("no-linked-patients.json")
 
     finder = retrievals = property(lambda self: self)

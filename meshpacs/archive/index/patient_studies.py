@@ -52,11 +52,33 @@ def patient_studies(con: sqlite3.Connection, numbers: Collection[str]) -> list[P
     wanted, found = set(numbers), []
     for uid, patient, former in _candidates(con, [*wanted, NOT_COMPARABLE] if wanted else []):
         if patient.number in wanted:
-            received = con.execute(OWN, (uid,)).fetchone() is not None
-            rows = con.execute("SELECT origin FROM manifests WHERE study_uid = ?", (uid,))
-            origins = tuple(NodeId(origin) for (origin,) in rows)
-            found.append(PatientStudy(uid, patient, former, received, origins))
+            found.append(PatientStudy(uid, patient, former, *_owners(con, uid)))
     return found
+
+
+@dataclass(frozen=True, slots=True)
+class StudyPatients:
+    """A study's record for each of its patients, normally one; the rest is as in `PatientStudy`."""
+
+    records: list[Record]
+    received: bool
+    origins: tuple[NodeId, ...]
+
+
+def study_patients(con: sqlite3.Connection, study_uids: Iterable[str]) -> dict[str, StudyPatients]:
+    """Those of these studies that are here."""
+    found = {}
+    for uid in study_uids:
+        rows = con.execute("SELECT record FROM studies WHERE study_uid = ?", (uid,))
+        if records := [unpack(record) for (record,) in rows]:
+            found[uid] = StudyPatients(records, *_owners(con, uid))
+    return found
+
+
+def _owners(con: sqlite3.Connection, uid: str) -> tuple[bool, tuple[NodeId, ...]]:
+    rows = con.execute("SELECT origin FROM manifests WHERE study_uid = ?", (uid,))
+    origins = tuple(NodeId(origin) for (origin,) in rows)
+    return con.execute(OWN, (uid,)).fetchone() is not None, origins
 
 
 def _candidates(

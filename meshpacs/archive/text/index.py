@@ -105,11 +105,11 @@ class TextIndex:
     # Searching
 
     @contextmanager
-    def matching(self, text: str) -> Iterator[Matches]:
-        """The matches among the studies that are indexed."""
+    def matching(self, text: str, without: Collection[str] = ()) -> Iterator[Matches]:
+        """The matches among the studies that are indexed, as if none had the words `without`."""
         query = parse_text(text)
         with self._open() as (con, outdated):
-            yield Matches(con, query, outdated, self._faults)
+            yield Matches(con, query, outdated, self._faults, without)
 
     def search(self, text: str, withheld: Collection[str] = ()) -> list[TextMatch]:
         """One match for each study, in the order in which they were stored."""
@@ -117,9 +117,9 @@ class TextIndex:
             studies = {uid: study for study, uid in matches.study_uids().items()}
             return [matches.match(study) for uid, study in studies.items() if uid not in withheld]
 
-    def studies(self, text: str) -> set[str]:
+    def studies(self, text: str, without: Collection[str] = ()) -> set[str]:
         """The Study Instance UIDs of the matches."""
-        with self.matching(text) as matches:
+        with self.matching(text, without) as matches:
             return {*matches.study_uids().values()}
 
     def series(self, text: str) -> set[str]:

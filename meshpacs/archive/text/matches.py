@@ -58,6 +58,7 @@ class Matches:
         query: TextQuery,
         outdated: Collection[int],
         faults: Callable[[], AbstractContextManager[None]],
+        without: Collection[str] = (),
     ) -> None:
         """`outdated` are studies whose documents may have values that the archive has no more.
 
@@ -66,6 +67,7 @@ class Matches:
         self._con = con
         self._faults = faults
         self._query = query
+        self._without = without
         self._documents: dict[Term, list[int]] = {term: [] for term in terms_of(query)}
         """Those of each term that were found. Sets would be slow, as the low bits are alike."""
         self._sorted = cache(lambda term: sorted(self._documents[term]))
@@ -84,6 +86,8 @@ class Matches:
 
     def _find(self, term: Term, within: set[int] | None) -> Iterable[int]:
         """The studies of a term; those that are not `within` may be missing."""
+        if any(word in self._without for word in term.words):
+            return ()
         found = self._documents[term]
         if phrases := phrases_of(term):
             found += self._numbers("rowid FROM tokens WHERE tokens MATCH ?", phrases)

@@ -163,6 +163,50 @@ def links(*, as_json: bool, home: Home) -> None:
         click.echo("No Patient IDs are linked.")
 
 
+@patient.command("opt-out")
+@click.argument("patient_id", required=False)
+@click.option("--off", is_flag=True, help="End the opt-out.")
+@click.option("--list", "listing", is_flag=True, help="List all who have opted out.")
+@json_option
+@home_option
+def opt_out(patient_id: str | None, *, off: bool, listing: bool, as_json: bool, home: Home) -> int:
+    """Keep a patient out of this clinic's counts and collections. Treatment is not affected.
+
+    Released studies are withdrawn. Exits with 1 until all who have received any have confirmed
+    their deletion; repeat it to look again.
+    """
+    if listing == (patient_id is not None):
+        raise click.UsageError("Give a PATIENT_ID, or --list.")
+    client, body = Client(home), {"patient": patient_id, "off": off}
+    if listing:
+        found = client.get("/v1/patients/opt-outs", may_take_long=True)
+    else:
+        found = client.post("/v1/patients/opt-out", body, answer_s=None)
+    views = found["patients"]
+    if as_json:
+        print_json(found)
+    else:
+        ended = "The opt-out has ended. Withdrawn studies wait for a new release."
+        click.echo("\n".join(map(_opt_out, views)) or (ended if off else "Nobody has opted out."))
+    return int(not off and any(e["deleted"] < e["studies"] for v in views for e in v["receipts"]))
+
+
+def _opt_out(view: Json) -> str:
+    names = ", ".join(safe(person_name(name)) for name in view["names"])
+    who = f"{_patient_id(view['patient'])} ({names or 'no study here has this Patient ID'})"
+    lines = [f"{who} has opted out of research and teaching on {day(view['at_us'])}."]
+    for each in view["receipts"]:
+        done = "has confirmed" if each["deleted"] == each["studies"] else "has NOT yet confirmed"
+        lines.append(
+            f"  {safe(each['reader'])} has received {count_studies(each['studies'])} for "
+            f"{safe(each['collection'])}, and {done} the deletion."
+        )
+    ending = "Data sets that were exported cannot be recalled."
+    return "\n".join(
+        [*lines, f"  {ending if view['receipts'] else 'Nobody has received a study.'}"]
+    )
+
+
 def _patient(view: Json) -> str:
     name, born = safe(person_name(view["patient_name"])), safe(_day(view["birth_date"]))
     studies = f", {count_studies(view['studies'])}" if "studies" in view else ""

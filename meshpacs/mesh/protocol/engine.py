@@ -32,9 +32,11 @@ from meshpacs.mesh.protocol.messages import (
     Cancel,
     Chunk,
     Closed,
+    CollectionState,
     CompareNotes,
     ConfirmHeld,
     ConnectViewer,
+    Count,
     DeclareEmergency,
     Deliver,
     Delivered,
@@ -62,6 +64,7 @@ from meshpacs.mesh.protocol.messages import (
     NoteNames,
     OfferAnswers,
     OfferCopies,
+    OpenCollection,
     Part,
     Ping,
     Pong,
@@ -88,6 +91,7 @@ from meshpacs.mesh.protocol.messages import (
     ViewerData,
     WantAccesses,
     WantChunks,
+    WantCount,
     WantLeaves,
     WantManifests,
     WantMetadata,
@@ -339,6 +343,7 @@ class Engine:
                 | AskPopular() | Popular() | AskTrace() | Trace()
                 | CompareNotes() | NoteNames() | ExchangeNotes() | MissingNotes()
                 | ConnectViewer() | ViewerData()
+                | WantCount() | Count() | OpenCollection() | CollectionState()
                 | AwaitCalls() | Reachability() | Call() | CallAnswer() | Called() | AcceptCall()
             ):  # fmt: skip
                 raise PeerFault(f"{type(message).__name__} does not belong on this link.")

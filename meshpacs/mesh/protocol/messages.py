@@ -898,6 +898,71 @@ class ViewerData:
     data: bytes
 
 
+# ---------------------------------------------------------------- collections (PROTOCOL 16)
+
+
+@dataclass(frozen=True, slots=True)
+class WantCount:
+    """Asks how many patients match; the only request on its link."""
+
+    TYPE: ClassVar[int] = 40
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Count:
+    """A number with noise, rounded to 10. 0: fewer than 10."""
+
+    TYPE: ClassVar[int] = 172
+    patients: int = 0
+    left: int = 0
+    """The asker's further counts in this month."""
+    is_partial: bool = False
+    """The text index is still being filled."""
+    refusal: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class OpenCollection:
+    """The first message of a link that serves one collection, and nothing else."""
+
+    TYPE: ClassVar[int] = 41
+    definition: bytes
+    applied: bytes = b""
+    """The digest of the receiver's release whose withdrawals the sender has carried out."""
+    news: bool = False
+    """The sender has a new release or decision, for which the receiver should ask."""
+    ended: bool = False
+    newest: bytes = b""
+    """After `BEHIND`: the receiver's own release, which it has lost."""
+
+
+class CollectionStatus(IntEnum):
+    """A member's part in a collection."""
+
+    OPEN = 0
+    WAITING = 1
+    DECLINED = 2
+    REFUSED = 3
+    """The definition is not accepted, whatever an administrator would say."""
+    ENDED = 4
+    BEHIND = 5
+    """It does not know the release that was applied: it has been restored from a backup."""
+
+
+@dataclass(frozen=True, slots=True)
+class CollectionState:
+    """Answers `OpenCollection`."""
+
+    TYPE: ClassVar[int] = 173
+    status: CollectionStatus
+    reason: str = ""
+    release: bytes = b""
+    """For a reader, unless it has applied it."""
+    key: bytes = field(default=b"", repr=False)
+    """For another source of a project."""
+
+
 Message = (
     Hello | Ask | Recall | Ping | Got | Closed | Part | Pong | Unsupported | RunsTwice | Cancel
     | Receipts | Graft | Heads | Digests | RosterNews | Knock | Welcome | Sorry
@@ -909,7 +974,7 @@ Message = (
     | Noted | ReleaseCopies | Released | ProveCopies | Proofs | ReportRetrievals
     | AskPopular | Popular | AskTrace | Trace
     | CompareNotes | NoteNames | ExchangeNotes | MissingNotes
-    | ConnectViewer | ViewerData
+    | ConnectViewer | ViewerData | WantCount | Count | OpenCollection | CollectionState
     | AwaitCalls | Reachability | Call | CallAnswer | Called | AcceptCall
 )  # fmt: skip
 

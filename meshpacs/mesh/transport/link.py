@@ -132,6 +132,7 @@ class Link:
         self._writing = trio.CancelScope()
         self._scopes: dict[trio.CancelScope, None] = {}
         """Around all calls of `send` and `receive`."""
+        self._peeked: Message | None = None
         self._pacer: CopyPacer | None = None
         """For a link that shall be slowed down later."""
         self._sending = trio.Lock()
@@ -274,6 +275,11 @@ class Link:
         for payload in payloads:
             self._count_sent(payload)
 
+    async def peek(self) -> Message:
+        """Wait for the next message, and leave it to `receive`."""
+        self._peeked = await self.receive()
+        return self._peeked
+
     async def receive(self) -> Message:
         """Wait for the next message.
 
@@ -281,8 +287,10 @@ class Link:
             Unavailable: the link has ended.
             PeerFault: the peer broke the protocol.
         """
+        message, self._peeked = self._peeked, None
+        if message is not None:
+            return message
         while True:
-            message: Message | None = None
             with self._until_closed():
                 message = await self._receive()
                 if message is None:

@@ -332,11 +332,11 @@ def _change_files(review: Review) -> None:
 
 
 def _files(home: Home) -> Iterator[Path]:
-    """The files of a home that a backup needs, without the archive."""
+    """The files of a home that a backup needs, without the archive and what is made from it."""
     for folder, subfolders, names in os.walk(home.folder):
         here = Path(folder)
-        if here == home.folder and "archive" in subfolders:
-            subfolders.remove("archive")
+        if here == home.folder:
+            subfolders[:] = set(subfolders) - {"archive", "collections", "reviews"}
         subfolders.sort()
         for name in sorted(names):
             is_temporary = name.startswith(".") and name.endswith((".tmp", ".lock"))

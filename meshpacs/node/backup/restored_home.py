@@ -12,7 +12,7 @@ from meshpacs.disk import disk_faults
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import logged
 from meshpacs.node.notes.exchange import NoteExchange
-from meshpacs.node.outgoing.gate import CopyHolder, Gate, OtherMember, Recipient
+from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, Gate, OtherMember, Recipient
 from meshpacs.problems import Health, Problem
 
 LOOK_S = 0.2
@@ -74,7 +74,7 @@ class RestoredHome:
                     await self._current.wait()
 
     async def _withheld(self, to: Recipient) -> Collection[str]:
-        if isinstance(to, OtherMember | CopyHolder):
+        if isinstance(to, OtherMember | CopyHolder | CollectionReader):
             with trio.move_on_after(ANSWER_S):
                 await self._current.wait()
             if not self._current.is_set():

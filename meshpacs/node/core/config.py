@@ -86,6 +86,7 @@ class Config:
     notify_smtp: str = NOTIFY_SMTP
     notify_from: str = ""
     notify_webhook: str = ""
+    research_count_for: tuple[str, ...] = ()
     access_share: tuple[str, ...] = ()
     access_syslog: str = ""
     access_syslog_ca: str = ""
@@ -292,6 +293,11 @@ SETTINGS = {
     "notify_webhook": Setting(
         "notify.webhook", '"https://chat.example.org/hooks/meshpacs"',
         "An address to which alerts are posted as JSON.",
+    ),
+    "research_count_for": Setting(
+        "research.count_for", '["Imaging Lab"]',
+        'Researchers and clinics that may count this clinic\'s patients (`meshpacs count`): '
+        '"*" for all, or names or ids.',
     ),
     "access_share": Setting(
         "access.share", '["Clinic South"]',

@@ -73,6 +73,7 @@ def check_config(config: Config, file: str) -> None:
     for key, members in (
         ("dicom.shared_for", config.shared_for),
         ("access.share", config.access_share),
+        ("research.count_for", config.research_count_for),
     ):
         if len(members) > MAX_MEMBERS:
             raise LocalFault(

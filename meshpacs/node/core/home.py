@@ -25,6 +25,8 @@
 | `moves.json` | series that were moved to other studies, mode 0600 |
 | `patients.json` | which patients are one person, and which are not, mode 0600 |
 | `scheduled/`, `filters.json` | worklist entries that staff have made; filters that users keep |
+| `opt-outs.json` | patients who object to research and teaching, mode 0600 |
+| `collections.sqlite`, `collections/` | collections with their keys and labels; their studies |
 | `viewer/` | the files of the full viewer, if it was added |
 | `dicom-aes.toml` | the registry of AEs |
 | `dicom-aes.last-valid.toml` | the same without its last mistake, if there is one |
@@ -209,6 +211,18 @@ class Home:
     @property
     def users_file(self) -> Path:
         return self.folder / "users.json"
+
+    @property
+    def opt_outs_file(self) -> Path:
+        return self.folder / "opt-outs.json"
+
+    @property
+    def collections_file(self) -> Path:
+        return self.folder / "collections.sqlite"
+
+    @property
+    def collections(self) -> Path:
+        return self.folder / "collections"
 
     @property
     def filters_file(self) -> Path:

@@ -1,5 +1,6 @@
 """Requests between members: features register what they answer, and ask with `ask_members`."""
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from enum import Enum
 from typing import Any, TypeVar
@@ -9,7 +10,9 @@ import trio
 
 from meshpacs.errors import MeshError, PeerFault, Unavailable
 from meshpacs.ids import NodeId, short
+from meshpacs.limits import MAX_BULK_LINKS_PER_MEMBER
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Unsupported
+from meshpacs.mesh.transfer.bulk_server import COPY_STALL_S
 from meshpacs.mesh.transport.connection_manager import ConnectionManager
 from meshpacs.mesh.transport.link import Link
 
@@ -25,7 +28,10 @@ AT_ONCE = 32
 class MemberRequests:
     """The handlers of other members' requests."""
 
-    def __init__(self) -> None:
+    def __init__(self, report_fault: Callable[[NodeId, str], None]) -> None:
+        self._report_fault = report_fault
+        self._openers: dict[type, Callable[[Link], Awaitable[None]]] = {}
+        self._opened: Counter[NodeId] = Counter()
         self.handlers: dict[type, Callable[[NodeId, Any], Awaitable[Message]]] = {}
         """By the type of a request on a bulk link. `BulkServer` calls them."""
         self._servers: dict[LinkPurpose, Callable[[Link], Awaitable[None]]] = {}
@@ -38,9 +44,34 @@ class MemberRequests:
         """Serve whole links of this purpose. `server` raises nothing for what a member does."""
         self._servers[purpose] = server
 
+    def serve_opened(self, kind: type[M], server: Callable[[Link], Awaitable[None]]) -> None:
+        """Serve the links for transfers that begin with this message, whatever the peer's role.
+
+        No other server sees them. `server` may raise for what a member does.
+        """
+        self._openers[kind] = server
+
     async def accept(self, link: Link) -> None:
         """Serve a link that a member has dialled, until it ends."""
-        await self._servers[link.purpose](link)
+        opener, peer = None, link.peer
+        try:
+            if link.purpose in (LinkPurpose.BULK, LinkPurpose.COPIES):
+                with trio.move_on_after(COPY_STALL_S) as waiting:
+                    opener = self._openers.get(type(await link.peek()))
+                if waiting.cancelled_caught:
+                    return
+            if opener is None:
+                await self._servers[link.purpose](link)
+            elif self._opened[peer] < MAX_BULK_LINKS_PER_MEMBER:
+                self._opened[peer] += 1
+                try:
+                    await opener(link)
+                finally:
+                    self._opened[peer] -= 1
+        except PeerFault as fault:
+            self._report_fault(peer, fault.what)
+        except MeshError as fault:
+            log.info("bulk_ended", peer=short(peer), cause=type(fault).__name__)
 
 
 class NoAnswer(Enum):

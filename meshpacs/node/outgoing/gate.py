@@ -69,7 +69,16 @@ class LinkVisitor:
     """Somebody outside the mesh who has opened a link."""
 
 
-Recipient = LocalUser | OtherMember | CopyHolder | LinkVisitor
+@dataclass(frozen=True, slots=True)
+class CollectionReader:
+    """Somebody who gets a pseudonymised copy, for research or teaching."""
+
+    node: NodeId | None = None
+    """None while the copy is being made."""
+    user: str = ""
+
+
+Recipient = LocalUser | OtherMember | CopyHolder | LinkVisitor | CollectionReader
 
 Rule = Callable[[Recipient], Awaitable[Collection[str]]]
 """Returns the studies that a recipient must not get."""
@@ -154,7 +163,7 @@ class Gate:
             await self.wait_hidden(study_uid)
         if study_uid in await self.withheld(to):
             raise Withheld
-        if event is not None and isinstance(to, OtherMember):
+        if event is not None and isinstance(to, OtherMember | CollectionReader) and to.node:
             clinic = self._names().get(to.node, short(to.node))
             user = ActingUser(to.user[:MAX_NAME_CHARACTERS] or clinic)
             self._audit.note(event, study_uid, clinic=clinic, user=user, detail=_detail.get())
@@ -245,9 +254,9 @@ class OpenStudy:
         """The corrected metadata of some instances."""
         return self._contents.metadata.of_instances(self.uid, entries)
 
-    def export(self, folder: Path) -> int:
+    def export(self, folder: Path, only: Sequence[InstanceEntry] = ()) -> int:
         """Write the corrected files into a folder; see `export_study`."""
-        return export_study(self._contents, self.entries(), folder, self._read_correction())
+        return export_study(self._contents, only or self.entries(), folder, self._read_correction())
 
     def tar_file(self) -> Iterator[bytes]:
         """The corrected files as a tar file."""

@@ -66,11 +66,11 @@ class MemberSources:
         self._links = 0
 
     @contextmanager
-    def open(self, link: BulkLink) -> Iterator["MemberSource"]:
-        """The source of one link."""
+    def open(self, link: BulkLink, *, audited: bool = False) -> Iterator["MemberSource"]:
+        """The source of one link. `audited`: even one for copies is read for a user."""
         self._links += 1
         try:
-            yield MemberSource(self, link)
+            yield MemberSource(self, link, audited=audited)
         finally:
             self._links -= 1
             if not self._links:
@@ -93,11 +93,11 @@ class MemberSources:
 class MemberSource:
     """The `LeafSource` of one link."""
 
-    def __init__(self, shared: MemberSources, link: BulkLink) -> None:
+    def __init__(self, shared: MemberSources, link: BulkLink, *, audited: bool) -> None:
         """Use `MemberSources.open`."""
         self._shared = shared
         self._peer = link.peer
-        self._is_copy = link.purpose is LinkPurpose.COPIES
+        self._is_copy = link.purpose is LinkPurpose.COPIES and not audited
         self._studies: dict[Digest, str] = {}
         """The study of each content of the last request, if it is here."""
         self.user = ""

@@ -25,6 +25,7 @@ from meshpacs.web.page.modalities import ModalityViews
 from meshpacs.web.page.patient_correction import PatientCorrectionViews
 from meshpacs.web.page.patients import PatientViews
 from meshpacs.web.page.privacy import PrivacyViews
+from meshpacs.web.page.requests import RequestViews
 from meshpacs.web.page.review import ReviewViews
 from meshpacs.web.page.scheduled import ScheduledViews
 from meshpacs.web.page.settings import SettingViews
@@ -50,7 +51,7 @@ def page_app(
         ModalityViews, ConflictViews, SettingViews, PatientCorrectionViews,
         ViewerTools, ExportViews, AttachViews, ReviewViews,
         SettingsForms, PrivacyViews, AuditViews, MemberViews,
-        TimelineViews, ScheduledViews,
+        TimelineViews, ScheduledViews, RequestViews,
     )  # fmt: skip
     views = [
         View("/", _start, role=None),

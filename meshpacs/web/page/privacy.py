@@ -55,6 +55,7 @@ class PrivacyViews:
             request,
             "settings_privacy.html",
             restrictions=restricted,
+            opt_outs=await node.collections.reports.opt_outs(),
             holds=await node.holds.holds(),
             # Restrictions that apply have a list of their own, or are another clinic's matter.
             erasures=[
@@ -96,6 +97,7 @@ class PrivacyViews:
             studies=sorted(studies.items(), key=lambda each: each[1]["StudyDate"], reverse=True),
             patient_id=str(own[0]) if own else "",
             restrictions=restrictions,
+            opt_outs=await node.collections.reports.opt_outs(person.numbers),
             readable=_name,
         )
 

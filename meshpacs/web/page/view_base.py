@@ -84,11 +84,13 @@ class PageWriter:
         """Write a template, a whole page or a part of one, as HTML.
 
         Besides the values of `render` it has `clinic` (this node's name), `clinics` (their
-        number), and `full_viewer` (whether there is one).
+        number), `requested` (its decision about each request), and `full_viewer` (whether there is
+        one).
         """
         shared = {
             "clinic": self.node.names().get(self.node.node, ""),
             "clinics": self.node.member_count(),
+            "requested": [e.state.decision for e in self.node.collections.all() if e.is_source],
             "full_viewer": self.viewer_files.package is not None,
         }
         return render(request, template, **(shared | values))

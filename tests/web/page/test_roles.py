@@ -56,7 +56,8 @@ ROUTES = {
         GET /settings/mail  POST /settings/mail  POST /settings/restart  GET /settings/started
         GET /settings/audit  POST /settings/audit  GET /settings/audit.csv
         GET /settings/privacy  GET /privacy/patient/{study}  GET /privacy/study/{study}
-        POST /privacy/restrict  POST /privacy/erasures
+        POST /privacy/restrict  POST /privacy/erasures  POST /privacy/opt-out
+        GET /requests  GET /requests/{name}  POST /requests/{name}
         POST /privacy/study/{study}/hold  POST /privacy/study/{study}/erase
     """,
 }

@@ -27,6 +27,7 @@ async function waitForNode(link) {
 }
 
 document.querySelectorAll("[data-poll]").forEach(poll);
+if (document.querySelector("[data-reload]")) setTimeout(() => location.reload(), POLL_MS);
 document.querySelectorAll("[data-ready]").forEach(waitForNode);
 
 // Joining, erasing and sending a test take a while. A second click would send the form again.

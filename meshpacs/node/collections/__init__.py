@@ -1,0 +1,1 @@
+"""Collections: pseudonymised studies that clinics release for research or teaching."""

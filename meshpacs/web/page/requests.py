@@ -1,0 +1,73 @@
+"""The view "Requests": an administrator reviews, releases or declines; and patients' opt-outs."""
+
+from urllib.parse import quote
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from meshpacs.errors import LocalFault, MeshError
+from meshpacs.node.collections.collection import Collection
+from meshpacs.node.patients.identity import parse_patient_id
+from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
+from meshpacs.web.users import UserRole
+
+
+class RequestViews:
+    """The collections of which this clinic is a source, as `meshpacs collection` has them."""
+
+    def __init__(self, writer: PageWriter) -> None:
+        self._writer = writer
+        self._node = writer.node
+
+    def views(self) -> tuple[View, ...]:
+        role = UserRole.ADMINISTRATOR
+        return (
+            View("/requests", self.list, role=role),
+            View("/requests/{name}", self.show, role=role),
+            View("/requests/{name}", self.decide, "POST", role),
+            View("/privacy/opt-out", self.opt_out, "POST", role),
+        )
+
+    async def list(self, request: Request) -> Response:
+        collections = self._node.collections
+        views = [await collections.reports.collection(e) for e in collections.all() if e.is_source]
+        return self._writer.page(request, "requests.html", requests=views)
+
+    def _collection(self, request: Request) -> Collection:
+        collection = self._node.collections.get(request.path_params["name"])
+        if not collection.is_source:
+            raise LocalFault("This node is no source of the collection.", "Its sources decide.")
+        return collection
+
+    async def show(self, request: Request, error: MeshError | None = None) -> Response:
+        collection = self._collection(request)
+        is_busy = collection.state.work in ("preparing", "releasing")
+        view = await self._node.collections.reports.collection(collection, matches=not is_busy)
+        assert view.own is not None
+        is_shown = view.own.work == "reviewing"
+        return self._writer.page(
+            request,
+            "request.html",
+            status=400 if error else 200,
+            error=error,
+            view=view,
+            is_busy=is_busy,
+            reviewed=await self._node.reviews.get(view.own.review) if is_shown else None,
+        )
+
+    async def decide(self, request: Request) -> Response:
+        form, collection = await read_form(request), self._collection(request)
+        try:
+            action, reason = form.get("action", ""), form.get("reason", "")
+            await self._node.collections.act(collection, action, reason)
+        except MeshError as error:
+            return await self.show(request, error)
+        return redirect(request, f"/requests/{collection.id}")
+
+    async def opt_out(self, request: Request) -> Response:
+        """Begin or end an opt-out; the view that has asked shows the result."""
+        form = await read_form(request)
+        patient, study = parse_patient_id(form.get("patient", "")), form.get("study", "")
+        await self._node.collections.opt_out(patient, is_on="off" not in form)
+        back = f"/privacy/patient/{quote(study, safe='')}" if study else "/settings/privacy"
+        return redirect(request, back)
