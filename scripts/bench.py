@@ -27,6 +27,7 @@ from rich.table import Table
 from benchmarks import (
     browsers,
     copies,
+    deidentify,
     dicom,
     fetch,
     health,
@@ -52,6 +53,7 @@ BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
     "query": query.bench,
     "list": study_list.bench,
     "text": text.bench,
+    "deidentify": deidentify.bench,
     "memory": startup_memory.bench_memory,
     "copies": copies.bench,
     "health": health.bench,

@@ -201,10 +201,13 @@ class Cleaner:
         if vr == "UI":
             is_standard = text.startswith(STANDARD_ROOT) and _is_registered(text)
             return text if is_standard or not text else self._pseudonyms.uid(text)
-        if tag in rules.IMAGE_TYPES:
-            return self.words.clean(text, keyword_for_tag(tag), rules.IMAGE_TYPE_WORDS)
-        if vr == "CS" and tag not in rules.TYPED_CODE_STRINGS and _CODE_STRING.fullmatch(text):
-            return text
+        if vr == "CS":
+            if tag not in rules.TYPED_CODE_STRINGS and _CODE_STRING.fullmatch(text):
+                return text
+            known = rules.TYPED_CODE_STRINGS.get(tag, ())
+            if known is None and not _CODE_STRING.fullmatch(text):
+                known = ()
+            return re.sub("[^A-Za-z0-9 ]", "_", self.words.clean(text, keyword_for_tag(tag), known))
         if tag == TAG["TimezoneOffsetFromUTC"]:
             return text if _OFFSET.fullmatch(text) else ""
         is_code = tag in _CODE or tag == TAG["CodeMeaning"]

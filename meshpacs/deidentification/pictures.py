@@ -2,6 +2,7 @@
 
 import io
 from collections.abc import Sequence
+from functools import reduce
 from typing import Any
 
 import numpy as np
@@ -60,10 +61,10 @@ def _greys(source: Attributes, pixels: Pixels, frame: Any) -> Any:
 
 def merged(earlier: bytes | None, pictures: Sequence[Picture]) -> bytes:
     """A JPEG file with the brightest pixels of an earlier one and of these pictures."""
-    layers = [Image.frombytes("L", each.size, each.greys) for each in pictures]
-    whole = Image.open(io.BytesIO(earlier)) if earlier else layers.pop()
-    for layer in layers:
-        whole = ImageChops.lighter(whole, layer)
+    layers = (np.frombuffer(each.greys, np.uint8) for each in pictures)
+    whole = Image.frombytes("L", pictures[0].size, reduce(np.maximum, layers).tobytes())
+    if earlier:
+        whole = ImageChops.lighter(whole, Image.open(io.BytesIO(earlier)))
     file = io.BytesIO()
     whole.save(file, "JPEG", quality=QUALITY)
     return file.getvalue()

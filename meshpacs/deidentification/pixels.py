@@ -54,7 +54,9 @@ class Pixels:
             if keep != 0xFF:
                 fill = 0xFF << max(self._high + 1 - 8 * place, 0) & 0xFF if self.is_signed else 0
                 table = bytes(n & keep | (fill if n >> sign & 1 else 0) for n in range(256))
-                self.data[place::step] = self.data[min(place, top) :: step].translate(table)
+                plane = self.data[min(place, top) :: step]
+                if (cleared := plane.translate(table)) != plane or place > top:
+                    self.data[place::step] = cleared
 
     def mask(self, boxes: Iterable[Box]) -> None:
         """Fill boxes in every frame."""
@@ -79,4 +81,5 @@ class Pixels:
         """The element."""
         padding = bytes(len(self.data) % 2)
         vr = b"OB" if self.bits <= 8 else PIXEL_VRS[self.tag]
-        return element_header(self.tag, len(self.data) + len(padding), vr) + self.data + padding
+        head = element_header(self.tag, len(self.data) + len(padding), vr)
+        return b"".join((head, self.data, padding))

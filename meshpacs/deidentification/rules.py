@@ -54,11 +54,6 @@ BINARY = tags("""
 """)
 """The only values with the VR OB or OW that stay."""
 
-TYPED_CODE_STRINGS = tags("ContentLabel GraphicLayer")
-"""Code strings that users type."""
-
-IMAGE_TYPES = tags("ImageType FrameType")
-
 IMAGE_TYPE_WORDS = frozenset(
     """
     original derived mixed primary secondary axial localizer other none volume reformatted mpr mip
@@ -71,6 +66,13 @@ IMAGE_TYPE_WORDS = frozenset(
     """.split()  # noqa: SIM905
 )
 """Words of the terms for Image Type in PS3.3, and those by which converters recognize a layout."""
+
+TYPED_CODE_STRINGS: dict[int, frozenset[str] | None] = {
+    **dict.fromkeys(tags("ContentLabel GraphicLayer"), frozenset()),
+    **dict.fromkeys(tags("ImageType FrameType"), IMAGE_TYPE_WORDS),
+    **dict.fromkeys(tags("BodyPartExamined")),
+}
+"""Code strings that users or vendors make up, with the words that need no tick (None: all)."""
 
 PUBLIC_SCHEMES = frozenset(
     """

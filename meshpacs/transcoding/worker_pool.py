@@ -57,6 +57,9 @@ EXIT_TIMEOUT_S = 1.0
 ONE_THREAD = {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1"}
 """Each decoder uses one processor, and no memory for further threads."""
 
+KEEP_MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(4 << 20), "MALLOC_TRIM_THRESHOLD_": str(32 << 20)}
+"""glibc reuses the memory of one slice for the next, instead of getting new pages each time."""
+
 
 class Transcoder:
     """Converts instances to other transfer syntaxes, for one node."""
@@ -264,16 +267,28 @@ class DecoderPool:
         if self._idle:
             return self._idle.pop()
         try:
-            return await trio.lowlevel.open_process(
+            process = await trio.lowlevel.open_process(
                 self._command,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
-                env={**os.environ, **ONE_THREAD},
+                env={**os.environ, **ONE_THREAD, **KEEP_MEMORY},
             )
         except OSError as error:
             what = f"No process to decode it could be started: {error.strerror}."
             raise Unavailable(what) from error
+        _widen_pipes(process)
+        return process
+
+
+def _widen_pipes(process: trio.Process) -> None:
+    """Let a CT slice pass in one piece instead of eight, where the system allows it."""
+    with suppress(ImportError, AttributeError, OSError):
+        import fcntl
+
+        for pipe in (process.stdin, process.stdout):
+            assert isinstance(pipe, trio.lowlevel.FdStream)
+            fcntl.fcntl(pipe.fileno(), fcntl.F_SETPIPE_SZ, RECEIVE_BYTES)
 
 
 async def _request(

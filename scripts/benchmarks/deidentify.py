@@ -1,0 +1,75 @@
+"""`meshpacs deidentify` on CT images, compared with Orthanc's anonymization of the same study."""
+
+import importlib.util
+import json
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from benchmarks.measurement import (
+    BenchmarkContext,
+    Figure,
+    Stopwatch,
+    Unmeasurable,
+    at_least,
+    settle_system,
+)
+from testbed.images import Study, write_slices
+from testbed.nodes import NotHere
+from testbed.orthanc import orthanc
+
+COUNT = 1000
+
+
+def bench(context: BenchmarkContext) -> list[Figure]:
+    """Each round runs the command, and then Orthanc if it is installed."""
+    if importlib.util.find_spec("rapidocr"):
+        raise Unmeasurable("This benchmark is for an installation without the extra ocr.")
+    count = context.size(COUNT, 40)
+    ours: list[float] = []
+    theirs: list[float] = []
+    with context.temporary_folder("deidentify") as folder:
+        write_slices(Study(1), count, folder / "images", seed=context.seed)
+        for number in range(context.rounds):
+            context.say(f"round {number + 1}")
+            ours.append(count / _command(folder, count))
+            try:
+                theirs.append(count / _orthanc(folder, count))
+            except NotHere as error:
+                context.say(str(error))
+    how = f"{count} CT instances of 0.5 MB; the whole command, from files to files"
+    figures = [Figure("meshpacs deidentify", "/s", tuple(ours), how, at_least(100))]
+    if theirs:
+        how = "POST /studies/ID/anonymize of the stored study, without syncing; import not counted"
+        ratios = tuple(one / other for one, other in zip(ours, theirs, strict=True))
+        figures += [
+            Figure("Orthanc", "/s", tuple(theirs), how),
+            Figure("meshpacs : Orthanc", "x", ratios, "round by round"),
+        ]
+    return figures
+
+
+def _command(folder: Path, count: int) -> float:
+    command = [sys.executable, "-m", "meshpacs.cli", "deidentify", "images", "copies", "--json"]
+    settle_system(count)
+    with Stopwatch() as watch:
+        done = subprocess.run(command, cwd=folder, capture_output=True, check=False)
+    if done.returncode or json.loads(done.stdout)["written"] != count:
+        raise Unmeasurable(f"The command has not written all files: {done.stderr!r}")
+    for name in ("copies", "copies.review"):
+        shutil.rmtree(folder / name)
+    return watch.s
+
+
+def _orthanc(folder: Path, count: int) -> float:
+    with orthanc(folder / "orthanc", options={"SyncStorageArea": False}, verbose=False) as server:
+        server.import_files(*sorted((folder / "images").iterdir()))
+        (study,) = server.ask("/studies")
+        settle_system(count)
+        with Stopwatch() as watch:
+            server.ask(f"/studies/{study}/anonymize", {})
+        if server.ask("/statistics")["CountInstances"] != 2 * count:
+            raise Unmeasurable("Orthanc has not anonymized all instances.")
+    shutil.rmtree(folder / "orthanc")
+    return watch.s
