@@ -24,7 +24,7 @@ from meshpacs.node.membership.views import InviteView
 from meshpacs.node.study_state.views import ReceiptState
 from meshpacs.problems import Health
 from meshpacs.query.merge import Match, QueryResult
-from meshpacs.query.query import CompletenessReport, MemberAnswer, Status
+from meshpacs.query.query import CompletenessReport, MemberAnswer, Snippet, Status
 from tests.cli.served_node import Served, create_home, run, served
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.sample_views import (
@@ -114,6 +114,20 @@ def test_a_local_search_says_that_no_other_clinic_was_asked(node: Served) -> Non
 def test_find_takes_a_name_like_the_page(node: Served) -> None:
     assert STUDY in node.run("find", "tarou", "yama", "ModalitiesInStudy=CT").stdout
     assert STUDY not in node.run("find", "Doe").stdout
+
+
+def test_find_with_a_text_shows_snippets_and_who_has_not_indexed_all(node: Served) -> None:
+    found, snippet = complete_result(), Snippet("TextValue", "the [b]", "lung", " is")
+    members = (replace(found.report.members[0], unindexed=3), *found.report.members[1:])
+    node.mesh.found = replace(
+        found,
+        matches=(Match(RECORD, (NORD,), snippet=snippet),),
+        report=replace(found.report, members=members),
+    )
+    result = node.run("find", "--text", "-rib", "lung", "PatientSex=F")
+    assert (node.mesh.asked[0][1].text, result.return_value) == ("-rib lung", 1)
+    for words in ("TextValue: the [b]lung is", "has not indexed the text of 3 studies yet"):
+        assert words in result.stdout
 
 
 def test_find_has_a_json_document(node: Served) -> None:

@@ -4,7 +4,9 @@ import pytest
 
 from meshpacs.archive.text import index
 from meshpacs.dataset.attributes import Level
+from meshpacs.node.core.routes import Body
 from meshpacs.node.corrections.demographics import typed_values
+from meshpacs.node.search.routes import ROUTES
 from meshpacs.node.search.text_indexing import TextIndexing
 from meshpacs.query.query import Query, Status
 from meshpacs.web.admin_json import query_json
@@ -88,6 +90,9 @@ async def test_an_index_that_is_incomplete_or_off_gives_no_complete_answer(clini
     assert c.context.archive.text.is_current
     found = await a.find(text("lung"))
     assert (uids(found), found.complete) == (["2.25.2"], True)
+    (reindex,) = ROUTES.all
+    assert await reindex.handler(c.service, Body()) == {"pending": 2}
+    assert not (await a.find(text("lung"))).complete
 
     await c.stop()
     c.flags["search_text"] = False
