@@ -430,6 +430,10 @@ MAX_WAITING_COLLECTIONS = 10
 MAX_COLLECTION_MEMBERS = 100
 MAX_COLLECTION_STUDIES = 10_000
 """Of one source, with withdrawn ones. Their release, at 120 bytes each, must fit into a frame."""
+MAX_LABEL_KEYS = 200
+"""Different keys in one collection. Each is a column of its exports."""
+MAX_LABEL_KEY_CHARACTERS = 64
+MAX_LABEL_CHARACTERS = 1_000
 MAX_COLLECTION_TEXT_CHARACTERS = 1_000
 MAX_COUNTS_A_MONTH = 100
 """For one asker."""

@@ -37,6 +37,7 @@ from meshpacs.archive.index.stored_corrections import stored_correction
 from meshpacs.archive.index.writer import now_us
 from meshpacs.archive.ingest import restoring
 from meshpacs.archive.ingest.instance_writer import (
+    Admit,
     AnnouncedInstance,
     InstanceWriter,
     commit_together,
@@ -311,6 +312,7 @@ class Archive:
         own: bool = True,
         came_from: str = "",
         study_uid: str = "",
+        admit: Admit | None = None,
     ) -> InstanceWriter:
         """Receive one instance: the data set that is announced, or else a whole DICOM file.
 
@@ -318,7 +320,7 @@ class Archive:
         other studies are refused.
         """
         return InstanceWriter(
-            self._storage, announced, own=own, came_from=came_from, study_uid=study_uid
+            self._storage, announced, own=own, came_from=came_from, study_uid=study_uid, admit=admit
         )
 
     def stage(self, selection: str, study_uid: str = "") -> Stage:
@@ -461,6 +463,16 @@ class Archive:
         with self._storage.index.reading() as con:
             rows = con.execute("SELECT DISTINCT study_uid FROM studies ORDER BY study_uid")
             return tuple(study_uid for (study_uid,) in rows)
+
+    def series_uids(self, only: Iterable[str] | None = None) -> list[tuple[str, str]]:
+        """Series and Study Instance UID of all series, in the order of arrival, or of some."""
+        select = "SELECT series_uid, study_uid FROM series JOIN studies USING (study)"
+        with self._storage.index.reading() as con:
+            if only is None:
+                return con.execute(f"{select} ORDER BY study, series").fetchall()
+            return [
+                r for uid in only for r in con.execute(f"{select} WHERE series_uid = ?", (uid,))
+            ]
 
     def partial_studies(self) -> tuple[str, ...]:
         """Studies of which only a part was fetched."""

@@ -13,6 +13,7 @@ from meshpacs.archive.importing.file_import import Import, RunningImport
 from meshpacs.archive.ingest.instance_writer import AnnouncedInstance
 from meshpacs.ids import NodeId
 from meshpacs.instances import InstanceEntry, InstanceReference
+from meshpacs.members import Role
 from meshpacs.mesh.transfer.manifest_store import ManifestStore
 from meshpacs.node.attachments.attachments import Attachments
 from meshpacs.node.audit.access_changes import AccessChanges
@@ -31,6 +32,7 @@ from meshpacs.node.core.periodic import logged
 from meshpacs.node.corrections.demographics import PatientCorrections
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.study_corrections import Corrections
+from meshpacs.node.datasets.datasets import Datasets
 from meshpacs.node.delivery import DeliveryService
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import StudyDeletion
@@ -85,6 +87,7 @@ class NodeService:
     exports: Exports
     attachments: Attachments
     collections: Collections
+    datasets: Datasets
     transcoder: Transcoder
     manifest_store: ManifestStore
     ownership: Ownership
@@ -236,6 +239,11 @@ class NodeService:
     def is_only_member(self) -> bool:
         """Whether the mesh has no other member."""
         return self.context.roster.members().keys() == {self.node}
+
+    @property
+    def is_researcher(self) -> bool:
+        member = self.context.roster.members().get(self.node)
+        return member is not None and member.role is Role.RESEARCHER
 
     def member_count(self) -> int:
         """Number of current members, including this node."""

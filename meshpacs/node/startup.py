@@ -43,6 +43,7 @@ from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.corrections.demographics import PatientCorrections
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.study_corrections import Corrections, use_notes
+from meshpacs.node.datasets.datasets import Datasets
 from meshpacs.node.delivery import DeliveryService
 from meshpacs.node.erasure.erased_copies import ErasedCopies
 from meshpacs.node.erasure.hidden_copies import HiddenCopies
@@ -360,6 +361,7 @@ class _Features:
                 context, base.gate, retrievals, patients, base.transcoder, base.reviews
             ),
             collections=self._collections,
+            datasets=Datasets(self._collections),
             attachments=Attachments(
                 finder, patients, base.gate, base.ownership, base.manifests, base.transcoder, audit
             ),

@@ -34,6 +34,7 @@ from meshpacs.node.core.routes import Body, Parameters, Routes, SendEvents, abso
 from meshpacs.node.core.routes import Route as FeatureRoute
 from meshpacs.node.core.view_json import Json, to_json
 from meshpacs.node.corrections import routes as corrections
+from meshpacs.node.datasets import routes as datasets
 from meshpacs.node.erasure import routes as erasure
 from meshpacs.node.health import routes as health
 from meshpacs.node.incoming.receiver import DISCARD_S, TemporaryFile
@@ -144,6 +145,7 @@ FEATURES: tuple[Routes[NodeService], ...] = (
     backup.ROUTES,
     collections.ROUTES,
     corrections.ROUTES,
+    datasets.ROUTES,
     erasure.ROUTES,
     health.ROUTES,
     membership.ROUTES,

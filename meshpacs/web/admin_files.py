@@ -1,16 +1,17 @@
-"""Requests of the admin API for `meshpacs export` and `meshpacs attach`, which carry files."""
+"""Requests of the admin API that carry files: exports and attachments."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
 
 import msgspec
 from starlette.requests import Request
-from starlette.responses import JSONResponse
+from starlette.responses import JSONResponse, StreamingResponse
 from starlette.types import ASGIApp
 
 from meshpacs.errors import LocalFault
 from meshpacs.node.core.routes import Body, SendEvents
 from meshpacs.node.core.view_json import to_json
+from meshpacs.node.datasets.routes import StudyBody
 from meshpacs.node.export.packing import Write, add_file, tar_stream
 from meshpacs.node.service import NodeService
 from meshpacs.web.admin_json import EventStream, FileStream, read_json
@@ -36,6 +37,7 @@ def file_endpoints(
     return (
         ("POST", "/v1/export/medium", partial(_export, node)),
         ("POST", "/v1/export/review", partial(_review, node)),
+        ("POST", "/v1/collections/files", partial(_collection_files, node)),
         ("POST", "/v1/attach", partial(_attach, node)),
     )
 
@@ -67,6 +69,13 @@ async def _review(node: NodeService, request: Request) -> ASGIApp:
     """Fetch studies, and begin or continue the review of their de-identified export."""
     body = await read_json(request, MediumBody)
     return JSONResponse({"name": await node.exports.review(body.studies, body.patient)})
+
+
+async def _collection_files(node: NodeService, request: Request) -> ASGIApp:
+    """Send a study of a collection as a tar file."""
+    body = await read_json(request, StudyBody)
+    study = await node.datasets.open(body.name).open(body.study_uid)
+    return StreamingResponse(study.tar_file(), media_type="application/x-tar")
 
 
 async def _attach(node: NodeService, request: Request) -> ASGIApp:

@@ -1,6 +1,7 @@
 """The application at `web.listen`.
 
-The page at `/`, DICOMweb at `/dicomweb`, links to shared studies at `/s`, metrics at `/metrics`.
+The page at `/`, DICOMweb at `/dicomweb` and below `/collections/NAME`, links to shared studies at
+`/s`, metrics at `/metrics`.
 """
 
 from collections.abc import Sequence
@@ -12,7 +13,8 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from meshpacs.node.service import NodeService
 from meshpacs.web.callers import Callers
 from meshpacs.web.dicomweb.app import dicomweb_app
-from meshpacs.web.dicomweb.http.responses import PUBLIC_URL, ROOT
+from meshpacs.web.dicomweb.collection_root import COLLECTION_PATH
+from meshpacs.web.dicomweb.http.responses import COLLECTION_ROOT, PUBLIC_URL, ROOT
 from meshpacs.web.metrics import PATH as METRICS
 from meshpacs.web.metrics import MetricsApp
 from meshpacs.web.page.app import page_app
@@ -49,6 +51,8 @@ def web_app(
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         path = scope.get("path", "")
         serve = dicomweb if path == ROOT or path.startswith(f"{ROOT}/") else page
+        if found := COLLECTION_PATH.match(path):
+            serve, scope = dicomweb, {**scope, COLLECTION_ROOT: found["root"]}
         if sharing is not None and f"{path}/".startswith(("/s/", "/share/")):
             serve = sharing
         if path == METRICS:

@@ -332,7 +332,8 @@ class FakeNodeService:
     few_copies: set[str] = field(default_factory=set)
     """SOP Instance UIDs that too few clinics hold."""
 
-    collections = SimpleNamespace(all=tuple)
+    collections = datasets = SimpleNamespace(all=tuple)
+    is_researcher = False
     links_file: Path = Path("no-linked-patients.json")
 
     finder = retrievals = property(lambda self: self)

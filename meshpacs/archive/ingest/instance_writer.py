@@ -10,7 +10,7 @@ instances, which are acknowledged one by one, wait less in prepared_files.py.
 """
 
 import errno
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import BinaryIO, Self
@@ -66,6 +66,10 @@ class AnnouncedInstance:
 NOT_ANNOUNCED = AnnouncedInstance("", "", "")
 
 
+Admit = Callable[[Header, InstanceEntry], None]
+"""Gets an instance before it is stored, and may raise `Refused`."""
+
+
 class InstanceWriter:
     """Writes one instance. Leaving its context without a commit removes what was written."""
 
@@ -77,6 +81,7 @@ class InstanceWriter:
         own: bool = True,
         came_from: str = "",
         study_uid: str = "",
+        admit: Admit | None = None,
     ) -> None:
         """Expect the data set that is announced, or else a whole DICOM file.
 
@@ -89,6 +94,7 @@ class InstanceWriter:
         self._announced = announced
         self._own = own
         self._study_uid = study_uid
+        self._admit = admit
         self._came_from = came_from or (announced.calling_ae if announced else "")
         self._digests = LeafDigests()
         self._in_memory = memoryview(b"")
@@ -270,9 +276,12 @@ class InstanceWriter:
             raise Refused(Reason.MISMATCH, "It belongs to another study than the request names.")
         if self._offset == 0:
             self._prepend(make_file_meta(header.sop_class, header.sop_uid, self._transfer_syntax))
-        return WrittenInstance(
+        written = WrittenInstance(
             header, content, leaves, self._offset, self._path, self._own, self._came_from
         )
+        if self._admit is not None:
+            self._admit(header, written.entry)
+        return written
 
     def _prepend(self, preface: bytes) -> None:
         """Copy a data set that was received without a preface into a file with one."""

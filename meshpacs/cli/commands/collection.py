@@ -5,6 +5,7 @@ import time
 import click
 
 from meshpacs.cli.client import FIND_S, Client
+from meshpacs.cli.datasets import export, verify
 from meshpacs.cli.options import home_option, json_option
 from meshpacs.cli.output import Json, count_studies, plural, print_json, progress_text, safe
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
@@ -72,6 +73,10 @@ def collection() -> None:
 
     A project has one reader, such as a laboratory. In a community, clinics share teaching cases.
     """
+
+
+collection.add_command(export)
+collection.add_command(verify)
 
 
 @collection.command()

@@ -59,12 +59,13 @@ def csv_text(rows: Iterable[Sequence[str]], delimiter: str) -> str:
     """Write rows. A text that would not stay one in a spreadsheet gets an apostrophe before it."""
     text = io.StringIO()
     csv.writer(text, delimiter=delimiter, quoting=csv.QUOTE_ALL).writerows(
-        map(_as_text, row) for row in rows
+        map(as_text, row) for row in rows
     )
     return text.getvalue()
 
 
-def _as_text(cell: str) -> str:
+def as_text(cell: str) -> str:
+    """A cell with the apostrophes that keep it a text."""
     return "'" * bool(_NOT_TEXT.fullmatch(cell)) + _INNER_FORMULA.sub("'", cell)
 
 

@@ -16,7 +16,7 @@ from meshpacs.archive.importing.file_import import Handling, Import, outcome_of,
 from meshpacs.archive.importing.other_archives import TEMPORARY as TEMPORARY  # noqa: PLC0414 - for `dicom get`
 from meshpacs.archive.importing.other_archives import ArchiveFiles
 from meshpacs.archive.importing.views import ImportOutcome, ImportSummary
-from meshpacs.archive.ingest.instance_writer import AnnouncedInstance, InstanceWriter
+from meshpacs.archive.ingest.instance_writer import Admit, AnnouncedInstance, InstanceWriter
 from meshpacs.disk import DiskFull
 from meshpacs.errors import MeshError, Reason, Refused
 from meshpacs.node.core.config import MIB
@@ -56,6 +56,7 @@ class InstanceReceiver:
         *,
         came_from: str = "",
         study_uid: str = "",
+        admit: Admit | None = None,
     ) -> None:
         """Expect the data set that is announced, or else a whole DICOM file.
 
@@ -66,6 +67,7 @@ class InstanceReceiver:
         self._announced = announced
         self._came_from = came_from
         self._study_uid = study_uid
+        self._admit = admit
         self._buffer: memoryview | None = None
         self._filled = 0
         """Bytes in the buffer."""
@@ -162,7 +164,10 @@ class InstanceReceiver:
         with _not_kept():
             if self._writer is None:
                 self._writer = self._executor.archive.write_instance(
-                    self._announced, came_from=self._came_from, study_uid=self._study_uid
+                    self._announced,
+                    came_from=self._came_from,
+                    study_uid=self._study_uid,
+                    admit=self._admit,
                 )
             if self._buffer is None:
                 return

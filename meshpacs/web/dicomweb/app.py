@@ -16,10 +16,11 @@ from meshpacs.dataset.attributes import Level, attributes_to
 from meshpacs.node.service import NodeService
 from meshpacs.web.callers import Callers
 from meshpacs.web.dicomweb.capabilities import WADL, openapi, wadl
+from meshpacs.web.dicomweb.collection_root import collection_operations
 from meshpacs.web.dicomweb.http.authentication import CallerMiddleware
 from meshpacs.web.dicomweb.http.data_sets import MODELS
 from meshpacs.web.dicomweb.http.media_types import accepted_media
-from meshpacs.web.dicomweb.http.responses import ROOT, root_address
+from meshpacs.web.dicomweb.http.responses import COLLECTION_ROOT, ROOT, root_address
 from meshpacs.web.dicomweb.operations import (
     ACCEPT,
     DICOM,
@@ -52,8 +53,9 @@ INSTANCE = f"{SERIES}/instances/{{instance}}"
 def dicomweb_app(node: NodeService, callers: Callers) -> ASGIApp:
     """Return DICOMweb as an ASGI application that checks each caller."""
     routes = [
-        Route(ROOT + each.path, ErrorHandler(partial(each.endpoint, node)), methods=[each.method])
-        for each in OPERATIONS
+        Route(root + each.path, ErrorHandler(partial(each.endpoint, node)), methods=[each.method])
+        for root, table in ((ROOT, OPERATIONS), ("/collections/{collection}", OF_COLLECTIONS))
+        for each in table
     ]
     events = WebSocketRoute(ROOT + EVENTS, partial(send_events, node))
     app = Starlette(routes=[*routes, events], exception_handlers={HTTPException: _no_such_route})
@@ -86,13 +88,17 @@ def _describe(request: Request, routes: Iterable[Route]) -> Response:
     root = root_address(request)
     names = {media.name for media in accepted_media(request)}
     if "application/json" in names and not names & {"*/*", "application/*", WADL}:
-        return JSONResponse(openapi(OPERATIONS, root), headers=headers)
-    return Response(wadl(OPERATIONS, root), 200, headers, WADL)
+        return JSONResponse(openapi(_table(request), root), headers=headers)
+    return Response(wadl(_table(request), root), 200, headers, WADL)
 
 
-async def _openapi_document(node: NodeService, request: Request) -> Response:
+def _table(request: Request) -> tuple[Operation, ...]:
+    return OF_COLLECTIONS if COLLECTION_ROOT in request.scope else OPERATIONS
+
+
+async def _openapi_document(node: object, request: Request) -> Response:
     del node
-    body = msgspec.json.encode(openapi(OPERATIONS, root_address(request)))
+    body = msgspec.json.encode(openapi(_table(request), root_address(request)))
     return Response(body, media_type="application/json")
 
 
@@ -136,7 +142,7 @@ def _picture_operations() -> Iterator[Operation]:
     )  # fmt: skip
 
 
-def _operations() -> Iterator[Operation]:
+def _operations(*, ups: bool = True) -> Iterator[Operation]:
     for name, path, level in (
         ("SearchForStudies", "/studies", Level.STUDY),
         ("SearchForSeries", "/series", Level.SERIES),
@@ -182,7 +188,7 @@ def _operations() -> Iterator[Operation]:
             body=tuple(f'multipart/related; type="{t}"' for t in (DICOM, DICOM_JSON, DICOM_XML)),
             statuses=(200, 202, 403, 409, 415),
         )  # fmt: skip
-    yield from ups_operations()
+    yield from ups_operations() if ups else ()
     yield Operation(
         "RetrieveOpenApi", "GET", "/openapi.json", "Retrieve this description.",
         _openapi_document, returns=("application/json",), parameters=(),
@@ -191,3 +197,5 @@ def _operations() -> Iterator[Operation]:
 
 OPERATIONS = (*_operations(), *patient_operations(_operations()))
 """All requests that are answered. Their routes and their descriptions are made from this table."""
+
+OF_COLLECTIONS = tuple(collection_operations(_operations(ups=False)))

@@ -2,14 +2,13 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
-from meshpacs.node.service import NodeService
-
-Endpoint = Callable[[NodeService, Request], Awaitable[ASGIApp]]
-"""Reads a request, and returns what answers it. Raises `MeshError`."""
+Endpoint = Callable[[Any, Request], Awaitable[ASGIApp]]
+"""Gets the node or a collection, and a request; returns its answer. Raises `MeshError`."""
 
 DICOM = "application/dicom"
 DICOM_JSON = "application/dicom+json"

@@ -1,6 +1,7 @@
 """The routes of the web page, at `/`."""
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -14,6 +15,7 @@ from meshpacs.node.service import NodeService
 from meshpacs.web.callers import Callers
 from meshpacs.web.page.attach import AttachViews
 from meshpacs.web.page.audit import AuditViews
+from meshpacs.web.page.collections import CollectionViews
 from meshpacs.web.page.conflicts import ConflictViews
 from meshpacs.web.page.export import ExportViews
 from meshpacs.web.page.full_viewer import FullViewer
@@ -30,7 +32,7 @@ from meshpacs.web.page.review import ReviewViews
 from meshpacs.web.page.scheduled import ScheduledViews
 from meshpacs.web.page.settings import SettingViews
 from meshpacs.web.page.settings_forms import SettingsForms
-from meshpacs.web.page.sign_in import START, SignIn
+from meshpacs.web.page.sign_in import SignIn
 from meshpacs.web.page.studies import Studies
 from meshpacs.web.page.timeline import TimelineViews
 from meshpacs.web.page.transfers import Transfers
@@ -52,9 +54,10 @@ def page_app(
         ViewerTools, ExportViews, AttachViews, ReviewViews,
         SettingsForms, PrivacyViews, AuditViews, MemberViews,
         TimelineViews, ScheduledViews, RequestViews,
+        CollectionViews,
     )  # fmt: skip
     views = [
-        View("/", _start, role=None),
+        View("/", partial(_start, writer), role=None),
         *(view for part in parts for view in part(writer).views()),
         *full_viewer.views(),
     ]
@@ -69,8 +72,8 @@ def page_app(
     )
 
 
-async def _start(request: Request) -> Response:
-    return redirect(request, START)
+async def _start(writer: PageWriter, request: Request) -> Response:
+    return redirect(request, writer.start)
 
 
 def _no_such_page(writer: PageWriter) -> Callable[[Request, Exception], Awaitable[Response]]:

@@ -25,7 +25,9 @@ from meshpacs.errors import LocalFault, MeshError
 from meshpacs.ids import SECOND, Micros, NodeId, short
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
+from meshpacs.node.datasets.studies import CollectionStudies
 from meshpacs.node.patients.person import patient_id_in
+from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query, Status
@@ -67,6 +69,7 @@ class Images:
         """`writer` writes the view; the images in it are drawn by `static/images/`."""
         self._writer = writer
         self._node = writer.node
+        self._served: NodeService | CollectionStudies = writer.node
 
     def views(self) -> tuple[View, ...]:
         return (
@@ -77,14 +80,14 @@ class Images:
 
     async def copies(self, request: Request) -> Response:
         """The state of a study: its owners and holders, and the decisions about it."""
-        state = await self._node.study_states.of(_check_uid(request.path_params["study"]))
+        state = await self._node.study_states.of(check_uid(request.path_params["study"]))
         return self._writer.page(request, "study_copies.html", state=state)
 
     async def show(self, request: Request) -> Response:
         """The view without its images."""
         study, prior = request.path_params["study"], request.query_params.get("with", "")
         for uid in (study, prior or study):
-            _check_uid(uid)
+            check_uid(uid)
         studies = [study, prior] if prior not in ("", study) else [study]
         return self._writer.page(request, "images.html", studies=studies)
 
@@ -93,7 +96,7 @@ class Images:
 
         The annotations on its images follow, those in this archive at once.
         """
-        study, texts = _check_uid(request.path_params["study"]), texts_of(request)
+        study, texts = check_uid(request.path_params["study"]), texts_of(request)
 
         async def work(send: SendEvents) -> None:
             sent: Json = {}
@@ -127,7 +130,7 @@ class Images:
         query = Query(Level.IMAGE, ((STUDY_INSTANCE_UID, (study,)),), RETURNED)
         matches: list[Match] = []
         last = QueryResult((), None, truncated=False, unresolved=0)
-        async with self._node.finder.find_pages(query, None, **options) as pages:
+        async with self._served.finder.find_pages(query, None, **options) as pages:
             while (page := await pages.next()) is not None:
                 matches += page.matches
                 last = page
@@ -225,7 +228,7 @@ class Images:
             return state not in of_others
 
         try:
-            found = await self._node.retrievals.find_metadata(study, instances=frozenset(people))
+            found = await self._served.retrievals.find_metadata(study, instances=frozenset(people))
             marks = await trio.to_thread.run_sync(read_states, found.documents(), is_shown)
         except MeshError as fault:
             log.info("marks_not_read", cause=fault.what)
@@ -258,7 +261,7 @@ class Images:
         }
 
 
-def _check_uid(uid: str) -> str:
+def check_uid(uid: str) -> str:
     """Refuse an address that names no study; it may be a patient's name."""
     if not is_uid(uid) or not any(map(str.isdigit, uid)):
         raise LocalFault("The address names no study.", "Open one from the list of studies.")

@@ -95,7 +95,7 @@ class SignIn:
         return None
 
     def _signed_in(self, request: Request, user: User, to: str) -> Response:
-        response = redirect(request, to)
+        response = redirect(request, self._writer.start if to == START else to)
         secure = "https" in (request.url.scheme, request.headers.get("x-forwarded-proto"))
         response.set_cookie(
             self._callers.cookie,

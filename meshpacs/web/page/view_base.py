@@ -80,17 +80,24 @@ class PageWriter:
         self.viewer_files = viewer_files or ViewerFiles(Path())
         """The full viewer, if it was added."""
 
+    @property
+    def start(self) -> str:
+        """The first view. A researcher's node gets no studies of clinics."""
+        return "/collections" if self.node.is_researcher else "/studies"
+
     def write(self, request: Request, template: str, **values: object) -> str:
         """Write a template, a whole page or a part of one, as HTML.
 
         Besides the values of `render` it has `clinic` (this node's name), `clinics` (their
-        number), `requested` (its decision about each request), and `full_viewer` (whether there is
-        one).
+        number), `requested` (its decision about each request), `start`, `has_collections`, and
+        `full_viewer` (whether there is one).
         """
         shared = {
             "clinic": self.node.names().get(self.node.node, ""),
             "clinics": self.node.member_count(),
             "requested": [e.state.decision for e in self.node.collections.all() if e.is_source],
+            "start": self.start,
+            "has_collections": bool(self.node.datasets.all()),
             "full_viewer": self.viewer_files.package is not None,
         }
         return render(request, template, **(shared | values))

@@ -27,8 +27,11 @@ ROUTES = {
         GET /images/{study}/others  GET /attribute-names  GET /viewer  GET /viewer/{path:path}
         GET /timeline/{study}  GET /patients/{study}  GET /scheduled
         GET /mesh  GET /mesh/state  GET /mesh/popular  GET /mesh/troubles  POST /mesh/test
+        GET /collections  GET /collections/{name}  GET /collections/{name}/images/{study}
+        GET /collections/{name}/images/{study}/contents
     """,
     "staff": """
+        POST /collections/{name}/labels
         POST /studies/fetch  POST /studies/send  POST /images/{study}/picture/{use}
         GET /upload  POST /upload/file  POST /upload/answer  POST /upload/link
         GET /conflicts  POST /conflicts

@@ -17,6 +17,9 @@ ROOT = "/dicomweb"
 PUBLIC_URL = "meshpacs.public_url"
 """Key in a request's ASGI scope: the configured address of a reverse proxy, if there is one."""
 
+COLLECTION_ROOT = "meshpacs.collection_root"
+"""Key in a request's ASGI scope: the path of the collection that it is for, if any."""
+
 MAX_NAMED = 20
 """Missing members that a header names. Some proxies refuse answers with headers above 4 KiB."""
 
@@ -32,6 +35,7 @@ def root_address(request: Request) -> str:
     """
     study = request.path_params.get("patient")
     root = f"{ROOT}/patients/{quote(study)}" if study else ROOT  # see `patient_root.py`
+    root = quote(request.scope.get(COLLECTION_ROOT, "")) or root
     if configured := request.scope.get(PUBLIC_URL):
         return f"{configured}{root}"
     url = request.base_url

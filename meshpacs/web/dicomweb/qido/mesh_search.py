@@ -13,7 +13,6 @@ from meshpacs.errors import Unavailable
 from meshpacs.ids import SECOND
 from meshpacs.limits import MAX_WEB_MATCHES, MAX_WEB_OFFSET
 from meshpacs.node.patients.person import Person
-from meshpacs.node.service import NodeService
 from meshpacs.query.matching import universal
 from meshpacs.web.dicomweb.qido.page_cache import SearchAnswer, pack_match, unpack_match
 from meshpacs.web.dicomweb.qido.parameters import (
@@ -22,14 +21,13 @@ from meshpacs.web.dicomweb.qido.parameters import (
     missing_answers,
     order_key,
 )
+from meshpacs.web.dicomweb.served import Served
 
 NEWEST_STUDIES = 500
 """Studies of this clinic that are searched at first: five pages of OHIF."""
 
 
-async def search_newest(
-    node: NodeService, asked: SearchRequest, person: Person | None
-) -> SearchAnswer:
+async def search_newest(node: Served, asked: SearchRequest, person: Person | None) -> SearchAnswer:
     """Search only the newest studies, if these are enough, or else all.
 
     Raises:
@@ -60,9 +58,7 @@ def continued(newest: SearchAnswer, answer: SearchAnswer) -> SearchAnswer:
     return SearchAnswer(matches, answer.total - len(answer.matches) + len(matches), answer.missing)
 
 
-async def search_all(
-    node: NodeService, asked: SearchRequest, person: Person | None
-) -> SearchAnswer:
+async def search_all(node: Served, asked: SearchRequest, person: Person | None) -> SearchAnswer:
     """Search the archives of all members, only for studies of `person` if one is given.
 
     Raises:

@@ -11,7 +11,6 @@ from starlette.responses import Response, StreamingResponse
 
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.errors import only_fault
-from meshpacs.node.service import NodeService
 from meshpacs.web.admin_json import cancel_on_disconnect
 from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http.data_sets import (
@@ -30,6 +29,7 @@ from meshpacs.web.dicomweb.patient_root import person_in
 from meshpacs.web.dicomweb.qido.mesh_search import continued, search_all, search_newest
 from meshpacs.web.dicomweb.qido.page_cache import KeptSearches, SearchAnswer, unpack_match
 from meshpacs.web.dicomweb.qido.parameters import SearchRequest, read_search, write_match
+from meshpacs.web.dicomweb.served import Served
 
 MATCHES_PER_WRITE = 100
 """Matches written without a pause, which takes about 5 ms."""
@@ -38,7 +38,7 @@ PATH_LEVELS = {"study": Level.STUDY, "series": Level.SERIES, "instance": Level.I
 """The levels of the UIDs in a path."""
 
 
-async def search(level: Level, node: NodeService, request: Request) -> Response:
+async def search(level: Level, node: Served, request: Request) -> Response:
     """Answer a search for studies, series or instances."""
     writer = data_set_writer(request)
     if writer is None:
@@ -73,9 +73,7 @@ async def search(level: Level, node: NodeService, request: Request) -> Response:
     return StreamingResponse(body, 200, headers, writer.content_type)
 
 
-async def _find_page(
-    node: NodeService, request: Request, asked: SearchRequest
-) -> SearchAnswer | None:
+async def _find_page(node: Served, request: Request, asked: SearchRequest) -> SearchAnswer | None:
     """The requested matches; None if the client has left. A later page is of a kept answer."""
     kept: KeptSearches = request.app.state.kept_searches
     first, last = asked.offset, asked.offset + asked.limit

@@ -14,17 +14,17 @@ from meshpacs.errors import LocalFault
 from meshpacs.instances import InstanceEntry
 from meshpacs.json_xml.json_writer import JsonWriter, write_data_set
 from meshpacs.node.outgoing.retrieve import RetrievedInstances
-from meshpacs.node.service import NodeService
 from meshpacs.transcoding.transfer_syntax import PIXEL_DATA
 from meshpacs.web.dicomweb.http.media_types import accepted_media
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from meshpacs.web.dicomweb.http.responses import not_acceptable
+from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.byte_range import Value, send_value
 from meshpacs.web.dicomweb.wado.frames import OCTETS, frame_content_type, frame_value
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply, Retrieval, missing_instances
 
 
-async def retrieve_bulk_data(node: NodeService, request: Request) -> ASGIApp:
+async def retrieve_bulk_data(node: Served, request: Request) -> ASGIApp:
     """Answer a request for a value, in little endian and not compressed. A video stays as it is."""
     media = accepted_media(request)
     multipart = any(each.name.startswith("multipart/") for each in media)

@@ -20,10 +20,10 @@ from meshpacs.instances import InstanceEntry
 from meshpacs.limits import LEAF_BYTES, MAX_FRAMES_PER_REQUEST
 from meshpacs.node.outgoing.frames import InstanceFrames
 from meshpacs.node.outgoing.retrieve import RetrievedInstances
-from meshpacs.node.service import NodeService
 from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from meshpacs.web.dicomweb.http.responses import instance_address, not_acceptable
+from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.byte_range import Value, send_value
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply, Retrieval, missing_instances
 
@@ -115,7 +115,7 @@ def read_frame_list(text: str) -> tuple[int, ...]:
     return tuple(map(int, parts))
 
 
-async def retrieve_frames(node: NodeService, request: Request) -> ASGIApp:
+async def retrieve_frames(node: Served, request: Request) -> ASGIApp:
     """Answer a request for some frames of an instance."""
     media = accepted_media(request)
 

@@ -12,11 +12,11 @@ from meshpacs.errors import LocalFault, MeshError, Unavailable, only_fault
 from meshpacs.fetch_results import NoHolderFound
 from meshpacs.instances import InstanceEntry
 from meshpacs.node.outgoing.retrieve import RetrievedInstances
-from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
 from meshpacs.web.admin_json import cancel_on_disconnect
 from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http.responses import NO_STORE, no_holder
+from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.error_responses import error_response
 
 log = structlog.get_logger()
@@ -89,7 +89,7 @@ class Retrieval(StreamedResponse):
 
     def __init__(
         self,
-        node: NodeService,
+        node: Served,
         request: Request,
         answer: Answer,
         *,
@@ -101,7 +101,7 @@ class Retrieval(StreamedResponse):
 
 
 async def _retrieve(
-    node: NodeService, request: Request, answer: Answer, viewing: bool, export: bool, reply: Reply
+    node: Served, request: Request, answer: Answer, viewing: bool, export: bool, reply: Reply
 ) -> ASGIApp | None:
     study, series, instances = selected_uids(request)
     async with node.retrievals.retrieve(

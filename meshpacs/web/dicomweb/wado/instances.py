@@ -13,11 +13,11 @@ from meshpacs.errors import LocalFault
 from meshpacs.instances import InstanceEntry
 from meshpacs.limits import MAX_CONVERTED_BYTES
 from meshpacs.node.outgoing.retrieve import RetrievedInstances
-from meshpacs.node.service import NodeService
 from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
 from meshpacs.web.dicomweb.http.responses import missing_members, not_acceptable
 from meshpacs.web.dicomweb.operations import DICOM
+from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply, Retrieval
 from meshpacs.web.dicomweb.wado.instance_sender import InstanceSender
 from meshpacs.web.dicomweb.wado.zip_file import ZIP, send_zip
@@ -71,7 +71,7 @@ def accepted_syntaxes(media: Sequence[MediaRange], *, multipart: bool) -> Accept
     return AcceptedSyntaxes(tuple(syntaxes), default)
 
 
-async def retrieve_instances(node: NodeService, request: Request) -> ASGIApp:
+async def retrieve_instances(node: Served, request: Request) -> ASGIApp:
     """Answer a request for the instances of a study, of a series, or for one."""
     media = accepted_media(request)
     caller = request.scope[CALLER]

@@ -7,7 +7,6 @@ from starlette.requests import Request
 from starlette.types import ASGIApp
 
 from meshpacs.limits import LEAF_BYTES
-from meshpacs.node.service import NodeService
 from meshpacs.web.dicomweb.http.data_sets import ACCEPT_A_MODEL, DataSetWriter, data_set_writer
 from meshpacs.web.dicomweb.http.responses import (
     missing_members,
@@ -15,6 +14,7 @@ from meshpacs.web.dicomweb.http.responses import (
     root_address,
     warning_header,
 )
+from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.instance_lookup import (
     Reply,
     StreamedResponse,
@@ -27,7 +27,7 @@ ADDRESS = b'"BulkDataURI":"'
 """No text in JSON contains this, as its quotation marks are escaped there."""
 
 
-async def retrieve_metadata(node: NodeService, request: Request) -> ASGIApp:
+async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
     """Answer a request for the metadata of a study, a series or an instance."""
     writer = data_set_writer(request)
     if writer is None:

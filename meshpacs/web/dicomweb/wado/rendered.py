@@ -15,12 +15,12 @@ from meshpacs.instances import InstanceEntry
 from meshpacs.limits import LEAF_BYTES, MAX_ANIMATED_PIXELS
 from meshpacs.node.outgoing.frames import InstanceFrames
 from meshpacs.node.outgoing.retrieve import RetrievedInstances
-from meshpacs.node.service import NodeService
 from meshpacs.transcoding.documents import encapsulated_document
 from meshpacs.transcoding.jobs import PICTURE_FORMATS, Rendering
 from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from meshpacs.web.dicomweb.http.responses import instance_address, not_acceptable, warning_header
+from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.frames import check_numbers, read_frame_list, retrieve_frames
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply, Retrieval, missing_instances
 from meshpacs.web.dicomweb.wado.rendering_parameters import read_rendering
@@ -70,7 +70,7 @@ def choose_picture_format(media: Sequence[MediaRange]) -> PictureFormat | None:
     return None
 
 
-async def retrieve_rendered(node: NodeService, request: Request) -> ASGIApp:
+async def retrieve_rendered(node: Served, request: Request) -> ASGIApp:
     """Answer a request for pictures of a study, a series, an instance or some of its frames."""
     rendering, warnings = read_rendering(request.query_params)
     accepted = choose_picture_format(accepted_media(request))
@@ -84,7 +84,7 @@ async def retrieve_rendered(node: NodeService, request: Request) -> ASGIApp:
     return Retrieval(node, request, pictures.send_one if one else pictures.send_all)
 
 
-async def retrieve_thumbnail(node: NodeService, request: Request) -> ASGIApp:
+async def retrieve_thumbnail(node: Served, request: Request) -> ASGIApp:
     """Answer a request for one small picture that shows what a study, series or instance is."""
     rendering, _ = read_rendering(request.query_params)
     width, height = rendering.viewport or (THUMBNAIL_PIXELS, THUMBNAIL_PIXELS)
@@ -162,7 +162,7 @@ class _Pictures:
 
     def __init__(
         self,
-        node: NodeService,
+        node: Served,
         request: Request,
         rendering: Rendering,
         select: SelectFrames,

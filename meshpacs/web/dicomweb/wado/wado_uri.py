@@ -11,8 +11,8 @@ from starlette.types import ASGIApp
 
 from meshpacs.errors import LocalFault
 from meshpacs.limits import MAX_PICTURE_PIXELS
-from meshpacs.node.service import NodeService
 from meshpacs.web.dicomweb.operations import DICOM, Parameter
+from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.instances import retrieve_instances
 from meshpacs.web.dicomweb.wado.rendered import retrieve_rendered, with_path
 
@@ -41,7 +41,7 @@ SAME_MEANING = {
 """Parameters in lower case, and what they are called in WADO-RS. The last two exist only here."""
 
 
-async def retrieve_by_uri(node: NodeService, request: Request) -> ASGIApp:
+async def retrieve_by_uri(node: Served, request: Request) -> ASGIApp:
     """Answer a request for one instance, as a DICOM file or a picture."""
     given = {name.lower(): value.strip() for name, value in request.query_params.items()}
     if given.get("requesttype", "").upper() != "WADO":

@@ -1,0 +1,81 @@
+"""`meshpacs label`: sets, removes and lists the labels of a collection's series."""
+
+from pathlib import Path
+
+import click
+
+from meshpacs.cli.client import Client
+from meshpacs.cli.options import home_option_of_caller, json_option
+from meshpacs.cli.output import plural, print_json, safe
+from meshpacs.node.core.home import Home
+
+COMMANDS = {"Research and teaching": {"label": "Label the series of a collection."}}
+
+
+@click.command()
+@click.argument("name")
+@click.argument("series_uid", required=False, default="")
+@click.argument("labels", nargs=-1, metavar="[KEY=VALUE]...")
+@click.option("--remove", multiple=True, metavar="KEY", help="Remove this label of the series.")
+@click.option(
+    "--from",
+    "table",
+    type=click.Path(path_type=Path),
+    metavar="TABLE",
+    help="Read a CSV file with the column series_uid, and one for each key.",
+)
+@click.option("--encoding", default="", help="Of the table, if it is not Unicode or Windows-1252.")
+@json_option
+@home_option_of_caller
+def label(
+    name: str,
+    series_uid: str,
+    labels: tuple[str, ...],
+    *,
+    remove: tuple[str, ...],
+    table: Path | None,
+    encoding: str,
+    as_json: bool,
+    home: Home,
+) -> None:
+    """Set labels of series in the collection NAME, or list them.
+
+    \b
+        meshpacs label lungs 2.25.1234 side=left size=large
+        meshpacs label lungs --from labels.csv
+        meshpacs label lungs
+
+    A table is applied whole or not at all. Its empty cells change nothing.
+    """  # noqa: D301
+    from meshpacs.node.datasets.labels import checked_key, parse_label
+
+    if (table and series_uid) or (remove and not series_uid) or "=" in series_uid:
+        raise click.UsageError("Give a SERIES_UID before the labels, or else --from.")
+    typed = dict.fromkeys(map(checked_key, remove), "") | dict(map(parse_label, labels))
+    wanted = _read(table, encoding) if table else {series_uid: typed} if series_uid else {}
+    body = {"name": name, "labels": wanted}
+    done = Client(home).post("/v1/collections/labels", body, answer_s=None)
+    if as_json:
+        print_json(done)
+    elif table:
+        count = sum(map(len, wanted.values()))
+        click.echo(f"{plural(count, 'label')} of {len(wanted)} series: {done['changed']} changed.")
+    else:
+        for uid, each in done["labels"].items():
+            click.echo(safe(f"{uid}  {', '.join(map('='.join, each.items())) or 'no labels'}"))
+        if not done["labels"]:
+            click.echo("No series has a label.")
+
+
+def _read(file: Path, encoding: str) -> dict[str, dict[str, str]]:
+    from meshpacs.node.datasets.labels import read_table
+
+    table = read_table(file, encoding)
+    if table.ignored and "path" not in table.ignored:  # else it is an exported table
+        columns = safe(", ".join(table.ignored))
+        click.echo(f"Not read, as exports have such columns already: {columns}.", err=True)
+    texts = (text for each in table.labels.values() for pair in each.items() for text in pair)
+    if table.is_guessed and (example := next((t for t in texts if not t.isascii()), "")):
+        advice = f'Read as Windows-1252. If "{safe(example)}" is wrong, repeat it with --encoding.'
+        click.echo(advice, err=True)
+    return table.labels

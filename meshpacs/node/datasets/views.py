@@ -1,0 +1,78 @@
+"""Series and data sets, as commands and the page show them."""
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class SeriesView:
+    study_uid: str
+    series_uid: str
+    patient_id: str
+    """The pseudonym."""
+    clinic: str
+    """Empty if the reader has stored it."""
+    attributes: dict[str, str]
+    """Those of `TECHNIQUE`, from its first instance."""
+    derived_from: tuple[str, ...]
+    """The series that it refers to, as a segmentation does."""
+    labels: dict[str, str]
+    files: dict[str, str]
+    """Each file as SERIES/INSTANCE.dcm, with the root of its data set."""
+
+    @property
+    def has_images(self) -> bool:
+        return bool(self.attributes["rows"]) and self.attributes["modality"] != "SEG"
+
+
+@dataclass(frozen=True, slots=True)
+class GalleryView:
+    series: tuple[SeriesView, ...]
+    """One page."""
+    total: int
+    labels: dict[str, int]
+    """Each label as key=value, with its number of series; the most used first."""
+
+
+@dataclass(frozen=True, slots=True)
+class ExportView:
+    studies: int
+    series: int
+    files: int
+    written: int
+    """Files that were not there, or not with these bytes."""
+    removed: int
+    """Files of withdrawn or replaced studies."""
+    not_fetched: tuple[str, ...]
+    left_behind: tuple[str, ...]
+    """The user's own files in the folders of withdrawn studies."""
+    set_aside: tuple[str, ...]
+    """The new names of lists that the user had edited."""
+    digest: str
+    """Of `SHA256SUMS`, and so of all files."""
+
+
+@dataclass(frozen=True, slots=True)
+class Signer:
+    node: str
+    clinic: str
+    release: int
+    studies: int
+
+
+@dataclass(frozen=True, slots=True)
+class VerificationView:
+    id: str
+    name: str
+    until: str
+    digest: str
+    creator: str
+    signers: tuple[Signer, ...]
+    files: int
+    studies: tuple[str, ...]
+    missing: tuple[str, ...]
+    changed: tuple[str, ...]
+    extra: tuple[str, ...]
+    not_as_signed: tuple[str, ...]
+    """Folders of studies whose files are not what a clinic has signed."""
+    absent: tuple[str, ...]
+    """Studies that are released, and not in the folder."""

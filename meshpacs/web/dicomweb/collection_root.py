@@ -1,0 +1,48 @@
+"""DICOMweb below `/collections/NAME`: the same operations, on a collection's archive alone."""
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from functools import partial
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse
+from starlette.types import ASGIApp
+
+from meshpacs.errors import LocalFault
+from meshpacs.node.datasets.studies import CollectionStudies
+from meshpacs.node.service import NodeService
+from meshpacs.web.callers import CALLER, SAFE_METHODS
+from meshpacs.web.dicomweb.operations import Endpoint, Operation
+from meshpacs.web.error_responses import error_json
+from meshpacs.web.users import UserRole
+
+COLLECTION_PATH = re.compile(
+    r"(?P<root>/collections/[^/]+)/($|(studies|series|instances|wado|openapi\.json)(/|$))"
+)
+"""Other paths below `/collections` are views of the page."""
+
+
+def collection_operations(operations: Iterable[Operation]) -> Iterator[Operation]:
+    """The operations on studies, for a collection."""
+    for each in operations:
+        what = each.what.replace("the archives of all clinics", "the collection")
+        yield replace(each, what=what, endpoint=partial(_answer, each.endpoint))
+
+
+async def _answer(endpoint: Endpoint, node: NodeService, request: Request) -> ASGIApp:
+    is_administrator = request.scope[CALLER].role is UserRole.ADMINISTRATOR
+    try:
+        studies = node.datasets.open(
+            request.path_params["collection"], is_administrator=is_administrator
+        )
+    except LocalFault as fault:
+        return JSONResponse(error_json(fault), 404)
+    if request.method not in SAFE_METHODS and not _may_store(studies):
+        mend = "Only the reader of a project stores segmentations and reports."
+        return JSONResponse({"what": "This collection is read-only.", "mend": mend}, 403)
+    return await endpoint(studies, request)
+
+
+def _may_store(studies: CollectionStudies) -> bool:
+    return studies.collection.is_reader and not studies.collection.definition.community

@@ -1,0 +1,137 @@
+"""The view "Collections": their state, the gallery of series with its labels, and the viewer."""
+
+from functools import partial
+from urllib.parse import parse_qsl, urlencode
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.types import ASGIApp
+
+from meshpacs.dataset.attributes import PATIENT_ID, first_text
+from meshpacs.errors import LocalFault
+from meshpacs.node.core.routes import SendEvents
+from meshpacs.node.core.view_json import Json
+from meshpacs.node.datasets.labels import parse_label
+from meshpacs.node.datasets.series import PAGE_SERIES, UNLABELLED, gallery
+from meshpacs.node.datasets.studies import CollectionStudies
+from meshpacs.node.datasets.views import GalleryView
+from meshpacs.node.service import NodeService
+from meshpacs.query.merge import Match
+from meshpacs.web.admin_authentication import read_body
+from meshpacs.web.admin_json import EventStream
+from meshpacs.web.page.images import Images, check_uid
+from meshpacs.web.page.stacks import text
+from meshpacs.web.page.texts import Texts
+from meshpacs.web.page.view_base import HEADERS, PageWriter, View, caller_of, redirect, texts_of
+from meshpacs.web.users import UserRole
+
+KEYS = 9
+
+FILTERED_LABELS = 100
+"""The most used labels, which the filter offers."""
+
+
+class CollectionViews:
+    """The collections that this node reads. Images come from DICOMweb below the same path."""
+
+    def __init__(self, writer: PageWriter) -> None:
+        self._writer = writer
+        self._node = writer.node
+
+    def views(self) -> tuple[View, ...]:
+        return (
+            View("/collections", self.overview),
+            View("/collections/{name}", self.gallery),
+            View("/collections/{name}/labels", self.label, "POST", UserRole.STAFF),
+            View("/collections/{name}/images/{study}", self.viewer),
+            View("/collections/{name}/images/{study}/contents", self.contents),
+        )
+
+    async def overview(self, request: Request) -> Response:
+        report = partial(self._node.collections.reports.collection, matches=False)
+        views = [await report(each) for each in self._node.datasets.all()]
+        return self._writer.page(request, "collections.html", views=views)
+
+    async def gallery(self, request: Request) -> Response:
+        studies, error = open_collection(self._node, request), None
+        asked = {name: request.query_params.get(name, "") for name in ("text", "label", "keys")}
+        typed = request.query_params.get("page", "")
+        page = max(1, int(typed[:9])) if typed.isdecimal() else 1
+        labels, keys = await self._node.datasets.labels(studies.collection), list[str]()
+        try:
+            pairs = [parse_label(each) for each in asked["keys"].split(",") if each.strip()]
+            keys = ["=".join(pair) for pair in pairs[:KEYS]]
+            found = await gallery(studies, labels, asked["text"], asked["label"], page)
+        except LocalFault as fault:
+            error, found = fault, GalleryView((), 0, {})
+        # They go into each address, so that a key keeps its meaning while labels are added.
+        keys = keys or sorted([each for each in found.labels if "," not in each][:KEYS])
+        asked["keys"] = asked["keys"] or ", ".join(keys)
+        filters = {*list(found.labels)[:FILTERED_LABELS], asked["label"]} - {"", UNLABELLED}
+        return self._writer.page(
+            request, "gallery.html", status=400 if error else 200, error=error,
+            view=await self._node.collections.reports.collection(studies.collection, matches=False),
+            found=found, asked=asked, query=urlencode(asked), keys=keys, page=page,
+            pages=-(-found.total // PAGE_SERIES), unlabelled=UNLABELLED,
+            filters=sorted(filters),
+            is_reader=studies.collection.is_reader, can_render=bool(studies.renderable),
+        )  # fmt: skip
+
+    async def label(self, request: Request) -> Response:
+        """Give series a label. If all of them have it, take it from them."""
+        studies, datasets = open_collection(self._node, request), self._node.datasets
+        fields = parse_qsl((await read_body(request.receive)).decode("ascii", "replace"))
+        key, value = parse_label(dict(fields).get("set", ""))
+        if not (chosen := [uid for name, uid in fields if name == "series"]):
+            raise LocalFault("No series is selected.", "Select one, and then a label.")
+        before = await datasets.labels(studies.collection)
+        if all(before.get(uid, {}).get(key) == value for uid in chosen):
+            value = ""
+        _, labels = await datasets.label(studies, {uid: {key: value} for uid in chosen})
+        if "application/json" in request.headers.get("accept", ""):
+            return JSONResponse(labels, headers=HEADERS)
+        return redirect(request, f"/collections/{studies.collection.id}?{request.url.query}")
+
+    async def viewer(self, request: Request) -> Response:
+        collection = open_collection(self._node, request).collection
+        studies = [check_uid(request.path_params["study"])]
+        return self._writer.page(
+            request, "gallery_images.html", collection=collection, studies=studies
+        )
+
+    async def contents(self, request: Request) -> ASGIApp:
+        images = CollectionImages(self._writer, open_collection(self._node, request))
+        study, texts = check_uid(request.path_params["study"]), texts_of(request)
+
+        async def work(send: SendEvents) -> None:
+            if not (result := await images.find(study, {})).matches:
+                raise LocalFault(
+                    "This study is not in the collection.", "It is withdrawn, or not fetched yet."
+                )
+            await send({"event": "contents", **images.describe(texts, result)})
+            await send({"event": "marks", **await images.annotations(texts, study, result)})
+            await send({"event": "end", "missing": []})
+
+        return EventStream(work)
+
+
+def open_collection(node: NodeService, request: Request) -> CollectionStudies:
+    """The collection that a path names, if the caller may read it."""
+    is_administrator = caller_of(request).role is UserRole.ADMINISTRATOR
+    return node.datasets.open(request.path_params["name"], is_administrator=is_administrator)
+
+
+class CollectionImages(Images):
+    """Describes a study of a collection for the viewer."""
+
+    def __init__(self, writer: PageWriter, studies: CollectionStudies) -> None:
+        super().__init__(writer)
+        self._served = studies
+
+    def _person(self, texts: Texts, match: Match) -> Json:
+        return {
+            "names": [first_text(match.record, PATIENT_ID)],
+            "born": "",
+            "sex": text(match.record, "PatientSex"),
+            "number": texts("collections.pseudonymised_study"),
+        }
