@@ -198,7 +198,10 @@ def decline(name: str, reason: str, *, as_json: bool, home: Home) -> None:
 @json_option
 @home_option
 def end(name: str, *, yes: bool, as_json: bool, home: Home) -> None:
-    """Delete a collection that this node has created, here and at its clinics."""
+    """Delete a collection that this node has created, here and at its clinics.
+
+    A clinic can also delete a project whose laboratory has left the mesh.
+    """
     if not yes:
         click.confirm(f"Delete {safe(name)} with its studies and labels?", abort=True, err=True)
     ended = Client(home).post("/v1/collections/end", {"name": name}, answer_s=None)

@@ -171,6 +171,10 @@ def join(
     if node.role is Role.MEMBER:
         _explain_copies(home, config)
         _explain_page(config)
+    elif node.role is Role.RESEARCHER:
+        click.echo("As a researcher it finds no patients. It counts cohorts, and asks clinics for")
+        click.echo(typable("pseudonymised studies: `meshpacs count`, `meshpacs collection new`."))
+        _explain_page(config)
     click.echo(typable(f"Next: `{home.start_command}` starts the node."))
 
 

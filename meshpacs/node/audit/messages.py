@@ -36,6 +36,8 @@ class Event(Enum):
     SIGNED_IN = ("110114", "User Authentication", "E")
     CHANGED = ("110113", "Security Alert", "U")
     """Users, tokens, AEs or other settings."""
+    COUNTED = ("110112", "Query", "E")
+    """Another node has counted a cohort."""
     ASKED = ("110101", "Audit Log Used", "R")
     """Another clinic has asked who has opened a study, or the audit log was exported."""
 

@@ -167,12 +167,15 @@ class Collections(Registry):
         """Delete a collection everywhere. Returns the clinics that are still to be told.
 
         Raises:
-            LocalFault: another node has created it.
+            LocalFault: another node has created it, unless it is a project whose reader has left.
         """
-        if collection.definition.creator != self._context.node:
+        creator, members = collection.definition.creator, self._context.roster.members()
+        if creator != self._context.node and (
+            collection.definition.community or creator in members
+        ):
             raise LocalFault(
                 "Only its creator ends a collection.",
-                "`meshpacs collection decline` withdraws this clinic's studies.",
+                "`meshpacs collection decline NAME` withdraws this clinic's studies.",
             )
         collection.state.is_ended = True
         await collection.save()
@@ -180,17 +183,32 @@ class Collections(Registry):
             Event.CHANGED, detail=f"collection {collection.definition.name}: ended"
         )
         collection.wake.set()
-        await self._empty(collection)
-        if not (silent := await self._tell(collection, collection.definition.sources)):
+        silent = await self._carry_out_end(collection)
+        if not silent:
             await self.remove(collection)
         return sorted(map(self._context.name_of, silent))
 
-    async def _empty(self, collection: Collection) -> None:
-        for tell in self.on_withdrawn:
-            await tell(collection, tuple(collection.offered))
-        collection.offered = {}
-        for uid in await collection.executor.read(collection.archive.study_uids):
-            await collection.remove_study(uid)
+    async def _carry_out_end(self, collection: Collection) -> list[NodeId]:
+        """Delete its studies, and tell the sources. Returns those that have not answered."""
+        async with collection.asking:
+            if collection.scope.cancel_called:
+                return []
+            for tell in self.on_withdrawn:
+                await tell(collection, tuple(collection.offered))
+            collection.offered = {}
+            for uid in await collection.executor.read(collection.archive.study_uids):
+                await collection.remove_study(uid)
+            if not (silent := await self._tell(collection, collection.definition.sources)):
+                self._remove_soon(collection)
+            return silent
+
+    def _remove_soon(self, collection: Collection) -> None:
+        async def remove() -> None:
+            with logged("collection_not_removed"):
+                await self.remove(collection)
+
+        collection.scope.cancel()
+        self.nursery.start_soon(remove)
 
     async def remove(self, collection: Collection) -> None:
         collection.scope.cancel()
@@ -225,13 +243,11 @@ class Collections(Registry):
             collection.wake, is_done = trio.Event(), False
             with logged("collection_not_updated"):
                 is_done = await self._round(collection)
-            if is_done and collection.state.is_ended:
-                break
             pause_s = FIRST_RETRY_S if is_done else pause_s
             with trio.move_on_after(ROUND_S if is_done else pause_s):
                 await collection.wake.wait()
             pause_s = min(2 * pause_s, ROUND_S)
-        self.nursery.start_soon(self._remove_logged, collection)
+        self._remove_soon(collection)
 
     async def _watch_originals(self, collection: Collection) -> None:
         """Corrections and links have no event. Until this sees them, the gate withholds."""
@@ -243,16 +259,11 @@ class Collections(Registry):
                     await self.sources.refresh(collection)
                     seen = now
 
-    async def _remove_logged(self, collection: Collection) -> None:
-        with logged("collection_not_removed"):
-            await self.remove(collection)
-
     async def _round(self, collection: Collection) -> bool:
         """Returns whether nothing is left to be tried again."""
         state, definition = collection.state, collection.definition
         if state.is_ended:
-            await self._empty(collection)
-            return not await self._tell(collection, definition.sources)
+            return not await self._carry_out_end(collection)
         if collection.is_source:
             await self.sources.refresh(collection)
             await self._notify(collection)

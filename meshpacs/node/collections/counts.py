@@ -169,7 +169,9 @@ class Counts:
         answer = await context.executor.read(count)
         told = f"about {answer.patients}" if answer.patients else f"fewer than {STEP}"
         detail = f"counted {told} patients for: {text}"
-        self._registry.shared.audit.note(Event.ASKED, clinic=context.name_of(asker), detail=detail)
+        self._registry.shared.audit.note(
+            Event.COUNTED, clinic=context.name_of(asker), detail=detail
+        )
         return answer
 
 

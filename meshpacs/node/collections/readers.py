@@ -110,6 +110,8 @@ class Readers:
             if (aside := collection.folder / _aside(uid)).exists():
                 with disk_faults(aside):
                     await trio.to_thread.run_sync(shutil.rmtree, aside)
+        if withdrawn and archive.text.path.exists():  # overwrites their words
+            await collection.executor.write(archive.text.catch_up)
         collection.applied = applied
 
     # ------------------------------------------------------------ fetches

@@ -90,7 +90,8 @@ class Sources:
         """Take part in a community."""
         if not (collection.is_source and collection.definition.community):
             raise LocalFault(
-                "Only a community is accepted.", "`meshpacs collection review` begins a release."
+                "Only a community is accepted.",
+                "`meshpacs collection review NAME` begins a release.",
             )
         collection.state.decision, collection.state.reason = "accepted", ""
         await self.key(collection)
@@ -154,7 +155,8 @@ class Sources:
         self._check_idle(collection)
         if collection.state.work != "reviewing":
             raise LocalFault(
-                "Nothing is prepared for a release.", "`meshpacs collection review` prepares it."
+                "Nothing is prepared for a release.",
+                "`meshpacs collection review NAME` prepares it.",
             )
         await self._begin(collection, "releasing")
 
