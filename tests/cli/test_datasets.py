@@ -12,7 +12,7 @@ from meshpacs.node.datasets import folder as files
 from meshpacs.node.datasets.lists import united
 from meshpacs.patient_id import PatientId
 from tests.cli.installed_program import meshpacs
-from tests.node.collections.lab import research
+from tests.node.collections.lab import ct, research, store
 from tests.node.datasets.laboratory import commands, released, segmentation, stow
 from tests.web.page.browser import Browser
 
@@ -65,6 +65,18 @@ async def test_labels_are_set_whole_or_not_at_all_and_go_with_their_study(found,
     assert await rows(lambda con: con.execute("SELECT count(*) FROM labels").fetchone()) == (1,)
 
 
+async def test_a_replaced_study_keeps_its_labels_and_is_replaced_in_the_export(found):
+    _, series = released(found.nodes, 1)
+    await found.run("label", "lungs", series, "side=left")
+    await found.export()
+    larger = (ct(1, "A", image=number, IssuerOfPatientID="NORTH") for number in (3, 4, 5))
+    await store(found.nodes.south, *larger)
+    await found.nodes.release(found.nodes.south)
+    assert await found.labels() == {series: {"side": "left"}}
+    done = (await found.export()).json
+    assert (done["written"], done["removed"], await found.findings()) == (3, 2, {})
+
+
 async def test_an_export_is_repeatable_has_no_identifier_and_needs_no_node(found, tmp_path):
     study, series = released(found.nodes, 1)
     browser = Browser(found.nodes.lab.service, tmp_path / "web")
@@ -84,7 +96,7 @@ async def test_an_export_is_repeatable_has_no_identifier_and_needs_no_node(found
     assert (row["clinic"], row["slice_thickness"], row["note"]) == ("North", "1", "'=1+1")
     listed = json.loads(written["datalist.json"])[row["split"]]
     item = next(each for each in listed if each["image"] == row["path"])
-    assert (item["labels"], item["label"] in written) == ({"note": "=1+1"}, True)
+    assert (item["labels"], item["segmentation"] in written) == ({"note": "=1+1"}, True)
     again = await found.run("label", "lungs", "--from", found.folder / "series.csv")
     assert (again.out, again.err) == ("1 label of 1 series: 0 changed.\n", "")
 

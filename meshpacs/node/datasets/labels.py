@@ -66,11 +66,10 @@ def checked_key(text: str) -> str:
 def checked_value(text: str) -> str:
     """The value as one line. Raises `LocalFault` if it cannot be one."""
     value = " ".join(unicodedata.normalize("NFC", text).split())
-    is_text = all(unicodedata.category(each) not in ("Cc", "Cs") for each in value)
-    if len(value) > MAX_LABEL_CHARACTERS or not is_text:
-        raise LocalFault(
-            f"The value of a label is a text of at most {MAX_LABEL_CHARACTERS} characters."
-        )
+    if any(unicodedata.category(each) in ("Cc", "Cs") for each in value):
+        raise LocalFault("The value of a label has a control character.", "Remove it.")
+    if len(value) > MAX_LABEL_CHARACTERS:
+        raise LocalFault(f"The value of a label has at most {MAX_LABEL_CHARACTERS} characters.")
     return value
 
 

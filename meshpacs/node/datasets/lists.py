@@ -112,7 +112,7 @@ def write_lists(signed: SignedDocuments, series: Sequence[SeriesView]) -> dict[s
     files = signed.files | {"series.csv": table.getvalue().encode("utf-8-sig")}
     for name, document in (
         ("datalist.json", _datalist(signed, series, rows, keys)),
-        ("croissant.json", _croissant(signed, keys, files["series.csv"])),
+        ("croissant.json", _croissant(signed, rows, keys, files["series.csv"])),
     ):
         files[name] = f"{json.dumps(document, indent=1, ensure_ascii=False)}\n".encode()
     return files | {"README.md": _readme(signed).encode()}
@@ -147,7 +147,10 @@ def _datalist(
     rows: Sequence[dict[str, str]],
     keys: Sequence[str],
 ) -> object:
-    """As the Medical Segmentation Decathlon has it. MONAI takes `image` and `label` for paths."""
+    """As the Medical Segmentation Decathlon has it.
+
+    A segmentation is no `label`: its frames need not be those of the image, or in their order.
+    """
 
     def path(each: SeriesView, row: dict[str, str]) -> str:
         return f"{study_folder(each)}/{min(each.files)}" if len(each.files) == 1 else row["path"]
@@ -163,7 +166,7 @@ def _datalist(
             found = segmentations.get(each.series_uid, [])
             splits[row["split"]].append(
                 {"image": path(each, row)}
-                | ({"label": found[0]} if len(found) == 1 else {})
+                | ({"segmentation": found[0]} if len(found) == 1 else {})
                 | {name: row[name] for name in ("patient", "series_uid", "modality", "clinic")}
                 | {"labels": {key: row[key] for key in keys}}
             )
@@ -174,14 +177,25 @@ def _description(signed: SignedDocuments) -> str:
     return f"Pseudonymised DICOM series, not anonymous. {signed.definition.purpose}".strip()
 
 
-def _croissant(signed: SignedDocuments, keys: Sequence[str], table: bytes) -> object:
+def _data_type(cells: Iterable[str]) -> str:
+    """As a text, mlcroissant would give 1 as "1.0" if its column has an empty cell."""
+    values = set(filter(None, cells))
+    for name, form in (("sc:Integer", r"-?[0-9]+"), ("sc:Float", r"-?[0-9]+(\.[0-9]+)?")):
+        if values and all(re.fullmatch(form, cell(each)) for each in values):
+            return name
+    return "sc:Text"
+
+
+def _croissant(
+    signed: SignedDocuments, rows: Sequence[dict[str, str]], keys: Sequence[str], table: bytes
+) -> object:
     """Croissant 1.0, https://mlcommons.org/croissant/1.0."""
     definition, releases = signed.definition, [each.release for each in signed.releases]
     newest_us = max((each.at_us for each in releases), default=definition.created_us)
     fields = [
         {
             "@type": "cr:Field", "@id": f"series/{name}", "name": name,
-            "dataType": "sc:Integer" if name == "instances" else "sc:Text",
+            "dataType": _data_type(row[name] for row in rows),
             "source": {"fileObject": {"@id": "series.csv"}, "extract": {"column": name}},
         }
         for name in (*COLUMNS, *keys)
@@ -226,7 +240,7 @@ CONTEXT = {
             "citeAs", "column", "extract", "field", "fileObject", "fileProperty", "fileSet",
             "format", "includes", "isLiveDataset", "jsonPath", "key", "md5", "parentField", "path",
             "recordSet", "references", "regex", "repeated", "replace", "separator", "source",
-            "subField", "transform",
+            "subField", "transform", "equivalentProperty", "samplingRate",
         )
     },
 }  # fmt: skip

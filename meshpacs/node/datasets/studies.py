@@ -10,7 +10,16 @@ import trio
 
 from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.index.search import START, Position
-from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, stripped_text
+from meshpacs.dataset.attributes import (
+    PATIENT_ID,
+    SERIES_INSTANCE_UID,
+    SOP_INSTANCE_UID,
+    STUDY_INSTANCE_UID,
+    Level,
+    first_text,
+    stripped_text,
+    tag_of,
+)
 from meshpacs.errors import Reason, Refused
 from meshpacs.fetch_results import NoHolderFound
 from meshpacs.ids import Micros, NodeId
@@ -25,6 +34,8 @@ from meshpacs.node.outgoing.metadata import StudyMetadata
 from meshpacs.node.outgoing.retrieve import HeldInstances, RetrievedInstances
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query
+
+INSTANCE_NUMBER = tag_of("InstanceNumber")
 
 _fetching = WeakValueDictionary[tuple[Collection, str], trio.Lock]()
 """A viewer sends many requests at once, and only one of them may replace a study."""
@@ -138,6 +149,18 @@ class CollectionStudies:
         )
         wanted = frozenset(entry.sop_uid for entry in entries)
         return StudyMetadata(found, (), wanted, sum(each.missing for each in found), None)
+
+    async def middle_of(self, series_uid: str) -> str:
+        """The middle instance of a series. Pseudonymised UIDs are not in the order of images."""
+        query = Query(Level.IMAGE, ((SERIES_INSTANCE_UID, (series_uid,)),), (INSTANCE_NUMBER,))
+        rows, _ = await self._executor.search(query)
+        records = {first_text(row.record, SOP_INSTANCE_UID): row.record for row in rows}
+
+        def order(uid: str) -> tuple[int, str]:
+            number = stripped_text(records[uid], INSTANCE_NUMBER)
+            return int(number[:12]) if number.isdecimal() else 0, uid
+
+        return sorted(records, key=order)[len(records) // 2] if records else ""
 
     def note(self, event: Event, what: str) -> None:
         """Write to the node's audit log."""

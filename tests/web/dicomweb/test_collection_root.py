@@ -4,7 +4,7 @@ from meshpacs.node.outgoing.gate import CollectionReader
 from meshpacs.node.reviews.reviews import Subject
 from meshpacs.patient_id import PatientId
 from meshpacs.web.users import UserRole
-from tests.node.collections.lab import ct, research, until
+from tests.node.collections.lab import ct, research, store, until
 from tests.node.datasets.laboratory import released, segmentation, stow
 from tests.web.page.browser import Browser
 
@@ -46,6 +46,16 @@ async def test_a_reader_searches_and_retrieves_until_a_study_is_withdrawn(tmp_pa
         assert study not in uids(await browser.get(f"{ROOT}/series"))
         browser.cookies.clear()
         assert (await browser.get(f"{ROOT}/studies")).status == 401
+
+
+async def test_a_thumbnail_shows_the_middle_of_a_series(tmp_path):
+    async with research(tmp_path) as found:
+        await store(found.north, *(ct(1, "A", image=number) for number in range(3, 22)))
+        await found.ask()
+        await found.release(found.north)
+        middle = found.at(found.north).pseudonyms.uid(f"{ORIGINAL}.1.11")
+        studies = found.lab.service.datasets.open("lungs")
+        assert await studies.middle_of(released(found, 1)[1]) == middle
 
 
 async def test_at_a_source_only_administrators_read_it_and_the_archives_stay_apart(tmp_path):

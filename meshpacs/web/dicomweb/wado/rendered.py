@@ -13,6 +13,7 @@ from meshpacs.dataset.uids import ENCAPSULATED_PDF, EXPLICIT_LITTLE, VIDEOS, syn
 from meshpacs.errors import LocalFault
 from meshpacs.instances import InstanceEntry
 from meshpacs.limits import LEAF_BYTES, MAX_ANIMATED_PIXELS
+from meshpacs.node.datasets.studies import CollectionStudies
 from meshpacs.node.outgoing.frames import InstanceFrames
 from meshpacs.node.outgoing.retrieve import RetrievedInstances
 from meshpacs.transcoding.documents import encapsulated_document
@@ -111,6 +112,8 @@ async def retrieve_thumbnail(node: Served, request: Request) -> ASGIApp:
             return _no_picture()
         # A retrieval of its own, so that no other instance is fetched.
         uids = {"series": chosen.series_uid, "instance": chosen.sop_uid}
+        if isinstance(node, CollectionStudies):
+            uids["instance"] = await node.middle_of(chosen.series_uid) or chosen.sop_uid
         return thumbnail_of(with_path(request, {**request.path_params, **uids}))
 
     if "instance" in request.path_params:
