@@ -439,6 +439,13 @@ MAX_COUNTS_A_MONTH = 100
 """For one asker."""
 MAX_OPT_OUTS = 20_000
 
+MAX_DIAGNOSIS_CHARACTERS = 200
+MAX_DISCUSSION_CHARACTERS = 8_000
+MAX_CASES_PER_ANSWER = 24
+"""With their texts and thumbnails they must fit into a frame."""
+MAX_THUMBNAIL_BYTES = 48 * KIB
+MAX_KEY_IMAGE_BYTES = 1 * MIB
+
 # ---------------------------------------------------------------- full viewer
 
 MAX_VIEWER_BYTES = 1024 * MIB

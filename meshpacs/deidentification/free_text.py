@@ -51,7 +51,7 @@ class WordFilter:
             (
                 (start, end)
                 for start, end, word in word_spans(text)
-                if self._is_own(word) or not never.isdisjoint(range(start, end))
+                if self.is_own(word) or not never.isdisjoint(range(start, end))
             ),
         )
         if known is None:
@@ -67,7 +67,7 @@ class WordFilter:
                 unticked.append((start, end))
         return _replaced(text, unticked)
 
-    def _is_own(self, word: str) -> bool:
+    def is_own(self, word: str) -> bool:
         """Also with digits attached, as in `meier2`."""
         return word in self._own or any(
             len(run) > 2 and run in self._own for run in _RUNS.findall(word)

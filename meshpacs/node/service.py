@@ -65,6 +65,8 @@ from meshpacs.node.sharing.link_rules import LinkRules
 from meshpacs.node.sharing.signed_manifests import pack_manifests
 from meshpacs.node.storage_commitment import CommitmentCheck, CommitmentStore
 from meshpacs.node.study_state.states import StudyStates
+from meshpacs.node.teaching.finding import Finding
+from meshpacs.node.teaching.publishing import Publishing
 from meshpacs.node.worklist.work_items import WorkItems
 from meshpacs.transcoding.worker_pool import Transcoder
 
@@ -88,6 +90,8 @@ class NodeService:
     attachments: Attachments
     collections: Collections
     datasets: Datasets
+    cases: Finding
+    publishing: Publishing
     transcoder: Transcoder
     manifest_store: ManifestStore
     ownership: Ownership

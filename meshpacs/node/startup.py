@@ -100,6 +100,8 @@ from meshpacs.node.sharing.link_rules import LinkRules
 from meshpacs.node.storage_commitment import CommitmentCheck, CommitmentStore
 from meshpacs.node.study_state.losses import LostStudies, still_lost
 from meshpacs.node.study_state.states import StudyStates
+from meshpacs.node.teaching.finding import Finding
+from meshpacs.node.teaching.publishing import Publishing
 from meshpacs.node.worklist.work_items import WorkItems
 from meshpacs.transcoding.worker_pool import DecoderPool, Transcoder
 
@@ -362,6 +364,8 @@ class _Features:
             ),
             collections=self._collections,
             datasets=Datasets(self._collections),
+            cases=Finding(self._collections, retrievals),
+            publishing=Publishing(self._collections, base.reviews),
             attachments=Attachments(
                 finder, patients, base.gate, base.ownership, base.manifests, base.transcoder, audit
             ),

@@ -80,5 +80,10 @@ PHOTO_SIZE = struct.Struct("<HH")
 LENGTH = struct.Struct("<Q")
 """Length of a picture, before it in the answer to `Rendering`."""
 
+DESCRIPTOR_TYPE = "descriptor"
+"""As the media type of a `Rendering`: the answer describes the picture (`descriptor.py`)."""
+
+DESCRIPTOR_KIND, DESCRIPTOR_BYTES = b"\x01", 250
+
 PICTURE_FORMATS = {"image/jpeg": "JPEG", "image/png": "PNG", "image/gif": "GIF"}
 """Media types of pictures, and Pillow's names of them."""

@@ -50,6 +50,7 @@ from meshpacs.node.reviews import routes as reviews
 from meshpacs.node.search import routes as search
 from meshpacs.node.search.study_search import find_text
 from meshpacs.node.service import NodeService
+from meshpacs.node.teaching import routes as teaching
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Ball, Everyone, Query
@@ -144,6 +145,7 @@ FEATURES: tuple[Routes[NodeService], ...] = (
     audit.ROUTES,
     backup.ROUTES,
     collections.ROUTES,
+    teaching.ROUTES,
     corrections.ROUTES,
     datasets.ROUTES,
     erasure.ROUTES,

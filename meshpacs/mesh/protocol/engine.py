@@ -45,7 +45,9 @@ from meshpacs.mesh.protocol.messages import (
     Digests,
     EmergencyAccess,
     ExchangeNotes,
+    FindCases,
     FoundAccesses,
+    FoundCases,
     FoundMetadata,
     FoundRows,
     Got,
@@ -344,6 +346,7 @@ class Engine:
                 | CompareNotes() | NoteNames() | ExchangeNotes() | MissingNotes()
                 | ConnectViewer() | ViewerData()
                 | WantCount() | Count() | OpenCollection() | CollectionState()
+                | FindCases() | FoundCases()
                 | AwaitCalls() | Reachability() | Call() | CallAnswer() | Called() | AcceptCall()
             ):  # fmt: skip
                 raise PeerFault(f"{type(message).__name__} does not belong on this link.")

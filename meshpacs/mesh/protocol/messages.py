@@ -935,6 +935,8 @@ class OpenCollection:
     ended: bool = False
     newest: bytes = b""
     """After `BEHIND`: the receiver's own release, which it has lost."""
+    accepted: bool = False
+    """The sender has accepted the community, and not declined it since."""
 
 
 class CollectionStatus(IntEnum):
@@ -963,6 +965,47 @@ class CollectionState:
     """For another source of a project."""
 
 
+@dataclass(frozen=True, slots=True)
+class FindCases:
+    """Asks a clinic for its cases, on a link on which a community is open."""
+
+    TYPE: ClassVar[int] = 43
+    text: str = ""
+    like: bytes = b""
+    """The descriptor of an image, by which they are ranked."""
+    after: tuple[int, str] | None = None
+    """Rank and study UID of the last case that the asker has."""
+    study_uid: str = ""
+    """Only this case, with its key image in full."""
+    user: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class CaseRow:
+    """A teaching case."""
+
+    study_uid: str
+    rank: int
+    """The similarity in thousandths, or else the Unix time of its publication."""
+    diagnosis: str
+    discussion: str
+    modality: str
+    age: str
+    sex: str
+    jpeg: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class FoundCases:
+    """Answers `FindCases`, the highest rank first."""
+
+    TYPE: ClassVar[int] = 175
+    cases: tuple[CaseRow, ...]
+    more: bool = False
+    not_compared: int = 0
+    """Matches without a descriptor of the asker's kind."""
+
+
 Message = (
     Hello | Ask | Recall | Ping | Got | Closed | Part | Pong | Unsupported | RunsTwice | Cancel
     | Receipts | Graft | Heads | Digests | RosterNews | Knock | Welcome | Sorry
@@ -975,6 +1018,7 @@ Message = (
     | AskPopular | Popular | AskTrace | Trace
     | CompareNotes | NoteNames | ExchangeNotes | MissingNotes
     | ConnectViewer | ViewerData | WantCount | Count | OpenCollection | CollectionState
+    | FindCases | FoundCases
     | AwaitCalls | Reachability | Call | CallAnswer | Called | AcceptCall
 )  # fmt: skip
 

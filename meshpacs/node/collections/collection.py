@@ -112,6 +112,11 @@ class Collection:
     def pseudonyms(self) -> Pseudonyms | None:
         return Pseudonyms(self.state.key) if self.state.key else None
 
+    @property
+    def takes_part(self) -> bool:
+        """Whether this node may read it, if it is a reader: a community must be accepted."""
+        return not self.definition.community or self.state.decision == "accepted"
+
     def use_releases(self, releases: Iterable[SignedRelease]) -> None:
         """Of a study that two sources offer, the larger part is taken; one can withdraw it."""
         self.releases |= {each.source: each for each in releases}
@@ -157,6 +162,8 @@ class Collection:
                 archive.remove_manifests(study_uid, origin, version)
             if entries := archive.study_entries(study_uid):
                 archive.remove_study(study_uid, entries)
+                if self.definition.community:  # the text index has the case's words
+                    archive.text.catch_up()
 
         self.complete.pop(study_uid, None)
         await self.fetcher.stop_fetches(study_uid)
@@ -171,8 +178,9 @@ class Collection:
 
     async def open_on(self, link: Link, *, news: bool = False) -> CollectionState:
         """Open the collection at the other end of a link."""
+        applied, is_ended = self.applied.get(link.peer, b""), self.state.is_ended
         opening = partial(
-            OpenCollection, self.signed, self.applied.get(link.peer, b""), news, self.state.is_ended
+            OpenCollection, self.signed, applied, news, is_ended, accepted=self.takes_part
         )
         with trio.move_on_after(3 * STALL_S):
             answer = await request(link, opening(), CollectionState)
@@ -216,7 +224,9 @@ class CollectionGate(Gate):
         collection = self._collection
         here = await collection.executor.read(collection.archive.study_uids)
         if not isinstance(to, OtherMember):
-            return {uid for uid in here if uid not in collection.offered}
+            return {
+                uid for uid in here if uid not in collection.offered or not collection.takes_part
+            }
         originals = await self._shared.gate.withheld(CollectionReader(to.node))
         return {u for u in here if (one := self._original(u)) is None or one.study_uid in originals}
 
@@ -224,7 +234,7 @@ class CollectionGate(Gate):
         collection = self._collection
         if isinstance(to, OtherMember):
             await self._pass_original(to, study_uid, event)
-        elif not isinstance(to, LocalUser) or study_uid not in collection.offered:
+        elif to != LocalUser() or study_uid not in collection.offered or not collection.takes_part:
             raise Withheld
         return OpenStudy(study_uid, collection.executor, self._shared.transcoder)
 

@@ -112,6 +112,11 @@ class Readers:
                     await trio.to_thread.run_sync(shutil.rmtree, aside)
         if withdrawn and archive.text.path.exists():  # overwrites their words
             await collection.executor.write(archive.text.catch_up)
+        # A case may have been withdrawn and published again since the last release that came here.
+        for uid in here - withdrawn if collection.definition.community else ():
+            root = await collection.executor.read(partial(collection.fetched_root, uid))
+            if root and uid in collection.offered and root != collection.offered[uid][1].root:
+                await collection.remove_study(uid)
         collection.applied = applied
 
     # ------------------------------------------------------------ fetches
@@ -151,7 +156,7 @@ class Readers:
         Raises:
             MeshError: it is not offered, or cannot be fetched now.
         """
-        if study_uid not in collection.offered:
+        if study_uid not in collection.offered or not collection.takes_part:
             raise Unavailable("This study is not in the collection, or was withdrawn.")
         source, study = collection.offered[study_uid]
         if source == self._context.node or collection.complete.get(study_uid) == study.root:
@@ -162,7 +167,7 @@ class Readers:
                 await self._set_own_aside(collection, study)
                 await collection.remove_study(study_uid)
             await collection.fetcher.copy(study_uid, (source,), collection.link)
-        if study_uid in collection.withdrawn:
+        if study_uid in collection.withdrawn or not collection.takes_part:
             await collection.remove_study(study_uid)
         elif await read_root() != study.root:
             raise Unavailable(

@@ -74,6 +74,8 @@ class CollectionServer:
         except LocalFault as refusal:
             answer = CollectionState(CollectionStatus.REFUSED, refusal.what)
         await link.send(answer)
+        if collection is not None and collection.definition.community and not message.accepted:
+            return None, answer  # it learns of withdrawals, and is served nothing
         return collection, answer
 
     async def _find(self, peer: NodeId, message: OpenCollection) -> Collection | None:

@@ -109,6 +109,7 @@ class Sources:
         state.decision, state.reason, state.work, state.prepared = "declined", reason, "", ()
         count = await self.withdraw(collection, list(state.offers))
         await collection.save()
+        await self._remove_unreleased(collection)
         await self._reviews.discard(review_name(collection))
         self._note(collection, "declined", Event.CHANGED)
         collection.has_news = True
@@ -207,10 +208,12 @@ class Sources:
             state.work = "" if work in ("", "preparing") else "reviewing"
 
     async def _remove_unreleased(self, collection: Collection) -> None:
-        """Delete what an interrupted release or withdrawal has left."""
+        """Delete what an interrupted release or withdrawal has left, or a declined community."""
         async with collection.releasing:
             for uid in await collection.executor.read(collection.archive.study_uids):
-                if collection.is_source and uid not in collection.offered:
+                if collection.is_source and not (
+                    uid in collection.offered and collection.takes_part
+                ):
                     await collection.remove_study(uid)
 
     # ------------------------------------------------------------ releases
@@ -245,7 +248,7 @@ class Sources:
                     await self._registry.execute("INSERT INTO written VALUES (?, ?, ?)", *row)
             async with collection.changing:
                 ended = await self._context.executor.read(partial(self._ended, collection, offers))
-                for uid in ended:
+                for uid in ended if collection.takes_part else list(offers):
                     await collection.remove_study(uid)
                     del offers[uid]
                 if not offers:
@@ -296,9 +299,13 @@ class Sources:
             first[:] = first or [file]
             await collection.add_file(file)
 
-        await self._reviews.write(review, source_uid, store)
-        for file in await extra(source_uid, first[0]) if extra and first else ():
-            await collection.add_file(file)
+        try:
+            await self._reviews.write(review, source_uid, store)
+            for file in await extra(source_uid, first[0]) if extra and first else ():
+                await collection.add_file(file)
+        except MeshError:
+            await collection.remove_study(uid)
+            raise
         entries = await collection.executor.read(partial(collection.archive.study_entries, uid))
         if not entries:
             return None

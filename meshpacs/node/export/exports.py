@@ -19,7 +19,7 @@ from meshpacs.node.export.medium import Medium, SelectedStudy
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor, LocalUser, Recipient, noted_as
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.patients.identity import Patients, parse_patient_id
-from meshpacs.node.reviews.reviews import INTERRUPTED, Reviews, Subject, no_review
+from meshpacs.node.reviews.reviews import CASE_REVIEW, INTERRUPTED, Reviews, Subject, no_review
 from meshpacs.patient_id import PatientId
 from meshpacs.query.query import Query, Status
 from meshpacs.transcoding.worker_pool import Transcoder
@@ -103,10 +103,11 @@ class Exports:
         await self._reviews.discard(_own(name))
 
     async def discard_old_reviews(self) -> None:
-        """Delete the reviews of exports that nobody has changed for `EXPORT_REVIEW_S`."""
+        """Delete the reviews of exports and cases that are unchanged for `EXPORT_REVIEW_S`."""
         with suppress(MeshError):
             for name, changed in (await self._reviews.changed_at()).items():
-                if name.startswith(REVIEW) and changed < time.time() - EXPORT_REVIEW_S:
+                is_old = changed < time.time() - EXPORT_REVIEW_S
+                if is_old and name.startswith((REVIEW, CASE_REVIEW)):
                     await self._reviews.discard(name)
 
     async def _fetch(

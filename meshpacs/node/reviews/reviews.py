@@ -40,6 +40,9 @@ INTERRUPTED = "The preparation was interrupted. Prepare it again."
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,199}")
 
+CASE_REVIEW = "case-"
+"""Begins the name of a teaching case's review, which expires like that of an export."""
+
 WRITTEN_AT_ONCE_BYTES = 16 * LEAF_BYTES
 
 
@@ -226,6 +229,16 @@ class Reviews:
             return store.setting(con, "key"), subjects
 
         return await (await self._existing(name)).do(read)
+
+    async def keep_draft(self, name: str, draft: bytes) -> None:
+        """Keep what a person has typed until the review is discarded."""
+        await (await self._existing(name)).do(partial(store.set_settings, draft=draft))
+
+    async def draft(self, name: str) -> bytes:
+        """Empty if there is none."""
+        if not await self.role(name):
+            return b""
+        return bytes(await self._review(name).do(lambda con: store.setting(con, "draft", b"")))
 
     async def picture(self, name: str, series: str, number: int) -> bytes:
         """A picture of a series, without its masks, as a JPEG file."""

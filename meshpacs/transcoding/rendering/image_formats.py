@@ -9,7 +9,8 @@ from pydicom.filereader import read_dataset
 
 from meshpacs.errors import Reason, Refused
 from meshpacs.limits import MAX_PICTURE_PIXELS
-from meshpacs.transcoding.jobs import LENGTH, PICTURE_FORMATS, Region, Rendering
+from meshpacs.transcoding.jobs import DESCRIPTOR_TYPE, LENGTH, PICTURE_FORMATS, Region, Rendering
+from meshpacs.transcoding.rendering.descriptor import describe
 from meshpacs.transcoding.rendering.display_values import Pixels, displayed_frame
 from meshpacs.transcoding.rendering.greyscale import first_number, frame_macro
 from meshpacs.transcoding.transfer_syntax import CheckSize
@@ -56,6 +57,8 @@ def _render(data: bytes, rendering: Rendering, check: CheckSize) -> list[bytes]:
     pictures = (_picture(image, index, rendering) for index in range(len(rendering.frames)))
     if rendering.media_type == "image/gif":
         return [_animation([*pictures], _frame_time(image))]
+    if rendering.media_type == DESCRIPTOR_TYPE:
+        return [describe(picture) for picture in pictures]
     return [_encode(picture, rendering) for picture in pictures]
 
 

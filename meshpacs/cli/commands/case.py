@@ -1,0 +1,138 @@
+"""`meshpacs case`: publishes, finds and withdraws teaching cases."""
+
+from typing import Any
+
+import click
+
+from meshpacs.cli.client import Client
+from meshpacs.cli.options import home_option, json_option
+from meshpacs.cli.output import plural, print_json, safe
+from meshpacs.cli.review import ReviewOptions, review_options, run_review
+from meshpacs.cli.tables import Table
+from meshpacs.node.core.home import Home
+
+COMMANDS = {"Research and teaching": {"case": "Publish and find teaching cases."}}
+
+frame_option = click.option(
+    "--frame", default=1, type=click.IntRange(1), help="The frame of a multi-frame image."
+)
+
+
+@click.group()
+def case() -> None:
+    """Publish and find teaching cases.
+
+    They are shared in a community, which `meshpacs collection new` forms.
+    """
+
+
+@case.command()
+@click.argument("community")
+@click.argument("study_uid")
+@click.option("--diagnosis", required=True, help="One line, without names, numbers or dates.")
+@click.option("--discussion", default="", help="History, findings and what to learn from them.")
+@click.option("--series", multiple=True, metavar="UID", help="Only this series. Default: all.")
+@click.option(
+    "--key-image", "image", default="", metavar="UID", help="Default: the largest series' middle."
+)
+@frame_option
+@review_options
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+@home_option
+def publish(*, review: ReviewOptions, yes: bool, as_json: bool, home: Home, **draft: Any) -> None:
+    """Review a study of this clinic, and publish it pseudonymised.
+
+    It replaces an earlier case of this study. With --save, nothing is published yet.
+    """
+    client = Client(home)
+    name = client.post("/v1/cases/prepare", {"case": draft}, answer_s=None)["review"]
+    view = run_review(client, name, review, as_json=as_json)
+    if review.save:
+        if as_json:
+            print_json(view)
+        return
+    instances = plural(view["instances"], "instance")
+    if not yes and view["instances"]:
+        click.confirm(f"Publish {instances} to {safe(draft['community'])}?", abort=True, err=True)
+    done = client.post("/v1/cases/publish", {"review": name}, answer_s=None)
+    if as_json:
+        print_json(done)
+    else:
+        click.echo(f"Published {instances} to {safe(done['community'])} as {done['study_uid']}.")
+
+
+@case.command()
+@click.argument("words", nargs=-1)
+@click.option("--like", nargs=2, metavar="STUDY_UID IMAGE_UID", help="Rank by similarity to it.")
+@frame_option
+@click.option("--community", default="", metavar="NAME", help="Only in this one.")
+@click.option("--after", default="", metavar="PLACE", help="Continue an earlier list.")
+@json_option
+@home_option
+def find(
+    words: tuple[str, ...],
+    like: tuple[str, str] | None,
+    frame: int,
+    *,
+    as_json: bool,
+    home: Home,
+    **more: str,
+) -> int:
+    """Find the cases with WORDS, the newest or most similar first.
+
+    WORDS are written as for `meshpacs find --text`. Exits with 1 if a clinic has not answered.
+    """
+    body = {"text": " ".join(words), "like": like and (*like, frame), **more}
+    found = Client(home).post("/v1/cases/find", body, answer_s=None)
+    silent = found["not_answered"]
+    if as_json:
+        print_json(found)
+        return int(bool(silent))
+    table = Table("Diagnosis", "Modality", "Clinic", "Community", *["Similarity"] * bool(like))
+    for each in found["cases"]:
+        about = [each[key] for key in ("diagnosis", "modality", "clinic", "community")]
+        table.add_row(*about, *([f"{each['similarity']:.2f}"] if like else ()))
+    table.print()
+    if found["after"]:
+        click.echo(f"There are more: add --after={safe(found['after'])}")
+    if found["not_compared"]:
+        click.echo(f"Not compared, for lack of a picture: {plural(found['not_compared'], 'case')}.")
+    asked = len(found["asked"])
+    click.echo(
+        f"{plural(len(found['cases']), 'case')}; {asked - len(silent)} of "
+        f"{plural(asked, 'clinic')} answered{', not ' * bool(silent)}{safe(', '.join(silent))}"
+    )
+    return int(bool(silent))
+
+
+@case.command("list")
+@json_option
+@home_option
+def list_(*, as_json: bool, home: Home) -> None:
+    """List the cases that this clinic has published."""
+    found = Client(home).get("/v1/cases", may_take_long=True)
+    if as_json:
+        print_json(found)
+        return
+    table = Table("Community", "Diagnosis", "Study UID")
+    for each in found["cases"]:
+        diagnosis = each["diagnosis"] or "(not in the backup: publish it again)"
+        table.add_row(each["community"], diagnosis, each["original"] or each["study_uid"])
+    table.print()
+    if not found["cases"]:
+        click.echo("This clinic has published no case.")
+
+
+@case.command()
+@click.argument("community")
+@click.argument("study_uid")
+@json_option
+@home_option
+def withdraw(*, as_json: bool, home: Home, **which: str) -> None:
+    """Withdraw a case of this clinic. The other clinics delete it."""
+    done = Client(home).post("/v1/cases/withdraw", which, answer_s=None)
+    if as_json:
+        print_json(done)
+    else:
+        click.echo("Withdrawn. The other clinics delete the case once they can be reached.")

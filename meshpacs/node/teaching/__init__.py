@@ -1,0 +1,1 @@
+"""Teaching cases: doctors publish them to a community, whose members find them."""
