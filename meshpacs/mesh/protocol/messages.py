@@ -993,6 +993,8 @@ class CaseRow:
     age: str
     sex: str
     jpeg: bytes
+    descriptor: bytes = b""
+    """Only if this one case was asked for."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -113,24 +113,32 @@ class Finding:
     def communities(self) -> list[Collection]:
         return communities(self._collections)
 
+    def chosen(self, name: str) -> list[Collection]:
+        """The community of this name, or all. Raises `LocalFault` if there is none."""
+        if found := [community_named(self._collections, name)] if name else self.communities():
+            return found
+        raise _no_community()
+
     # ------------------------------------------------------------ the asker
 
     async def descriptor(self, study_uid: str, image: str, frame: int, name: str = "") -> bytes:
-        """That of an image in the mesh, or in the collection `name`.
+        """That of an image in the mesh, or in the collection `name`: by default its key image.
 
         Raises:
             MeshError: the image is not available, or cannot be rendered.
         """
-        if not self._collections.shared.transcoder.renderable:
+        found, wanted = b"", frozenset({image})
+        if name and not image:
+            found = (await self._one(name, study_uid))[2].descriptor
+        elif not self._collections.shared.transcoder.renderable:
             raise LocalFault(
                 "This node cannot compare images.", "`pip install 'meshpacs[pixel]'` enables it to."
             )
-        found, wanted = b"", frozenset({image})
-        if name:
-            community = community_named(self._collections, name)
-            await self._collections.readers.fetch(community, study_uid)
-            study = await community.gate.open(LocalUser(), study_uid, None)
-            for entry in await community.executor.read(study.entries):
+        elif name:
+            if not (collection := self._collections.get(name)).is_reader:
+                raise Withheld
+            study = await collection.gate.open(LocalUser(), study_uid, None)
+            for entry in await collection.executor.read(study.entries):
                 if entry.sop_uid == image:
                     found = await rendered(study, entry, describing(frame))
         else:
@@ -140,7 +148,9 @@ class Finding:
                     async for entry in instances:
                         found = await rendered(instances.study, entry, describing(frame))
         if not is_descriptor(found):
-            raise LocalFault("The image is blank, or not in the study.", "Choose another one.")
+            raise LocalFault(
+                "The image is blank, or not in the study.", "Choose an image of the study."
+            )
         return found
 
     async def find(
@@ -151,10 +161,7 @@ class Finding:
         Raises:
             LocalFault: the text is no query, or this clinic is in no community.
         """
-        if not (
-            chosen := [community_named(self._collections, name)] if name else self.communities()
-        ):
-            raise _no_community()
+        chosen = self.chosen(name)
         if text := text.strip():
             parse_text(text)
         rank, _, uid = after.partition("_")
@@ -191,6 +198,9 @@ class Finding:
         Raises:
             MeshError: it is withdrawn, or its clinic does not answer.
         """
+        return self._view(*await self._one(name, study_uid), is_ranked=False)
+
+    async def _one(self, name: str, study_uid: str) -> tuple[Collection, NodeId, CaseRow]:
         community, here = community_named(self._collections, name), self._context.node
         if study_uid not in community.offered:
             with trio.move_on_after(ASK_S):  # it may have been published just now
@@ -207,7 +217,7 @@ class Finding:
                 clinic = self._context.name_of(source)
                 raise Unavailable(f"{clinic} has this case, and does not answer.", "Try it later.")
             if found and found.cases and found.cases[0].study_uid == study_uid:
-                return self._view(community, source, found.cases[0], is_ranked=False)
+                return community, source, found.cases[0]
         raise LocalFault("There is no such case.", "Its clinic may have withdrawn it.")
 
     async def _ask(
@@ -268,6 +278,7 @@ class Finding:
         row = CaseRow(
             study.uid, rank, case.diagnosis, case.discussion, key.modality[:16], case.age[:4],
             case.sex[:1], case.thumbnail if len(case.thumbnail) <= MAX_THUMBNAIL_BYTES else b"",
+            case.descriptor if in_full else b"",
         )  # fmt: skip
         if in_full and self._collections.shared.transcoder.renderable:
             job = Rendering(

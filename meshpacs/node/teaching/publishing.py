@@ -153,12 +153,6 @@ class Publishing:
             await self.prepare(draft)
         return draft, await self._reviews.view(name)
 
-    async def discard(self, name: str) -> Draft:
-        """Delete a draft with its review."""
-        draft, _ = await self.review(name)
-        await self._reviews.discard(name)
-        return draft
-
     async def publish(self, name: str) -> OwnCase:
         """Release a reviewed case, in place of an earlier one of its study.
 

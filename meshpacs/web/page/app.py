@@ -15,6 +15,7 @@ from meshpacs.node.service import NodeService
 from meshpacs.web.callers import Callers
 from meshpacs.web.page.attach import AttachViews
 from meshpacs.web.page.audit import AuditViews
+from meshpacs.web.page.cases import CaseViews
 from meshpacs.web.page.collections import CollectionViews
 from meshpacs.web.page.conflicts import ConflictViews
 from meshpacs.web.page.export import ExportViews
@@ -27,6 +28,7 @@ from meshpacs.web.page.modalities import ModalityViews
 from meshpacs.web.page.patient_correction import PatientCorrectionViews
 from meshpacs.web.page.patients import PatientViews
 from meshpacs.web.page.privacy import PrivacyViews
+from meshpacs.web.page.publish import PublishViews
 from meshpacs.web.page.requests import RequestViews
 from meshpacs.web.page.review import ReviewViews
 from meshpacs.web.page.scheduled import ScheduledViews
@@ -54,7 +56,7 @@ def page_app(
         ViewerTools, ExportViews, AttachViews, ReviewViews,
         SettingsForms, PrivacyViews, AuditViews, MemberViews,
         TimelineViews, ScheduledViews, RequestViews,
-        CollectionViews,
+        CollectionViews, CaseViews, PublishViews,
     )  # fmt: skip
     views = [
         View("/", partial(_start, writer), role=None),

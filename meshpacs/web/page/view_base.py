@@ -89,15 +89,17 @@ class PageWriter:
         """Write a template, a whole page or a part of one, as HTML.
 
         Besides the values of `render` it has `clinic` (this node's name), `clinics` (their
-        number), `requested` (its decision about each request), `start`, `has_collections`, and
-        `full_viewer` (whether there is one).
+        number), `requested` (its decision about each request), `start`, `has_collections`
+        (projects), `has_cases` (communities), and `full_viewer` (whether there is one).
         """
+        read = self.node.datasets.all()
         shared = {
             "clinic": self.node.names().get(self.node.node, ""),
             "clinics": self.node.member_count(),
             "requested": [e.state.decision for e in self.node.collections.all() if e.is_source],
             "start": self.start,
-            "has_collections": bool(self.node.datasets.all()),
+            "has_collections": any(not each.definition.community for each in read),
+            "has_cases": any(each.definition.community for each in read),
             "full_viewer": self.viewer_files.package is not None,
         }
         return render(request, template, **(shared | values))

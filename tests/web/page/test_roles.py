@@ -25,6 +25,7 @@ ROUTES = {
         POST /studies/filters  POST /studies/emergency  GET /display/{name}
         GET /images/{study}  GET /images/{study}/contents  GET /images/{study}/copies
         GET /images/{study}/others  GET /attribute-names  GET /viewer  GET /viewer/{path:path}
+        GET /cases  GET /cases/{name}/{study}
         GET /timeline/{study}  GET /patients/{study}  GET /scheduled
         GET /mesh  GET /mesh/state  GET /mesh/popular  GET /mesh/troubles  POST /mesh/test
         GET /collections  GET /collections/{name}  GET /collections/{name}/images/{study}
@@ -40,7 +41,8 @@ ROUTES = {
         GET /reviews/{name}  POST /reviews/{name}  GET /reviews/{name}/progress
         GET /reviews/{name}/series/{series}  GET /reviews/{name}/series/{series}/{number}
         GET /share/{study}  POST /share/{study}  POST /share/{study}/revoke
-        POST /timeline/{study}
+        POST /timeline/{study}  POST /cases/{name}/{study}/withdraw
+        GET /publish  POST /publish  GET /publish/{name}  POST /publish/{name}
         POST /patients/{study}/find  POST /patients/{study}/link  POST /patients/{study}/unlink
         GET /scheduled/{entry}  POST /scheduled/{entry}  POST /scheduled/{entry}/cancel
     """,

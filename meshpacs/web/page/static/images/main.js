@@ -83,6 +83,18 @@ viewer.tool("link").addEventListener("click", () => {
   viewer.showTools();
 });
 
+// ------------------------------------------------------------ views about the shown image
+
+for (const button of view.querySelectorAll("[data-opens]")) {
+  button.addEventListener("click", () => {
+    const { instance, number } = viewer.active.frame;
+    const address = new URL(button.dataset.opens, location);
+    const shown = { study: instance.study, image: instance.uid, frame: number };
+    for (const entry of Object.entries(shown)) address.searchParams.set(...entry);
+    location.assign(address);
+  });
+}
+
 // ------------------------------------------------------------ start
 
 viewer.onMoved = follow;

@@ -1,0 +1,64 @@
+"""The view "Cases": the teaching cases of this clinic's communities, by words or similarity."""
+
+from urllib.parse import urlencode
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from meshpacs.errors import MeshError
+from meshpacs.web.page.images import check_uid
+from meshpacs.web.page.view_base import PageWriter, View, redirect
+from meshpacs.web.users import UserRole
+
+ASKED = ("text", "community", "quiz", "study", "image", "frame", "collection")
+"""The last four name the image to which cases shall be similar."""
+
+
+class CaseViews:
+    """Finds and withdraws cases, as `meshpacs case` does."""
+
+    def __init__(self, writer: PageWriter) -> None:
+        self._writer = writer
+        self._node = writer.node
+
+    def views(self) -> tuple[View, ...]:
+        return (
+            View("/cases", self.find),
+            View("/cases/{name}/{study}", self.show),
+            View("/cases/{name}/{study}/withdraw", self.withdraw, "POST", UserRole.STAFF),
+        )
+
+    async def find(self, request: Request) -> Response:
+        cases, found, error, like = self._node.cases, None, None, b""
+        asked = {name: request.query_params.get(name, "") for name in ASKED}
+        try:
+            if study := asked["study"]:
+                image = check_uid(study), asked["image"], frame_in(asked["frame"])
+                like = await cases.descriptor(*image, asked["collection"])
+            after = request.query_params.get("after", "")
+            found = await cases.find(asked["text"], like, asked["community"], after)
+        except MeshError as fault:
+            error = fault
+
+        def address(**changes: str) -> str:
+            return "/cases?" + urlencode({k: v for k, v in (asked | changes).items() if v})
+
+        return self._writer.page(
+            request, "cases.html", status=400 if error else 200, error=error, found=found,
+            asked=asked, address=address, communities=cases.communities(),
+        )  # fmt: skip
+
+    async def show(self, request: Request) -> Response:
+        name, study = request.path_params["name"], check_uid(request.path_params["study"])
+        case, is_quiz = await self._node.cases.case(name, study), "quiz" in request.query_params
+        return self._writer.page(request, "case.html", case=case, is_quiz=is_quiz)
+
+    async def withdraw(self, request: Request) -> Response:
+        name, study = request.path_params["name"], check_uid(request.path_params["study"])
+        await self._node.publishing.withdraw(name, study)
+        return redirect(request, "/cases")
+
+
+def frame_in(text: str) -> int:
+    """The number of a frame; the first if there is none."""
+    return int(text[:9]) if text.isdecimal() else 1

@@ -1,0 +1,112 @@
+"""The view "Publish as a case": a form, and then the review."""
+
+from urllib.parse import parse_qs, urlencode
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from meshpacs.errors import LocalFault, MeshError
+from meshpacs.limits import MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS
+from meshpacs.node.export.medium import spread
+from meshpacs.node.teaching.publishing import Draft
+from meshpacs.web.admin_authentication import read_body
+from meshpacs.web.page.cases import frame_in
+from meshpacs.web.page.images import check_uid
+from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
+from meshpacs.web.users import UserRole
+
+PICTURES = 5
+"""Of each series, besides the one that was shown in the viewer."""
+
+
+class PublishViews:
+    """Lets staff publish cases, as `meshpacs case publish` does."""
+
+    def __init__(self, writer: PageWriter) -> None:
+        self._writer = writer
+        self._node = writer.node
+
+    def views(self) -> tuple[View, ...]:
+        role = UserRole.STAFF
+        return (
+            View("/publish", self.form, role=role),
+            View("/publish", self.prepare, "POST", role),
+            View("/publish/{name}", self.review, role=role),
+            View("/publish/{name}", self.publish, "POST", role),
+        )
+
+    async def form(self, request: Request) -> Response:
+        """It has the study's draft or case, if there is one."""
+        asked, publishing = request.query_params, self._node.publishing
+        study = check_uid(asked.get("study", ""))
+        communities = self._node.cases.chosen(asked.get("community", ""))
+        drafts = [
+            draft for each in communities if (draft := await publishing.draft_of(each, study))
+        ]
+        draft = drafts[0] if drafts else Draft(communities[0].id, study)
+        shown = asked.get("image", ""), frame_in(asked.get("frame", ""))
+        return await self._form(request, draft, shown if shown[0] else None)
+
+    async def _form(
+        self,
+        request: Request,
+        draft: Draft,
+        shown: tuple[str, int] | None = None,
+        error: MeshError | None = None,
+    ) -> Response:
+        _, choices, _ = await self._node.publishing.outline(draft.study_uid)
+        key, series = shown or (draft.image, draft.frame), []
+        for each in choices:
+            places = {
+                n for n, e in enumerate(each.images) if e in (key, (draft.image, draft.frame))
+            }
+            places.update(spread(len(each.images), PICTURES))
+            series.append((each, [(n + 1, *each.images[n]) for n in sorted(places)]))
+        fields = {name: getattr(draft, name) for name in ("community", "diagnosis", "discussion")}
+        return self._writer.page(
+            request, "publish.html", status=400 if error else 200, error=error, draft=draft,
+            fields=fields, key=key, series=series, can_render=bool(self._node.renderable),
+            communities={each.id: each.definition.name for each in self._node.cases.communities()},
+            most=(MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS),
+        )  # fmt: skip
+
+    async def prepare(self, request: Request) -> Response:
+        form = parse_qs((await read_body(request.receive)).decode("ascii", "replace"))
+        community, study, diagnosis, discussion, key = (
+            form.get(name, [""])[-1]
+            for name in ("community", "study", "diagnosis", "discussion", "key")
+        )
+        image, _, frame = key.rpartition(" ")
+        series = tuple(form.get("series", ()))
+        draft = Draft(
+            community, check_uid(study), diagnosis, discussion, series, image, frame_in(frame)
+        )
+        try:
+            if not series:  # a draft without any has all
+                raise LocalFault("No series is selected.")
+            return redirect(request, f"/publish/{await self._node.publishing.prepare(draft)}")
+        except MeshError as error:
+            return await self._form(request, draft, error=error)
+
+    async def review(self, request: Request, error: MeshError | None = None) -> Response:
+        name = request.path_params["name"]
+        draft, view = await self._node.publishing.review(name)
+        (community,) = self._node.cases.chosen(draft.community)
+        return self._writer.page(
+            request, "publish_review.html", status=400 if error else 200, error=error, name=name,
+            draft=draft, view=view, community=community.definition.name,
+            clinics=[self._node.names().get(each, "") for each in community.definition.sources],
+            edit="/publish?" + urlencode({"study": draft.study_uid, "community": community.id}),
+        )  # fmt: skip
+
+    async def publish(self, request: Request) -> Response:
+        name, publishing = request.path_params["name"], self._node.publishing
+        draft, _ = await publishing.review(name)
+        if "discard" in await read_form(request):
+            await self._node.reviews.discard(name)
+            return redirect(request, f"/images/{draft.study_uid}")
+        try:
+            case = await publishing.publish(name)
+        except MeshError as error:
+            return await self.review(request, error)
+        return redirect(request, f"/cases/{draft.community}/{case.study_uid}")
