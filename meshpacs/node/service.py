@@ -250,8 +250,9 @@ class NodeService:
         return member is not None and member.role is Role.RESEARCHER
 
     def member_count(self) -> int:
-        """Number of current members, including this node."""
-        return len(self.context.roster.members())
+        """Number of current members, including this node, without researchers."""
+        members = self.context.roster.members().values()
+        return sum(member.role is not Role.RESEARCHER for member in members)
 
     async def reload(self) -> ConfigView:
         """Read the configuration file again, and publish a changed name or address.

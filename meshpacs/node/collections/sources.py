@@ -106,7 +106,7 @@ class Sources:
         if not 0 < len(reason) <= MAX_COLLECTION_TEXT_CHARACTERS:
             raise LocalFault("Declining needs a reason.", "The asker reads it: name no patient.")
         state = collection.state
-        state.decision, state.reason, state.work, state.prepared = "declined", reason, "", ()
+        state.decision, state.reason, state.work, state.prepared = "declined", reason, "", {}
         count = await self.withdraw(collection, list(state.offers))
         await collection.save()
         await self._remove_unreleased(collection)
@@ -125,14 +125,24 @@ class Sources:
     # ------------------------------------------------------------ a project's review
 
     def new_matches(self, collection: Collection) -> dict[str, StudyPatient]:
-        """The eligible matches that are not released, or whose copies are gone. For threads."""
+        """The eligible matches that are not released, have grown, or whose copies are gone.
+
+        For worker threads.
+        """
         self._context.archive.text.prepare_search()
         found = self.cohorts.matching(collection.definition.query)
         if (pseudonyms := collection.pseudonyms) is None:
             return found
         here, offers = set(collection.archive.study_uids()), collection.state.offers.copy()
-        taken = {u for u, e in offers.items() if e.is_blocked or (u in here and not e.withdrawn)}
-        return {uid: each for uid, each in found.items() if pseudonyms.uid(uid) not in taken}
+        counts = self._context.archive.instance_counts(found)
+
+        def is_new(original: str) -> bool:
+            if (offer := offers.get(uid := pseudonyms.uid(original))) is None:
+                return True
+            has_grown = 0 < offer.reviewed < counts[original]
+            return not offer.is_blocked and (bool(offer.withdrawn) or uid not in here or has_grown)
+
+        return {uid: patient for uid, patient in found.items() if is_new(uid)}
 
     async def prepare(self, collection: Collection) -> None:
         """Begin the review of a project's new matches. It goes on in the background."""
@@ -147,8 +157,10 @@ class Sources:
                 "Restricted patients, opt-outs and other clinics' studies are left out.",
             )
         self._check_size(collection, len(found))
+        counts = partial(self._context.archive.instance_counts, found)
+        prepared = await self._context.executor.read(counts)
         self._check_idle(collection)
-        collection.state.prepared = tuple(found)
+        collection.state.prepared = prepared
         await self._begin(collection, "preparing")
 
     async def begin_release(self, collection: Collection) -> None:
@@ -201,7 +213,7 @@ class Sources:
             else:
                 await self.release(collection, name, (await self._reviews.subjects(name))[1])
                 await self._reviews.discard(name, keep_decisions=True)
-                state.work, state.prepared = "", ()
+                state.work, state.prepared = "", {}
             await collection.save()
         except MeshError as fault:
             collection.failure = str(fault)
@@ -314,7 +326,7 @@ class Sources:
             uid, study_root(entries), len(entries), pseudonyms.patient(subject.patient),
             tuple(sorted(map(pseudonyms.patient, linked))),
         )  # fmt: skip
-        return Offer(study, original)
+        return Offer(study, original, collection.state.prepared.get(source_uid, 0))
 
     async def _sign(self, collection: Collection) -> None:
         """Sign what the state offers. Readers get it once it is durable."""

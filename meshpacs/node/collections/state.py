@@ -46,6 +46,8 @@ class Offer(msgspec.Struct):
     study: OfferedStudy
     original: Original | None
     """None if it was released after the backup from which this home was restored."""
+    reviewed: int = 0
+    """The instances that the original had at its review, if that is known."""
     withdrawn: int = 0
     """The release that has withdrawn it."""
     is_blocked: bool = False
@@ -77,5 +79,5 @@ class State(msgspec.Struct):
     receipts: dict[str, int] = {}
     """The newest release whose withdrawals each reader has carried out."""
     work: Work = ""
-    prepared: tuple[str, ...] = ()
-    """The original studies in the review."""
+    prepared: dict[str, int] = {}
+    """The original studies in the review, each with its number of instances."""

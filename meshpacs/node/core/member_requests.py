@@ -55,7 +55,7 @@ class MemberRequests:
         """Serve a link that a member has dialled, until it ends."""
         opener, peer = None, link.peer
         try:
-            if link.purpose in (LinkPurpose.BULK, LinkPurpose.COPIES):
+            if self._openers and link.purpose in (LinkPurpose.BULK, LinkPurpose.COPIES):
                 with trio.move_on_after(COPY_STALL_S) as waiting:
                     opener = self._openers.get(type(await link.peek()))
                 if waiting.cancelled_caught:

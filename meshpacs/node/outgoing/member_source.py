@@ -93,7 +93,7 @@ class MemberSources:
 class MemberSource:
     """The `LeafSource` of one link."""
 
-    def __init__(self, shared: MemberSources, link: BulkLink, *, audited: bool) -> None:
+    def __init__(self, shared: MemberSources, link: BulkLink, *, audited: bool = False) -> None:
         """Use `MemberSources.open`."""
         self._shared = shared
         self._peer = link.peer

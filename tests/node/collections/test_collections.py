@@ -221,13 +221,12 @@ async def test_a_restored_source_learns_what_it_has_released_and_withdrawn(asked
     assert held(asked) == 0
 
 
-async def test_a_readers_own_instances_stay_when_a_study_is_replaced(released):
+async def test_a_readers_own_instances_stay_when_a_study_has_grown_and_is_released_again(released):
     north, lab = released.north, released.lab
     uid = released.at(north).pseudonyms.uid(STUDY)
     await released.at(lab).add_file(ct(9, "X", StudyInstanceUID=uid))
     await lab.stop()
     await store(north, ct(1, "A", image=3))
-    await north.service.collections.sources.withdraw(released.at(north), [uid])
     await released.release(north)
     await lab.start()
     await released.settled(north)

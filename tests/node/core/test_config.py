@@ -151,6 +151,7 @@ def test_every_key_of_the_file_takes_effect():
         relay_day_gib=4,
         relay_limits=("sun 2 Mbit/s",),
         access_share=("Ost",),
+        research_count_for=("Lab",),
         access_syslog="syslog.example.org:6514",
         access_syslog_ca="ca.pem",
         sharing_meeting_place="https://images.example.org",

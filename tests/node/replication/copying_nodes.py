@@ -71,7 +71,7 @@ class CopyingNode(FetchNode):
             executor=ArchiveExecutor(self.archive),
             clock=Clock(lambda: int((self.nodes.start_s + trio.current_time()) * 1_000_000)),
             connections=self,
-            requests=MemberRequests(),
+            requests=MemberRequests(self.report_fault),
             events=StudyEvents(),
         )
         self.copying = CopyService(
