@@ -67,6 +67,10 @@ TESTS = {
         "test_the_sharing_member_decides_who_may_use_its_destinations",
         "test_comments_for_other_members_have_no_addresses",
     ),
+    "An outsider asks for teaching cases": (
+        "test_only_members_that_have_accepted_find_a_case",
+        "test_another_clinic_and_a_researcher_get_no_case_even_with_the_definition",
+    ),
     "A researcher asks for more": (
         "test_before_a_release_the_laboratory_gets_no_row_or_byte",
         "test_an_open_collection_gives_nothing_of_the_clinics_archive",

@@ -66,6 +66,7 @@ LATE_IMPORTS = (
 RENDERING = (
     "meshpacs.transcoding.rendering.image_formats",
     "meshpacs.transcoding.rendering.photos",
+    "numpy.ma",  # for `numpy.unique` and `numpy.quantile`
 )
 """The same for rendering, if Pillow is installed."""
 

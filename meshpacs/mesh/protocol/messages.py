@@ -986,7 +986,7 @@ class CaseRow:
 
     study_uid: str
     rank: int
-    """The similarity in thousandths, or else the Unix time of its publication."""
+    """1 plus the similarity, in thousandths; or else the Unix time of its publication."""
     diagnosis: str
     discussion: str
     modality: str

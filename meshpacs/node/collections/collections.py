@@ -152,6 +152,8 @@ class Collections(Registry):
                 await self.sources.refresh(collection)
             case "accept":
                 await self.sources.accept(collection)
+                with trio.move_on_after(RECEIPTS_S):  # to show who else takes part
+                    await self.readers.ask(collection)
             case "prepare":
                 await self.sources.prepare(collection)
             case "release":

@@ -153,6 +153,7 @@ def is_descriptor(value: bytes) -> bool:
 
 
 def similarity(one: bytes, other: bytes) -> int:
-    """The cosine of two descriptors, in thousandths."""
+    """1 plus the cosine of two descriptors, in thousandths: messages have no negative numbers."""
     first, second = array("b", one[1:]), array("b", other[1:])
-    return round(1000 * int(sum(map(mul, first, second))) / hypot(*first) / hypot(*second))
+    cosine = int(sum(map(mul, first, second))) / hypot(*first) / hypot(*second)
+    return round(1000 * (1 + cosine))

@@ -165,7 +165,7 @@ class Finding:
         if text := text.strip():
             parse_text(text)
         rank, _, uid = after.partition("_")
-        last = (int(rank), uid) if rank.removeprefix("-").isdecimal() and len(rank) < 18 else None
+        last = (int(rank), uid) if rank.isdecimal() and len(rank) < 18 else None
         wanted, members = FindCases(text, like, last), self._context.roster.members()
         answers: list[tuple[Collection, NodeId, FoundCases | NoAnswer | None]] = []
 
@@ -245,7 +245,7 @@ class Finding:
             at.definition.name, at.id, self._context.name_of(node), row.study_uid,
             offer.original.study_uid if offer and offer.original else "",
             row.diagnosis, row.discussion, row.modality, row.age, row.sex,
-            row.rank / 1000 if is_ranked else None, base64.b64encode(row.jpeg).decode(),
+            (row.rank - 1000) / 1000 if is_ranked else None, base64.b64encode(row.jpeg).decode(),
         )  # fmt: skip
 
     # ------------------------------------------------------------ the holder
@@ -262,7 +262,7 @@ class Finding:
         for rank, uid in ranked:
             if len(rows) == MAX_CASES_PER_ANSWER:
                 return FoundCases(tuple(rows), more=True, not_compared=not_compared)
-            with suppress(Withheld):
+            with suppress(Withheld if wanted.study_uid else MeshError):
                 is_copy = is_local and uid not in community.state.offers
                 study = await community.gate.open(LocalUser() if is_copy else to, uid, event)
                 if row := await self._row(community, study, rank, in_full=bool(wanted.study_uid)):
@@ -322,7 +322,7 @@ class Finding:
 
 
 def _check(found: FoundCases, jpeg_bytes: int) -> None:
-    if len(found.cases) > MAX_CASES_PER_ANSWER or found.not_compared < 0 or not all(
+    if len(found.cases) > MAX_CASES_PER_ANSWER or not all(
         is_uid(row.study_uid)
         and len(row.diagnosis) <= MAX_DIAGNOSIS_CHARACTERS
         and len(row.discussion) <= MAX_DISCUSSION_CHARACTERS

@@ -42,19 +42,12 @@ def _body(grey: Image.Image) -> tuple[int, int, int, int]:
     """Its left, top, right and bottom. The background is what the border mostly has."""
     values = np.asarray(grey, float)
     border = np.concatenate([values[[0, -1]].ravel(), values[:, [0, -1]].ravel()])
-    background = _quantile(border, 0.5)
+    background = np.median(border)
     rows, columns = np.nonzero(abs(values - background) > BODY * np.ptp(values))
     if not rows.size:
         return 0, 0, *grey.size
-    left, top, right, bottom = (
-        _quantile(each, part) for part in (OUTLIERS, 1 - OUTLIERS) for each in (columns, rows)
-    )
-    return left, top, right + 1, bottom + 1
-
-
-def _quantile(values: Values | NDArray[np.intp], part: float) -> int:
-    """That of numpy imports a module, and this process can open no file."""
-    return int(np.sort(values)[int(part * values.size)])
+    (left, top), (right, bottom) = np.quantile([columns, rows], [OUTLIERS, 1 - OUTLIERS], axis=1)
+    return int(left), int(top), int(right) + 1, int(bottom) + 1
 
 
 def _edges(values: Values) -> Values:

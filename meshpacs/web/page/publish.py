@@ -95,7 +95,7 @@ class PublishViews:
         return self._writer.page(
             request, "publish_review.html", status=400 if error else 200, error=error, name=name,
             draft=draft, view=view, community=community.definition.name,
-            clinics=[self._node.names().get(each, "") for each in community.definition.sources],
+            members=[self._node.names().get(each, "") for each in community.definition.sources],
             edit="/publish?" + urlencode({"study": draft.study_uid, "community": community.id}),
         )  # fmt: skip
 

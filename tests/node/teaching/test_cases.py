@@ -98,6 +98,9 @@ async def test_holders_rank_by_similarity_and_a_silent_one_is_named(clinics, mon
         assert (len(like), await diagnoses(east, like=like)) == (250, order)
     assert await diagnoses(east, "upright", like) == ["Upright"]
 
+    opposite = like[:1] + bytes(-each % 256 for each in like[1:])
+    assert await diagnoses(east, like=opposite) == order[::-1]
+
     monkeypatch.setattr(finding, "MAX_CASES_PER_ANSWER", 1)
     first = await east.service.cases.find(like=like)
     rest = await east.service.cases.find(like=like, after=first.after)
