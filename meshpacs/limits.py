@@ -260,7 +260,7 @@ MAX_ANIMATED_PIXELS = 64_000_000
 REVIEW_BATCH = 64
 """Instances whose findings are in memory together, and are inspected again after a crash."""
 
-MAX_REVIEW_PICTURES = 16
+MAX_REVIEW_PICTURES = 64
 """Pictures of one series in a review. Further images are laid over them."""
 
 MAX_MASKS = 200

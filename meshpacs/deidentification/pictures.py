@@ -20,6 +20,9 @@ LONGEST_SIDE = 1600
 
 QUALITY = 88
 
+PAGE = 0.7
+"""A frame is inverted if more than this part of it is white."""
+
 
 def picture_of(source: Attributes, pixels: Pixels) -> Picture:
     """All frames in one picture. It ignores the image's window, which could hide text."""
@@ -56,7 +59,12 @@ def _greys(source: Attributes, pixels: Pixels, frame: Any) -> Any:
         palette = read_dataset(io.BytesIO(tables), is_implicit_VR=False, is_little_endian=True)
         frame = apply_color_lut(frame, palette)[:, :3].sum(axis=1)
     greys = (np.nan_to_num(frame) if frame.dtype.kind == "f" else frame).astype(np.float32)
-    return -greys if pixels.interpretation == "MONOCHROME1" else greys
+    if pixels.interpretation == "MONOCHROME1":
+        greys = -greys
+    # Dark text on a white page would vanish among the brightest pixels of several pages.
+    low, high = greys.min(), greys.max()
+    is_page = np.mean(greys[::37] >= high - (high - low) / 10) > PAGE
+    return high - greys if is_page else greys
 
 
 def merged(earlier: bytes | None, pictures: Sequence[Picture]) -> bytes:

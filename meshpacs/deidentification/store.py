@@ -176,8 +176,9 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
             why = Why.TWO_PATIENTS
         elif why is None and choice.is_left_out:
             why = Why.CHOSEN
-        elif why is None and facts.may_have_text and not (is_searched or is_looked_at):
-            why = Why.MAY_HAVE_TEXT
+        elif why is None and facts.may_have_text and not is_looked_at:
+            # OCR can miss text where images lie over each other.
+            why = None if is_searched and instances == len(read) else Why.MAY_HAVE_TEXT
         version = "v" + hashlib.sha256(encode((digest, sorted(found)))).hexdigest()[:6]
         view = SeriesView(
             key, version, study, facts.series_uid, facts.modality, facts.description,
@@ -211,7 +212,8 @@ def words(con: Connection) -> list[WordView]:
     """All words that can be ticked, rare ones first."""
     rows = con.execute(
         f"""SELECT word, {_TICKED}, count(DISTINCT patient) AS patients, attribute, example
-        FROM words JOIN series ON series = id GROUP BY word ORDER BY patients, word"""  # noqa: S608
+        FROM words JOIN series ON series = id
+        GROUP BY word ORDER BY patients, attribute, word"""  # noqa: S608
     )
     return [WordView(word, bool(is_ticked), *rest) for word, is_ticked, *rest in rows]
 

@@ -140,8 +140,9 @@ def test_a_mask_covers_its_box_in_every_frame_and_nothing_else(look, samples, pl
     assert inspected(data).picture.size == (8, 8)
 
 
-def test_text_in_one_frame_shows_in_the_picture():
-    frames = bytearray(128 * 3)
+@pytest.mark.parametrize("paper", [0, 200])
+def test_bright_or_dark_text_in_one_frame_shows_in_the_picture(paper):
+    frames = bytearray([paper, 0] * 64 * 3)
     frames[128 + 2 * 9] = 50
     picture = inspected(image(NumberOfFrames=3, PixelData=bytes(frames))).picture
     assert picture.greys == bytes(9) + b"\xff" + bytes(54)

@@ -110,3 +110,27 @@ async def test_a_study_with_two_patients_gets_no_pseudonym(tmp_path):
         view = await nord.service.reviews.get("r")
         assert {each.why for each in view.left_out} == {Why.TWO_PATIENTS}
         assert await written(nord) == []
+
+
+async def test_masks_come_from_ocr_and_from_series_of_the_same_device(tmp_path, monkeypatch):
+    class Ocr:
+        async def run(self, job, picture):
+            return b"[[0, 0, 8, 1]]"
+
+        async def close(self):
+            pass
+
+    monkeypatch.setattr("meshpacs.deidentification.store.MAX_REVIEW_PICTURES", 1)
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        made = {"1.9.1.1": "A", "1.9.2.1": "A", "1.9.3.1": "B", "1.9.4.1": "B", "1.9.4.2": "B"}
+        images = (image(uid, **ULTRASOUND, Manufacturer=name) for uid, name in made.items())
+        await take_in(nord, tmp_path / "a", *images)
+        reviews = nord.service.reviews
+        reviews._workers.ocr = Ocr()
+        await reviews.prepare("r", KEY, SUBJECTS, LocalUser())
+        first, second, _, overlaid = (await reviews.get("r")).series
+        assert overlaid.why is Why.MAY_HAVE_TEXT
+        added, removed = Mask(first.id, (0, 1, 8, 2), True), Mask(second.id, (0, 0, 8, 1))
+        await reviews.decide("r", Decisions(add_masks=(added,), remove_masks=(removed,)))
+        assert [read(each).PixelData.count(0) // 16 for each in await written(nord)] == [3, 2, 1]
