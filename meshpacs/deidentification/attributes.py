@@ -10,8 +10,7 @@ from datetime import date, timedelta
 from functools import lru_cache
 from typing import NamedTuple
 
-from pydicom.datadict import DicomDictionary, keyword_for_tag
-from pydicom.datadict import keyword_dict as TAG  # noqa: N812
+from pydicom.datadict import dictionary_has_tag, keyword_dict, keyword_for_tag
 from pydicom.uid import UID
 
 from meshpacs.dataset.character_sets import Charset, charset
@@ -35,6 +34,8 @@ from meshpacs.deidentification.rules import Action
 from meshpacs.patient_id import PatientId
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
 from meshpacs.transcoding.element_writer import in_byte_order, vr_of
+
+TAG = keyword_dict
 
 STANDARD_ROOT = "1.2.840.10008."
 
@@ -231,7 +232,7 @@ class Cleaner:
 @lru_cache(maxsize=16_384)
 def _action(tag: int) -> Action:
     """The dictionary has no overlays and curves, whose groups repeat."""
-    if tag not in DicomDictionary or tag >> 16 < 8 or not tag & 0xFFFF:
+    if not dictionary_has_tag(tag) or tag >> 16 < 8 or not tag & 0xFFFF:
         return Action.REMOVE
     return rules.table().get(tag, Action.CLEAN)
 

@@ -75,7 +75,7 @@ class WordFilter:
 
 
 def _replaced(text: str, spans: Iterable[tuple[int, int]]) -> str:
-    pieces, at = [], 0
+    pieces, at = list[str](), 0
     for start, end in spans:
         if start > at or not pieces:  # one X for a name in a script without spaces
             pieces += [text[at:start], "X"]

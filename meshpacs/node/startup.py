@@ -360,7 +360,13 @@ class _Features:
             retrievals=retrievals,
             reviews=base.reviews,
             exports=Exports(
-                context, base.gate, retrievals, patients, base.transcoder, base.reviews
+                context,
+                base.gate,
+                retrievals,
+                patients,
+                base.transcoder,
+                base.reviews,
+                self._collections.opt_outs.studies,
             ),
             collections=self._collections,
             datasets=Datasets(self._collections),

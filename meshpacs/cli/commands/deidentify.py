@@ -9,7 +9,7 @@ from meshpacs.cli.options import json_option
 from meshpacs.cli.output import Json, plural, print_json, print_list, progress_text, safe
 from meshpacs.cli.review import POLL_S, REASONS, print_review, word_options
 
-COMMANDS = {"Studies": {"deidentify": "Write de-identified copies of DICOM files."}}
+COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies of DICOM files."}}
 
 
 @click.command()

@@ -3,7 +3,7 @@
 import hashlib
 import secrets
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
@@ -39,7 +39,10 @@ class Exports:
         patients: Patients,
         transcoder: Transcoder,
         reviews: Reviews,
+        opted_out: Callable[[], Collection[str]],
     ) -> None:
+        """`opted_out` returns, in a thread, the studies of patients who object to research."""
+        self._opted_out = opted_out
         self._context = context
         self._gate = gate
         self._retrievals = retrievals
@@ -65,6 +68,7 @@ class Exports:
         The same studies continue their review, and keep its pseudonym, until it expires.
         """
         missing, _ = await self._fetch(study_uids, patient_id)
+        await self._check_no_opt_out(missing)
         await self.discard_old_reviews()
         name = REVIEW + hashlib.sha256(" ".join(sorted(missing)).encode()).hexdigest()[:16]
         key = secrets.token_bytes(KEY_BYTES)
@@ -94,9 +98,17 @@ class Exports:
             raise LocalFault("The review lets no instance leave.", "Look at the review again.")
         _, subjects = await self._reviews.subjects(name)
         missing, unheard = await self._fetch([each.study_uid for each in subjects])
+        await self._check_no_opt_out(missing)
         return DeidentifiedMedium(
             self._reviews, self._transcoder, name, view, missing, sorted(unheard)
         )
+
+    async def _check_no_opt_out(self, study_uids: Collection[str]) -> None:
+        opted_out = await self._context.executor.read(self._opted_out)
+        if any(uid in opted_out for uid in study_uids):
+            raise LocalFault(
+                "This patient has opted out of research.", "Export only for the patient."
+            )
 
     async def discard_review(self, name: str) -> None:
         """Delete the review of an export, with its key."""

@@ -8,7 +8,7 @@ import hashlib
 import re
 import shutil
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -363,7 +363,7 @@ def _chosen(entries: Iterable[InstanceEntry], subject: Subject) -> dict[bytes, I
     return {each.root: each for each in entries if not series or each.series_uid in series}
 
 
-def _begin(subjects: Sequence[Subject], settings: dict[str, object], con: Connection) -> None:
+def _begin(subjects: Sequence[Subject], settings: Mapping[str, object], con: Connection) -> None:
     store.set_settings(con, is_ready=False, fault="", **settings)
     wanted = {each.study_uid: msgspec.json.encode(each) for each in subjects}
     for (uid,) in con.execute("SELECT scope FROM scopes").fetchall():

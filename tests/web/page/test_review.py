@@ -10,7 +10,7 @@ import trio
 
 from meshpacs.node.outgoing.gate import LocalUser
 from meshpacs.web.users import UserRole
-from tests.deidentification.samples import KEY, ULTRASOUND, image, read
+from tests.deidentification.samples import KEY, PATIENT, ULTRASOUND, image, read
 from tests.node.reviews.test_reviews import SUBJECTS, take_in
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.test_patients import browser
@@ -57,6 +57,9 @@ async def test_no_file_of_a_reviewed_export_names_patient_or_clinic(nord, tmp_pa
     assert b"Thorax" in files["index.html"]
     for text in ("Größmann", "K-4711", "Wendelin", "Nordklinik", "1961", "20240301", "1.9.1"):
         assert not re.search(rb"\b" + re.escape(text.encode()), reply.body), text
+
+    await nord.service.collections.opt_out(PATIENT)
+    assert b"opted out" in (await person.post(export)).body
 
     os.utime(next(nord.context.home.folder.glob("reviews/*/review.sqlite")), (0, 0))
     await nord.service.exports.discard_old_reviews()
