@@ -94,7 +94,9 @@ class Attributes(dict[int, Value]):
         """The patient's names and numbers."""
         for tag, value in self.items():
             if tag in rules.OWN:
-                yield self.text(tag)
+                text = self.text(tag)
+                has_prefix = value.vr != "PN" and re.search("[0-9]", text)  # as in LUNG-0815
+                yield " ".join(re.findall(r"[^\W_]*\d[^\W_]*", text)) if has_prefix else text
             for item in value.items or ():
                 yield from item.own_values()
 

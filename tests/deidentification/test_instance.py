@@ -101,6 +101,11 @@ def test_references_intervals_and_public_codes_survive():
     assert cleaned(image(), key=bytes(32)).PatientID != new.PatientID
 
 
+def test_the_body_part_loses_the_patients_name_but_not_the_prefix_of_an_id():
+    data = image(PatientID="LUNG_0815", BodyPartExamined="LUNG LI 0815")
+    assert cleaned(data).BodyPartExamined == "LUNG X X"
+
+
 def test_an_issuer_is_a_part_of_the_patient():
     patients = (PatientId("12", "3"), PatientId("1", "23"), PatientId("12", ""))
     assert len(set(map(Pseudonyms(KEY).patient, patients))) == 3
