@@ -95,7 +95,8 @@ class Attributes(dict[int, Value]):
         for tag, value in self.items():
             if tag in rules.OWN:
                 text = self.text(tag)
-                has_prefix = value.vr != "PN" and re.search("[0-9]", text)  # as in LUNG-0815
+                is_id = value.vr != "PN" or text == self.text("PatientID")
+                has_prefix = is_id and re.search("[0-9]", text)  # as in LUNG-0815
                 yield " ".join(re.findall(r"[^\W_]*\d[^\W_]*", text)) if has_prefix else text
             for item in value.items or ():
                 yield from item.own_values()

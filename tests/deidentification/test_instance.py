@@ -104,6 +104,8 @@ def test_references_intervals_and_public_codes_survive():
 def test_the_body_part_loses_the_patients_name_but_not_the_prefix_of_an_id():
     data = image(PatientID="LUNG_0815", BodyPartExamined="LUNG LI 0815")
     assert cleaned(data).BodyPartExamined == "LUNG X X"
+    data.PatientName = data.PatientID
+    assert cleaned(data).BodyPartExamined == "LUNG LI X"
 
 
 def test_an_issuer_is_a_part_of_the_patient():
