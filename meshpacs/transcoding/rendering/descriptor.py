@@ -18,10 +18,10 @@ THUMBNAIL, CELLS, DIRECTIONS = 11, 4, 8
 SIDE = 64
 """The body is scaled to this square."""
 
-BODY = 0.1
+BODY = 0.05
 """The body differs from the background by this part of the picture's range."""
 
-OUTLIERS = 0.01
+OUTLIERS = 0.03
 """The part of the body's pixels that is cut off at each side: labels, cables, the table."""
 
 SCALE = 300

@@ -167,6 +167,23 @@ async def test_publishing_again_replaces_a_case_also_at_a_clinic_that_was_off(cl
     assert await diagnoses(south, "mistaken") == []
 
 
+async def test_a_case_whose_files_are_lost_is_listed_and_the_end_deletes_all(clinics):
+    north, south, _ = clinics
+    await publish(north, 1)
+    await north.stop()
+    shutil.rmtree(north.home.collections)  # which no backup has
+    await north.start()
+    assert [(e.original, e.diagnosis) for e in await north.service.publishing.own()] == [
+        (STUDY, "")
+    ]
+    assert await diagnoses(north) == []
+    await opened(south, await publish(north, 1, "Zebrafinding"))
+    assert await north.service.collections.end(chest(north)) == []
+    for each in (north, south):
+        assert not each.service.cases.communities()
+        assert b"ebrafinding" not in everything_in(each.home.folder)
+
+
 async def test_the_key_image_must_pass_the_review_and_is_described_with_its_masks(clinics):
     north, south, _ = clinics
     await north.service.publishing.publish(await prepare(north, 1, "First"))
@@ -230,6 +247,5 @@ async def test_a_case_is_a_valid_structured_report(clinics, tmp_path):
     texts = [each.TextValue for each in pydicom.dcmread(files["SR"]).ContentSequence[1:]]
     assert texts == ["Überblähung", "One\\two\r\nthree"]
     said = subprocess.run(["dciodvfy", files["SR"]], capture_output=True, text=True, check=False)
-    print(said.stderr)
     assert "BasicTextSR" in said.stderr
     assert "Error" not in said.stderr
