@@ -119,8 +119,8 @@ def _parsed(data: bytes) -> Case | None:
         report = read_attributes(data, EXPLICIT_LITTLE, "utf_8")
         if report.text(CREATOR) != CREATOR_NAME:
             return None
-        picture, diagnosis, *discussion = report[CONTENT].items or ()
-        (image,) = picture[REFERENCED].items or ()
+        picture, diagnosis, *discussion = report[CONTENT].items or []
+        (image,) = picture[REFERENCED].items or []
         time = report.text("ContentDate") + report.text("ContentTime")
         return Case(
             diagnosis.text("TextValue"),

@@ -182,13 +182,14 @@ class Publishing:
         key = next((each for each in entries if each.sop_uid == new(draft.image)), None)
         if key is None:
             raise _key_left_out()
-        now_s, pictures = self._context.clock.wall() // SECOND, list[bytes]()
+        now_s = self._context.clock.wall() // SECOND
+        case = Case(draft.diagnosis, draft.discussion, key.sop_uid, draft.frame, now_s)
         if transcoder.renderable:
             small = Rendering(
                 frames=(draft.frame,), viewport=(THUMBNAIL_SIDE,) * 2, quality=THUMBNAIL_QUALITY
             )
-            pictures = [await rendered(study, key, job) for job in (describing(draft.frame), small)]
-        case = Case(draft.diagnosis, draft.discussion, key.sop_uid, draft.frame, now_s, *pictures)
+            descriptor = await rendered(study, key, describing(draft.frame))
+            case = replace(case, descriptor=descriptor, thumbnail=await rendered(study, key, small))
         meta = read_file_meta(first, whole=True)
         assert meta is not None
         values = read_attributes(first[meta.offset :], EXPLICIT_LITTLE, "utf_8")

@@ -35,7 +35,7 @@ def describe(picture: Image.Image) -> bytes:
     thumbnail = body.resize((THUMBNAIL, THUMBNAIL), Image.Resampling.BILINEAR)
     parts = np.asarray(thumbnail, float), _edges(np.asarray(body, float))
     values = np.concatenate([_normalised(each.ravel()) for each in parts])
-    return DESCRIPTOR_KIND + np.clip(np.rint(values * SCALE), -127, 127).astype(np.int8).tobytes()
+    return DESCRIPTOR_KIND + bytes(np.clip(np.rint(values * SCALE), -127, 127).astype(np.int8).data)
 
 
 def _body(grey: Image.Image) -> tuple[int, int, int, int]:
