@@ -104,6 +104,10 @@ class Collection:
         """For work that ends with the collection."""
         self.scope = trio.CancelScope()
         self.stopped = trio.Event()
+        self.links: set[trio.CancelScope] = set()
+        """Of the links that it serves. They end before its archive is closed."""
+        self.is_saved = True
+        """False after a failed or cancelled `save`. The next round tries again."""
         self.progress, self.failure = (0, 0), ""
         """Of the release that is being written; why the last work or fetch has failed."""
         self.use_releases(map(read_release, state.releases.values()))
@@ -137,7 +141,14 @@ class Collection:
         """Make the state durable."""
         row = msgspec.msgpack.encode(self.state), self.id
         update = "UPDATE collections SET state = ? WHERE collection = ?"
-        await self._store.do(lambda con: con.execute(update, row))
+        try:
+            await self._store.do(lambda con: con.execute(update, row))
+        except BaseException:
+            if self.is_saved:
+                self.is_saved = False
+                self.wake.set()
+            raise
+        self.is_saved = True
 
     # ------------------------------------------------------------ the archive
 
@@ -167,7 +178,8 @@ class Collection:
 
         self.complete.pop(study_uid, None)
         await self.fetcher.stop_fetches(study_uid)
-        await self.executor.write(remove)
+        if not self.scope.cancel_called:  # else the whole archive is being deleted
+            await self.executor.write(remove)
 
     # ------------------------------------------------------------ links
 
@@ -247,10 +259,15 @@ class CollectionGate(Gate):
             raise Withheld
         with noted_as(f"pseudonymised, in the collection {collection.definition.name}"):
             await shared.gate.open(CollectionReader(to.node, to.user), original.study_uid, event)
-        if event is not None and (study_uid, to.node) not in self._sent:
-            insert, row = "INSERT OR IGNORE INTO sent VALUES (?, ?, ?)", (study_uid, to.node)
-            await self._store.do(lambda con: con.execute(insert, (collection.id, *row)))
-            self._sent.add(row)
+        if event is not None:
+            await self.note_sent([study_uid], to.node)
+
+    async def note_sent(self, study_uids: Iterable[str], reader: NodeId) -> None:
+        """Remember durably that a reader may have these studies."""
+        if new := {(uid, reader) for uid in study_uids} - self._sent:
+            insert, name = "INSERT OR IGNORE INTO sent VALUES (?, ?, ?)", self._collection.id
+            await self._store.do(lambda con: con.executemany(insert, [(name, *e) for e in new]))
+            self._sent |= new
 
 
 Withdrawn = Callable[[Collection, Some[str]], Awaitable[None]]

@@ -24,7 +24,6 @@ from meshpacs.node.collections.state import State
 from meshpacs.node.collections.views import OptOutView
 from meshpacs.node.core.member_requests import NoAnswer
 from meshpacs.node.core.periodic import logged
-from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.reviews.reviews import Reviews
 from meshpacs.patient_id import PatientId
 from meshpacs.problems import Health, Problem
@@ -58,7 +57,7 @@ class Collections(Registry):
         shared.gate.rules.append(self.opt_outs.withheld)
         context.requests.serve_opened(WantCount, self.counts.serve)
         context.requests.serve_opened(OpenCollection, CollectionServer(self, self.sources).serve)
-        context.events.deleted.add(self._on_deleted)
+        context.events.deleted.add(self.sources.withdraw_deleted)
         context.events.erased.add(self.look_again)
         context.events.restricted.add(self.look_again)
 
@@ -78,10 +77,6 @@ class Collections(Registry):
         for collection in self.all():
             if collection.state.offers:
                 collection.wake.set()
-
-    async def _on_deleted(self, study: RemovedStudy) -> None:
-        with logged("study_not_withdrawn"):
-            await self.sources.withdraw_deleted(study)
 
     def _today(self) -> date:
         return datetime.fromtimestamp(self._context.clock.wall_s(), UTC).date()
@@ -222,8 +217,12 @@ class Collections(Registry):
         await self.opt_outs.change(patient, is_on=is_on)
         what = "opted out of research and teaching" if is_on else "opt-out ended"
         self.shared.audit.note(Event.CHANGED, patient=patient, detail=what)
+        await self.look_again()  # also if this call fails or is cancelled
         for collection in self.all():
             await self.sources.refresh(collection)
+        if is_on and self.unopened:
+            cause, remedy = self._not_open()
+            raise LocalFault(f"The opt-out is entered. {cause}", remedy)
         views = await self.reports.opt_outs([patient])
         with trio.move_on_after(RECEIPTS_S):
             while any(each.deleted < each.studies for view in views for each in view.receipts):
@@ -266,15 +265,20 @@ class Collections(Registry):
         state, definition = collection.state, collection.definition
         if state.is_ended:
             return not await self._carry_out_end(collection)
-        if collection.is_source:
+        is_done = False
+        with logged("collection_not_updated"):  # withdrawals travel even if this fails
             await self.sources.refresh(collection)
+            if not collection.is_saved:
+                await collection.save()
+            is_done = True
+        if collection.is_source:
             await self._notify(collection)
             if collection.has_news:
                 collection.has_news = False
                 await self._tell(collection, definition.readers)
         if not collection.is_reader or state.decision == "waiting":
-            return True
-        is_done = await self.readers.ask(collection)
+            return is_done
+        is_done &= await self.readers.ask(collection)
         return (definition.community or await self.readers.fetch_all(collection)) and is_done
 
     async def _tell(self, collection: Collection, nodes: Iterable[NodeId]) -> list[NodeId]:
@@ -297,6 +301,15 @@ class Collections(Registry):
     def problems(self) -> Iterator[Problem]:
         for collection in self.all():
             yield from self._problems_of(collection)
+        if self.unopened:
+            yield Problem(Health.DEGRADED, *self._not_open())
+
+    def _not_open(self) -> tuple[str, str]:
+        folder = self._context.home.collections / min(self.unopened)
+        return (
+            f"The collection in {folder} is not open, so nothing is withdrawn from it.",
+            "The log says why. Restart after a repair; if it has ended, delete that folder first.",
+        )
 
     def _problems_of(self, collection: Collection) -> Iterator[Problem]:
         definition = collection.definition

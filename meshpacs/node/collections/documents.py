@@ -19,6 +19,16 @@ T = TypeVar("T")
 
 NAME = re.compile(r"\w[\w-]{0,39}")
 
+LATEST_US = 250_000_000_000 * 1_000_000
+"""In the year 9892. A later time could not be shown."""
+
+
+def _is_day(text: str) -> bool:
+    try:
+        return date.fromisoformat(text).isoformat() == text
+    except ValueError:
+        return False
+
 
 @dataclass(frozen=True, slots=True)
 class Definition:
@@ -61,7 +71,7 @@ class Definition:
                 f"A collection has 1 to {MAX_COLLECTION_MEMBERS} different clinics.",
                 "Name each with --from, or with --community.",
             )
-        if self.until and not re.fullmatch(r"\d{4}-\d\d-\d\d", self.until, re.ASCII):
+        if (self.until and not _is_day(self.until)) or not 0 <= self.created_us < LATEST_US:
             raise LocalFault("There is no such day.", "Write it like 2026-01-31.")
         if self.community != (self.creator in self.sources):
             raise LocalFault(

@@ -59,10 +59,12 @@ class Readers:
             before = dict(collection.state.answers), dict(collection.releases)
             for source, answer in answers.items():
                 self._take(collection, source, answer)
-            if before != (collection.state.answers, collection.releases):
-                await collection.save()
-            if changed := [n for n, e in collection.releases.items() if before[1].get(n) != e]:
+            try:
+                if before != (collection.state.answers, collection.releases):
+                    await collection.save()
+            finally:  # also on a full disk
                 await self._delete_withdrawn(collection)
+            if changed := [n for n, e in collection.releases.items() if before[1].get(n) != e]:
                 await ask_all(self._context, collection, changed)  # the receipt
         return NoAnswer.SILENT not in answers.values()
 

@@ -11,7 +11,7 @@ import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.disk import disk_faults, make_folder
-from meshpacs.errors import LocalFault
+from meshpacs.errors import Damaged, LocalFault
 from meshpacs.ids import NodeId
 from meshpacs.limits import MAX_COLLECTIONS
 from meshpacs.mesh.protocol.messages import Message
@@ -41,6 +41,8 @@ class Registry(ABC):
         """For further requests on a link on which a collection is open."""
         self.nursery: trio.Nursery
         self.by_id: dict[str, Collection] = {}
+        self.unopened: set[str] = set()
+        """The ids of folders whose collections could not be opened, or have lost their records."""
         self._store: SqliteStore | None = None
         self._opening = trio.Lock()
 
@@ -89,12 +91,15 @@ class Registry(ABC):
 
     async def load(self) -> None:
         """Open the stored collections."""
-        if not self.shared.context.home.collections_file.exists():
+        home = self.shared.context.home
+        with suppress(OSError):
+            self.unopened = {each.name for each in await trio.Path(home.collections).glob("*/")}
+        if not home.collections_file.exists():
             return
         await self.open_store()
         for (packed,) in await self.execute("SELECT state FROM collections"):
             with logged("collection_not_opened"):
-                await self._open(msgspec.msgpack.decode(packed, type=State))
+                await self._open(packed)
 
     async def add(self, state: State) -> Collection:
         """Store a new collection, unless it is here.
@@ -111,10 +116,17 @@ class Registry(ABC):
                 raise LocalFault(f"This node has {MAX_COLLECTIONS} collections.", "End one first.")
             row = collection, msgspec.msgpack.encode(state)
             await self.execute("INSERT OR IGNORE INTO collections VALUES (?, ?)", *row)
-            return await self._open(state)
+            # One that could not be opened at the start keeps its key and its offers.
+            select = "SELECT state FROM collections WHERE collection = ?"
+            ((packed,),) = await self.execute(select, collection)
+            return await self._open(packed)
 
-    async def _open(self, state: State) -> Collection:
+    async def _open(self, packed: bytes) -> Collection:
         context = self.shared.context
+        try:
+            state = msgspec.msgpack.decode(packed, type=State)
+        except msgspec.DecodeError:
+            raise Damaged("A collection's record is damaged.", "Restore a backup.") from None
         folder, config = context.home.collections, context.config.config
         with disk_faults(folder):
             await trio.to_thread.run_sync(make_folder, folder)
@@ -125,6 +137,7 @@ class Registry(ABC):
         )
         collection = Collection(self.shared, self.store, state, executor)
         self.by_id[collection.id] = collection
+        self.unopened.discard(collection.id)
         await self.nursery.start(self._run, collection)
         return collection
 
@@ -136,6 +149,8 @@ class Registry(ABC):
                     task_status.started()
                     await self.keep_up(collection)
         finally:
+            for link in collection.links:
+                link.cancel()
             with trio.move_on_after(CLOSE_S, shield=True):
                 await collection.executor.close()
             collection.stopped.set()

@@ -50,6 +50,7 @@ class CollectionServer:
             collection is not None
             and answer.status == CollectionStatus.OPEN
             and collection.is_source
+            and not collection.scope.cancel_called
             and link.peer in collection.definition.readers
         ):
             handlers = self._registry.handlers.items()
@@ -57,8 +58,12 @@ class CollectionServer:
             sources = MemberSources(
                 collection.gate, collection.archive, collection.manifests, trio.lowlevel.checkpoint
             )
-            with sources.open(link, audited=True) as source:
-                await answer_requests(link, source, COPY_STALL_S, others)
+            collection.links.add(scope := trio.CancelScope())
+            try:
+                with scope, sources.open(link, audited=True) as source:
+                    await answer_requests(link, source, COPY_STALL_S, others)
+            finally:
+                collection.links.discard(scope)
 
     async def _open(self, link: Link) -> tuple[Collection | None, CollectionState]:
         message, collection = None, None
@@ -134,7 +139,7 @@ class CollectionServer:
             await collection.save()
             return CollectionState(STATUSES[state.decision], key=key)
         if message.newest:
-            await self._sources.catch_up(collection, message.newest)
+            await self._sources.catch_up(collection, message.newest, peer)
         if message.applied:
             if (number := state.issued.get(message.applied.hex())) is None:
                 return CollectionState(CollectionStatus.BEHIND)

@@ -6,11 +6,12 @@ from collections.abc import Collection as Some
 from functools import partial
 
 import msgspec
+import structlog
 import trio
 
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.errors import LocalFault, MeshError, PeerFault, Unavailable
-from meshpacs.ids import Digest
+from meshpacs.ids import Digest, NodeId
 from meshpacs.instances import study_root
 from meshpacs.limits import MAX_COLLECTION_STUDIES, MAX_COLLECTION_TEXT_CHARACTERS
 from meshpacs.node.audit.messages import Event
@@ -20,10 +21,13 @@ from meshpacs.node.collections.documents import OfferedStudy, Release, read_rele
 from meshpacs.node.collections.readers import ask_all
 from meshpacs.node.collections.registry import Registry
 from meshpacs.node.collections.state import Offer, Work
+from meshpacs.node.core.periodic import logged
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.outgoing.gate import CollectionReader
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.reviews.reviews import Reviews, Subject
+
+log = structlog.get_logger()
 
 Extra = Callable[[str, bytes], Awaitable[Iterable[bytes]]]
 """Gets the UID of an original study and its first de-identified file; returns further files."""
@@ -72,7 +76,9 @@ class Sources:
         """
         sources = collection.definition.sources
         if not self.own_key(collection):
-            answers = await ask_all(self._context, collection, sources)
+            # A researcher that the definition named before it joined must not choose the key.
+            clinics = self._context.other_archives()
+            answers = await ask_all(self._context, collection, {*sources}.intersection(clinics))
             keys = [key for node in sources if len(key := getattr(answers.get(node), "key", b""))]
             if not keys:
                 raise Unavailable(
@@ -195,6 +201,8 @@ class Sources:
             except MeshError:
                 collection.state.work = ""
                 raise
+            if collection.scope.cancel_called:
+                raise LocalFault("The collection has ended.")
             collection.nursery.start_soon(self.continue_work, collection)
 
     async def continue_work(self, collection: Collection) -> None:
@@ -215,8 +223,11 @@ class Sources:
                 await self._reviews.discard(name, keep_decisions=True)
                 state.work, state.prepared = "", {}
             await collection.save()
-        except MeshError as fault:
+        except Exception as fault:  # noqa: BLE001 (else an odd study stops the node at each start)
             collection.failure = str(fault)
+            if not isinstance(fault, MeshError):  # its text may quote the study
+                log.error("collection_work_broke", cause=type(fault).__name__)  # noqa: TRY400
+                collection.failure = f"The work has stopped at an error: {type(fault).__name__}."
             state.work = "" if work in ("", "preparing") else "reviewing"
 
     async def _remove_unreleased(self, collection: Collection) -> None:
@@ -259,7 +270,13 @@ class Sources:
                     row = collection.id, uid, msgspec.msgpack.encode(offer)
                     await self._registry.execute("INSERT INTO written VALUES (?, ?, ?)", *row)
             async with collection.changing:
-                ended = await self._context.executor.read(partial(self._ended, collection, offers))
+                ended = await self._context.executor.read(
+                    lambda: {
+                        *self._changed(collection, offers),
+                        *self._excluded(collection, offers),
+                        *self._deleted(offers),
+                    }
+                )
                 for uid in ended if collection.takes_part else list(offers):
                     await collection.remove_study(uid)
                     del offers[uid]
@@ -275,6 +292,11 @@ class Sources:
         for original in filter(None, (each.original for each in offers.values())):
             self._note(collection, "released, pseudonymised", Event.EXPORTED, original.study_uid)
         return len(offers)
+
+    def _deleted(self, offers: dict[str, Offer]) -> list[str]:
+        """Those whose originals have left the archive since they were written."""
+        uids = {each.original.study_uid: uid for uid, each in offers.items() if each.original}
+        return [uids[each] for each in self._context.archive.absent_studies(list(uids))]
 
     async def _forget_written(self, collection: Collection) -> None:
         await self._registry.execute("DELETE FROM written WHERE collection = ?", collection.id)
@@ -329,7 +351,7 @@ class Sources:
         return Offer(study, original, collection.state.prepared.get(source_uid, 0))
 
     async def _sign(self, collection: Collection) -> None:
-        """Sign what the state offers. Readers get it once it is durable."""
+        """Sign what the state offers. If the disk is full, readers get it all the same."""
         context, state = self._context, collection.state
         offers, number = sorted(state.offers.items()), self._next_number(collection)
         release = Release(
@@ -340,8 +362,8 @@ class Sources:
         signed = read_release(sign(release, context.stored_identity.identity, context.roster.mesh))
         state.issued[signed.digest.hex()] = number
         collection.use_releases([signed])
-        await collection.save()
         collection.has_news = True
+        await collection.save()
         collection.wake.set()
 
     def _next_number(self, collection: Collection) -> int:
@@ -356,35 +378,40 @@ class Sources:
             offers = [known[uid] for uid in study_uids if uid in known and not known[uid].withdrawn]
             for offer in offers:
                 offer.withdrawn = self._next_number(collection)
-            if offers:
-                await self._sign(collection)
-            for offer in offers:
-                await collection.remove_study(offer.study.study_uid)
                 source_uid = offer.original.study_uid if offer.original else ""
                 self._note(collection, "withdrawn", Event.CHANGED, source_uid)
+            try:
+                if offers:
+                    await self._sign(collection)
+            finally:
+                for offer in offers:
+                    await collection.remove_study(offer.study.study_uid)
         return len(offers)
 
     async def refresh(self, collection: Collection) -> None:
         """Withdraw the studies that are erased, restricted, opted out, or of another patient."""
         if offers := {u: e for u, e in collection.state.offers.items() if not e.withdrawn}:
-            ended = await self._context.executor.read(partial(self._ended, collection, offers))
-            await self.withdraw(collection, ended)
+            # In two steps, so that a damaged list of opt-outs does not hold up an erasure.
+            for find in (self._changed, self._excluded):
+                ended = await self._context.executor.read(partial(find, collection, offers))
+                await self.withdraw(collection, ended)
 
-    def _ended(self, collection: Collection, offers: dict[str, Offer]) -> list[str]:
+    def _changed(self, collection: Collection, offers: dict[str, Offer]) -> list[str]:
         cohorts, key, archive = self.cohorts, collection.state.key, self._context.archive
         if key and any(each.original is None for each in offers.values()):
             for uid in archive.study_uids():
-                if (offer := offers.get(Pseudonyms(key).uid(uid))) and offer.original is None:
-                    offer.original = cohorts.original(uid, key)
+                offer = offers.get(Pseudonyms(key).uid(uid))
+                if offer and offer.original is None and (now := cohorts.original(uid, key)):
+                    # Nobody knows which erasures are older than the release.
+                    offer.original = msgspec.structs.replace(now, notes=frozenset())
+        return [u for u, e in offers.items() if e.original and cohorts.has_changed(e.original, key)]
+
+    def _excluded(self, collection: Collection, offers: dict[str, Offer]) -> list[str]:
+        cohorts = self.cohorts
         excluded = cohorts.excluded()
         opted_out = cohorts.opt_outs.ids_of([each.patient for each in cohorts.opt_outs.all()])
         excluded |= self.absent_of(collection, offers.values(), [e.number for e in opted_out])
-        return [
-            uid
-            for uid, each in offers.items()
-            if each.original is not None
-            and (each.original.study_uid in excluded or cohorts.has_changed(each.original, key))
-        ]
+        return [u for u, e in offers.items() if e.original and e.original.study_uid in excluded]
 
     def absent_of(
         self, collection: Collection, offers: Iterable[Offer], numbers: Some[str]
@@ -399,22 +426,27 @@ class Sources:
         """No pseudonymised copy outlives the deletion of its original."""
         for collection in self._registry.all():
             if (pseudonyms := collection.pseudonyms) is not None:
-                await self.withdraw(collection, [pseudonyms.uid(study.uid)])
+                with logged("study_not_withdrawn"):
+                    await self.withdraw(collection, [pseudonyms.uid(study.uid)])
 
-    async def catch_up(self, collection: Collection, packed: bytes) -> None:
+    async def catch_up(self, collection: Collection, packed: bytes, reader: NodeId) -> None:
         """Learn from a reader what this node has released since the backup that it came from."""
         newer, state = read_release(packed), collection.state
         if (newer.source, newer.release.collection) != (self._context.node, collection.id):
             raise PeerFault("It has returned a release that is not this node's.")
         await self.key(collection)
+        if not collection.definition.community:  # a project's reader fetches all
+            await collection.gate.note_sent((e.study_uid for e in newer.release.offered), reader)
         async with collection.changing:
             if newer.digest.hex() in state.issued:
                 return
             state.issued[newer.digest.hex()] = newer.release.number
+            number = self._next_number(collection)
             for study in newer.release.offered:
-                if not (
-                    offer := state.offers.setdefault(study.study_uid, Offer(study, None))
-                ).withdrawn:
+                offer = state.offers.setdefault(study.study_uid, Offer(study, None))
+                if offer.withdrawn:  # the receipt for `newer` does not confirm that
+                    offer.withdrawn = number
+                else:
                     offer.study = study
             for uid in newer.release.withdrawn:
                 nothing = OfferedStudy(uid, Digest(bytes(32)), 0, "")
