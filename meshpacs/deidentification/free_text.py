@@ -68,9 +68,14 @@ class WordFilter:
         return _replaced(text, unticked)
 
     def is_own(self, word: str) -> bool:
-        """Also with digits attached, as in `meier2`."""
+        """Also with digits attached, as in `meier2`, and inflected: `annas`, `horvatova`."""
         return word in self._own or any(
-            len(run) > 2 and run in self._own for run in _RUNS.findall(word)
+            (len(run) > 2 and run in self._own)
+            or (len(run) > 3 and run[-1] == "s" and run[:-1] in self._own)
+            or (
+                run.isalpha() and any(len(run) - n > 4 and run[:-n] in self._own for n in (1, 2, 3))
+            )
+            for run in _RUNS.findall(word)
         )
 
 
