@@ -17,7 +17,7 @@ from meshpacs.cli.output import (
     progress_text,
     safe,
 )
-from meshpacs.errors import MeshError
+from meshpacs.errors import LocalFault, MeshError
 from meshpacs.node.core.home import Home
 
 EXPORT_NOTES = {
@@ -61,6 +61,10 @@ def export(name: str, folder: Path, *, as_json: bool, home: Home) -> int:
                 series += msgspec.convert(event["series"], list[SeriesView])
                 tell(f"Listing study {number} of {event['of']}")
         signed = SignedDocuments(*map(bytes.fromhex, event["signed"]))
+        if not signed.releases:
+            raise LocalFault(
+                "No clinic has released studies yet.", "`meshpacs collection show NAME` says why."
+            )
         view = files.export(
             folder,
             signed,

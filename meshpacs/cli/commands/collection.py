@@ -146,19 +146,26 @@ def accept(name: str, *, as_json: bool, home: Home) -> None:
 @collection.command()
 @click.argument("name")
 @click.option("--again", is_flag=True, help="Prepare anew, with the studies that match now.")
+@click.option("--all", "everything", is_flag=True, help="Also those that are released or left out.")
 @review_options
 @json_option
 @home_option
-def review(name: str, *, again: bool, review: ReviewOptions, as_json: bool, home: Home) -> None:
+def review(
+    name: str, *, again: bool, everything: bool, review: ReviewOptions, as_json: bool, home: Home
+) -> None:
     """Prepare the new matches of a project, and review what would leave the clinic."""
     client = Client(home)
     own = _act(client, name, "progress")["own"]
-    if own is None or not own["work"] or again:
-        _act(client, name, "prepare")
-    view = _wait(client, name, "preparing", quiet=as_json)
-    reviewed = run_review(client, view["own"]["review"], review, as_json=as_json)
+    is_prepared = own is not None and own["work"] and not (again or everything)
+    if not is_prepared:
+        _act(client, name, "prepare_all" if everything else "prepare")
+    if not is_prepared or own["work"] == "preparing":
+        own = _wait(client, name, "preparing", quiet=as_json)["own"]
+    reviewed = run_review(client, own["review"], review, as_json=as_json)
     if as_json:
         print_json(reviewed)
+    elif not reviewed["instances"]:
+        click.echo("Nothing would leave.")
     else:
         click.echo(typable(f"Then: `meshpacs collection release {safe(name)}`."))
 
@@ -234,10 +241,11 @@ def _own_state(own: Json) -> str:
         return "declined"
     if not own["release"]:
         return str(own["work"] or own["decision"])
-    parts = [f"release {own['release']}", count_studies(own["studies"])]
-    return ", ".join(
-        [*parts, *filter(None, [own["withdrawn"] and f"{own['withdrawn']} withdrawn", own["work"]])]
-    )
+    counts = [
+        f"{own[key]} {key.replace('_', ' ')}" for key in ("withdrawn", "left_out") if own[key]
+    ]
+    parts = [f"release {own['release']}", count_studies(own["studies"]), *counts, own["work"]]
+    return ", ".join(filter(None, parts))
 
 
 def _print(view: Json, *, as_json: bool) -> None:

@@ -172,8 +172,8 @@ def links(*, as_json: bool, home: Home) -> None:
 def opt_out(patient_id: str | None, *, off: bool, listing: bool, as_json: bool, home: Home) -> int:
     """Keep a patient out of this clinic's counts and collections. Treatment is not affected.
 
-    Released studies are withdrawn. Exits with 1 until all who have received any have confirmed
-    their deletion; repeat it to look again.
+    Released studies are withdrawn. Exits with 1 if this clinic owns no study of the patient, and
+    until all who have received any have confirmed their deletion; repeat it to look again.
     """
     if listing == (patient_id is not None):
         raise click.UsageError("Give a PATIENT_ID, or --list.")
@@ -188,23 +188,30 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, as_json: bool, 
     else:
         ended = "The opt-out has ended. Withdrawn studies wait for a new release."
         click.echo("\n".join(map(_opt_out, views)) or (ended if off else "Nobody has opted out."))
-    return int(not off and any(e["deleted"] < e["studies"] for v in views for e in v["receipts"]))
+    is_open = any(each["deleted"] < each["studies"] for view in views for each in view["receipts"])
+    is_unknown = not listing and not any(view["studies"] or view["receipts"] for view in views)
+    return int(not off and (is_open or is_unknown))
 
 
 def _opt_out(view: Json) -> str:
     names = ", ".join(safe(person_name(name)) for name in view["names"])
-    who = f"{_patient_id(view['patient'])} ({names or 'no study here has this Patient ID'})"
-    lines = [f"{who} has opted out of research and teaching on {day(view['at_us'])}."]
+    who = f"{_patient_id(view['patient'])}{f' ({names})' if names else ''}"
+    lines = [f"{who} has opted out of research and teaching here on {day(view['at_us'])}."]
     for each in view["receipts"]:
         done = "has confirmed" if each["deleted"] == each["studies"] else "has NOT yet confirmed"
         lines.append(
             f"  {safe(each['reader'])} has received {count_studies(each['studies'])} for "
             f"{safe(each['collection'])}, and {done} the deletion."
         )
-    ending = "Data sets that were exported cannot be recalled."
-    return "\n".join(
-        [*lines, f"  {ending if view['receipts'] else 'Nobody has received a study.'}"]
-    )
+    if view["receipts"]:
+        lines.append("  Data sets that were exported cannot be recalled.")
+    elif view["studies"]:
+        lines.append("  Nobody has received a study from this clinic.")
+    else:
+        lines.append("  This clinic owns no study with this Patient ID. Check it, and its case.")
+    if owners := safe(", ".join(view["other_owners"])):
+        lines.append(f"  It does not hold for the studies of {owners}: enter it there, too.")
+    return "\n".join(lines)
 
 
 def _patient(view: Json) -> str:

@@ -4,6 +4,7 @@ import hmac
 from collections.abc import Callable, Collection, Iterable
 
 from meshpacs.dataset.person_names import fold_name
+from meshpacs.ids import NodeId
 from meshpacs.node.collections.opt_outs import OptOuts
 from meshpacs.node.collections.state import Original
 from meshpacs.node.core.context import NodeContext
@@ -65,6 +66,9 @@ class Cohorts:
             and (study.received or (any(map(owners.is_ours, study.origins)) and owners.owns(uid)))
             and not (len(notes.book.notes) and notes.book.notes.restrictions(notes.digest(uid)))
         }
+
+    def owners(self, study_uid: str) -> set[NodeId]:
+        return set(self._ownership.parts(study_uid))
 
     def matching(self, text: str, rare: Collection[str] = ()) -> dict[str, StudyPatient]:
         """The eligible studies that match, as if none had the `rare` words."""

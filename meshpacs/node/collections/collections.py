@@ -33,6 +33,9 @@ ROUND_S = 3600.0
 FIRST_RETRY_S = 5.0
 """The pause after a round in which somebody has not answered. It doubles up to `ROUND_S`."""
 
+LEAST_PAUSE_S = 0.5
+"""After such a round, even if there is news: a faulty source may always have some."""
+
 WATCH_S = 60.0
 
 RECEIPTS_S = 3.0
@@ -149,8 +152,8 @@ class Collections(Registry):
                 await self.sources.accept(collection)
                 with trio.move_on_after(RECEIPTS_S):  # to show who else takes part
                     await self.readers.ask(collection)
-            case "prepare":
-                await self.sources.prepare(collection)
+            case "prepare" | "prepare_all":
+                await self.sources.prepare(collection, everything=action == "prepare_all")
             case "release":
                 await self.sources.begin_release(collection)
             case "decline":
@@ -247,6 +250,7 @@ class Collections(Registry):
             pause_s = FIRST_RETRY_S if is_done else pause_s
             with trio.move_on_after(ROUND_S if is_done else pause_s):
                 await collection.wake.wait()
+            await trio.sleep(0 if is_done else LEAST_PAUSE_S)
             pause_s = min(2 * pause_s, ROUND_S)
         self._remove_soon(collection)
 

@@ -59,11 +59,15 @@ class Readers:
             before = dict(collection.state.answers), dict(collection.releases)
             for source, answer in answers.items():
                 self._take(collection, source, answer)
+            unsaved = None
             try:
                 if before != (collection.state.answers, collection.releases):
                     await collection.save()
-            finally:  # also on a full disk
-                await self._delete_withdrawn(collection)
+            except MeshError as fault:  # studies are deleted also if the disk is full
+                unsaved = fault
+            await self._delete_withdrawn(collection)
+            if unsaved is not None:
+                raise unsaved
             if changed := [n for n, e in collection.releases.items() if before[1].get(n) != e]:
                 await ask_all(self._context, collection, changed)  # the receipt
         return NoAnswer.SILENT not in answers.values()

@@ -90,7 +90,7 @@ class Reports:
         return OwnPartView(
             state.decision, state.reason, state.work, *await self._sources.progress(collection),
             review_name(collection), max(state.issued.values(), default=0),
-            len(state.offers) - withdrawn, withdrawn,
+            len(state.offers) - withdrawn, withdrawn, len(state.left_out),
             tuple(sorted(map(self._context.name_of, owing))), patients, studies, rare, is_partial,
         )  # fmt: skip
 
@@ -118,6 +118,7 @@ class Reports:
         context, opt_outs = self._context, self._sources.cohorts.opt_outs
         numbers = [each.number for each in opt_outs.ids_of([entry.patient])]
         studies = opt_outs.studies_of([entry.patient])
+        owners = [self._sources.cohorts.owners(uid) for uid in studies]
         received, deleted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
         for collection, rows in sent.items():
             absent = self._sources.absent_of(collection, (offer for offer, _, _ in rows), numbers)
@@ -129,5 +130,7 @@ class Reports:
                     deleted[key] += is_deleted
         return OptOutView(
             entry.patient, entry.by, entry.at_us, context.archive.patient_names(studies),
-            len(studies), tuple(Receipt(*key, n, deleted[key]) for key, n in received.items()),
+            sum(context.node in each for each in owners),
+            tuple(sorted({context.name_of(n) for each in owners for n in each - {context.node}})),
+            tuple(Receipt(*key, n, deleted[key]) for key, n in received.items()),
         )  # fmt: skip

@@ -31,7 +31,9 @@ class NewBody(Body):
 class CollectionBody(Body):
     name: str
     """Or its id."""
-    action: Literal["show", "progress", "ask", "accept", "prepare", "release", "decline"] = "show"
+    action: Literal[
+        "show", "progress", "ask", "accept", "prepare", "prepare_all", "release", "decline"
+    ] = "show"
     """`ask`: first ask the sources. `progress`: do not look for new matches."""
     reason: str = ""
 

@@ -29,6 +29,8 @@ from meshpacs.node.reviews.reviews import Reviews, Subject
 
 log = structlog.get_logger()
 
+REMOVE_S = 2.0
+
 Extra = Callable[[str, bytes], Awaitable[Iterable[bytes]]]
 """Gets the UID of an original study and its first de-identified file; returns further files."""
 
@@ -130,10 +132,12 @@ class Sources:
 
     # ------------------------------------------------------------ a project's review
 
-    def new_matches(self, collection: Collection) -> dict[str, StudyPatient]:
+    def new_matches(
+        self, collection: Collection, *, everything: bool = False
+    ) -> dict[str, StudyPatient]:
         """The eligible matches that are not released, have grown, or whose copies are gone.
 
-        For worker threads.
+        `everything`: also those that were released or left out. For worker threads.
         """
         self._context.archive.text.prepare_search()
         found = self.cohorts.matching(collection.definition.query)
@@ -143,26 +147,33 @@ class Sources:
         counts = self._context.archive.instance_counts(found)
 
         def is_new(original: str) -> bool:
-            if (offer := offers.get(uid := pseudonyms.uid(original))) is None:
+            offer = offers.get(uid := pseudonyms.uid(original))
+            if everything:
+                return offer is None or not offer.is_blocked
+            if collection.state.left_out.get(original) == counts[original]:
+                return False
+            if offer is None:
                 return True
             has_grown = 0 < offer.reviewed < counts[original]
             return not offer.is_blocked and (bool(offer.withdrawn) or uid not in here or has_grown)
 
         return {uid: patient for uid, patient in found.items() if is_new(uid)}
 
-    async def prepare(self, collection: Collection) -> None:
-        """Begin the review of a project's new matches. It goes on in the background."""
+    async def prepare(self, collection: Collection, *, everything: bool = False) -> None:
+        """Begin the review of a project's new matches, or of all. It goes on in the background."""
         self._check_idle(collection)
         if collection.definition.community:
             raise LocalFault("A community has no query.", "Its cases are published one by one.")
         await self.key(collection)
-        found = await self._context.executor.read(partial(self.new_matches, collection))
+        matches = partial(self.new_matches, collection, everything=everything)
+        found = await self._context.executor.read(matches)
         if not found:
             raise LocalFault(
                 "No further study matches.",
-                "Restricted patients, opt-outs and other clinics' studies are left out.",
+                "Restricted patients, opt-outs and other clinics' studies do not count. "
+                "`meshpacs collection review NAME --all` also has released and left-out studies.",
             )
-        self._check_size(collection, len(found))
+        self._check_size(collection, found)
         counts = partial(self._context.archive.instance_counts, found)
         prepared = await self._context.executor.read(counts)
         self._check_idle(collection)
@@ -177,6 +188,11 @@ class Sources:
                 "Nothing is prepared for a release.",
                 "`meshpacs collection review NAME` prepares it.",
             )
+        if (review := await self._reviews.get(review_name(collection))) and not review.instances:
+            raise LocalFault(
+                "Nothing was released: all studies are left out.", "The review says why."
+            )
+        self._check_idle(collection)
         await self._begin(collection, "releasing")
 
     async def progress(self, collection: Collection) -> tuple[int, int]:
@@ -185,8 +201,9 @@ class Sources:
         review = await self._reviews.get(review_name(collection)) if is_preparing else None
         return collection.progress if review is None else (review.done, review.total)
 
-    def _check_size(self, collection: Collection, more: int) -> None:
-        if len(collection.state.offers) + more > MAX_COLLECTION_STUDIES:
+    def _check_size(self, collection: Collection, originals: Iterable[str]) -> None:
+        uids = map(Pseudonyms(collection.state.key).uid, originals)
+        if len({*collection.state.offers, *uids}) > MAX_COLLECTION_STUDIES:
             raise LocalFault(
                 f"A collection has at most {MAX_COLLECTION_STUDIES} studies of one clinic.",
                 "Ask for several collections, such as one for each year.",
@@ -255,7 +272,7 @@ class Sources:
         """
         select = "SELECT study_uid, offer FROM written WHERE collection = ?"
         pseudonyms = Pseudonyms(await self.key(collection))
-        self._check_size(collection, len(subjects))
+        self._check_size(collection, (each.study_uid for each in subjects))
         async with collection.releasing:
             if collection.definition.community:  # nothing continues a case after a restart
                 await self._forget_written(collection)
@@ -338,11 +355,15 @@ class Sources:
             for file in await extra(source_uid, first[0]) if extra and first else ():
                 await collection.add_file(file)
         except MeshError:
-            await collection.remove_study(uid)
+            with trio.move_on_after(REMOVE_S, shield=True):
+                await collection.remove_study(uid)
             raise
         entries = await collection.executor.read(partial(collection.archive.study_entries, uid))
         if not entries:
+            await self.withdraw(collection, [uid])  # a second review has left it out
+            collection.state.left_out[source_uid] = collection.state.prepared.get(source_uid, 0)
             return None
+        collection.state.left_out.pop(source_uid, None)
         linked = await trio.to_thread.run_sync(cohorts.linked, patient)
         study = OfferedStudy(
             uid, study_root(entries), len(entries), pseudonyms.patient(subject.patient),
@@ -380,12 +401,16 @@ class Sources:
                 offer.withdrawn = self._next_number(collection)
                 source_uid = offer.original.study_uid if offer.original else ""
                 self._note(collection, "withdrawn", Event.CHANGED, source_uid)
+            unsaved = None
             try:
                 if offers:
                     await self._sign(collection)
-            finally:
-                for offer in offers:
-                    await collection.remove_study(offer.study.study_uid)
+            except MeshError as fault:  # the files go also if the disk is full
+                unsaved = fault
+            for offer in offers:
+                await collection.remove_study(offer.study.study_uid)
+            if unsaved is not None:
+                raise unsaved
         return len(offers)
 
     async def refresh(self, collection: Collection) -> None:

@@ -78,6 +78,8 @@ class State(msgspec.Struct):
     """The number of each release of this node, by its digest."""
     receipts: dict[str, int] = {}
     """The newest release whose withdrawals each reader has carried out."""
+    left_out: dict[str, int] = {}
+    """Originals of which a review has let nothing leave, each with its number of instances."""
     work: Work = ""
     prepared: dict[str, int] = {}
     """The original studies in the review, each with its number of instances."""

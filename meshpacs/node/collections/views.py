@@ -53,6 +53,8 @@ class OwnPartView:
     release: int
     studies: int
     withdrawn: int
+    left_out: int
+    """Studies of which a review has let nothing leave."""
     unconfirmed: tuple[str, ...]
     """Readers that have received a withdrawn study, and not confirmed its deletion."""
     new_patients: int
@@ -101,5 +103,7 @@ class OptOutView:
     at_us: Micros
     names: tuple[str, ...]
     studies: int
-    """This patient's studies in this archive."""
+    """This patient's studies that this clinic owns."""
+    other_owners: tuple[str, ...]
+    """Clinics of which this archive has studies of the patient. The opt-out does not bind them."""
     receipts: tuple[Receipt, ...]

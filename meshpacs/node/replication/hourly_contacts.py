@@ -172,10 +172,13 @@ class CopyContacts:
         ]
 
     def _members(self) -> dict[NodeId, Member]:
+        members, own = self._context.roster.members(), self._context.node
+        if own in members and not members[own].answers:  # they would refuse a researcher
+            return {}
         return {
             node: member
-            for node, member in self._context.roster.members().items()
-            if member.hours and member.answers and node != self._context.node
+            for node, member in members.items()
+            if member.hours and member.answers and node != own
         }
 
     # ------------------------------------------------------------ every hour

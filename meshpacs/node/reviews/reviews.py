@@ -43,6 +43,8 @@ NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,199}")
 CASE_REVIEW = "case-"
 """Begins the name of a teaching case's review, which expires like that of an export."""
 
+NOTE_FAULT_S = 1.0
+
 WRITTEN_AT_ONCE_BYTES = 16 * LEAF_BYTES
 
 
@@ -108,7 +110,7 @@ class Reviews:
                     on_begun()
                     await self._inspect(review, subjects, to)
         except MeshError as error:
-            with suppress(MeshError):
+            with suppress(MeshError), trio.move_on_after(NOTE_FAULT_S, shield=True):
                 await review.do(partial(store.set_settings, fault=str(error)))
             raise
         finally:

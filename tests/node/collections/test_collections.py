@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from meshpacs.archive.index.search import START
+from meshpacs.deidentification.views import Decisions
 from meshpacs.errors import LocalFault, MeshError, Unavailable
 from meshpacs.mesh.protocol.messages import (
     CollectionStatus,
@@ -18,6 +19,7 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.node.backup.backup import back_up
 from meshpacs.node.collections.documents import sign
+from meshpacs.node.collections.sources import review_name
 from meshpacs.node.corrections.demographics import typed_values
 from meshpacs.node.erasure.views import EraseReason
 from meshpacs.node.outgoing.gate import OtherMember, Withheld
@@ -308,3 +310,31 @@ async def test_an_administrator_is_told_of_a_request_and_a_node_without_any_pays
         assert told == ["Lab asks this clinic to take part in the collection lungs."]
         assert told[0] in [each.what for each in (await found.north.service.health.report()).notes]
         assert not list(found.south.home.folder.glob("collections*"))
+
+
+async def test_a_second_review_of_all_takes_a_word_back_and_withdraws_what_it_leaves_out(asked):
+    north, lab = asked.north, asked.at(asked.lab)
+    node, collection = north.service, asked.at(north)
+    name, report = review_name(collection), node.collections.reports.collection
+    await asked.prepare(north)
+    await node.reviews.decide(name, Decisions(tick=("chest",)))
+    await asked.release(north)
+    lab.archive.text.catch_up()
+    assert len(lab.archive.text.studies("chest")) == 2
+
+    await node.collections.act(collection, "prepare_all")
+    await until(lambda: collection.state.work == "reviewing")
+    series = [each.id for each in (await node.reviews.get(name)).series if each.study_uid == STUDY]
+    await node.reviews.decide(name, Decisions(untick=("chest",), leave_out=tuple(series)))
+    await asked.release(north)
+    lab.archive.text.catch_up()
+    own = (await report(collection)).own
+    assert (held(asked), lab.archive.text.studies("chest")) == (1, set())
+    assert (own.studies, own.left_out, own.new_studies) == (1, 1, 0)
+
+
+async def test_an_opt_out_names_the_clinics_for_which_it_does_not_hold(asked):
+    await asked.north.fetch("1.2.826.0.1.3")
+    opt_out = asked.north.service.collections.opt_out
+    views = [(await opt_out(PatientId(each, "")))[0] for each in ("ID77C", "id77a", "ID77A")]
+    assert [(e.studies, e.other_owners) for e in views] == [(0, ("South",)), (0, ()), (1, ())]
