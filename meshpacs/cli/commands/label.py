@@ -51,7 +51,10 @@ def label(
 
     if (table and series_uid) or (remove and not series_uid) or "=" in series_uid:
         raise click.UsageError("Give a SERIES_UID before the labels, or else --from.")
-    typed = dict.fromkeys(map(checked_key, remove), "") | dict(map(parse_label, labels))
+    given = dict(map(parse_label, labels))
+    if len(given) < len(labels):
+        raise click.UsageError("Two labels have one key: case and punctuation do not count.")
+    typed = dict.fromkeys(map(checked_key, remove), "") | given
     wanted = _read(table, encoding) if table else {series_uid: typed} if series_uid else {}
     body = {"name": name, "labels": wanted}
     done = Client(home).post("/v1/collections/labels", body, answer_s=None)

@@ -16,7 +16,10 @@ const uids = studies.map(({ element }) => element.dataset.study);
 async function load(study, uid, onKnown) {
   try {
     const response = await fetch(`${view.dataset.address}/${uid}/contents`); // begun by the head
-    if (!response.ok) throw new Error(`${texts.failed} (HTTP ${response.status})`);
+    if (!response.ok) {
+      const { what, mend } = await response.json().catch(() => ({}));
+      throw new Error(what ? `${what} ${mend}` : `${texts.failed} (HTTP ${response.status})`);
+    }
     for await (const line of lines(response.body)) {
       const event = JSON.parse(line);
       if (event.event === "error") throw new Error(`${event.what} ${event.mend}`);
