@@ -32,6 +32,8 @@ HOLDINGS_S = 4.0
 """Seconds that holders have to answer which instances they have. Less than `RESOLVE_S` in
 `pending_query.py`, so that answers in time are used."""
 
+COPY_END_S = 5.0
+
 HOLDINGS_AT_ONCE = 16
 """Holders asked at the same time."""
 
@@ -157,6 +159,12 @@ class FetchManager:
     def is_fetching(self, study_uid: str) -> bool:
         """Whether any part of this study is being fetched."""
         return any(selection.study_uid == study_uid for selection in self._fetches)
+
+    async def wait_for_copy(self, study_uid: str) -> None:
+        """Wait a moment for a copy of this study. If it is here, that only compares manifests."""
+        with trio.move_on_after(COPY_END_S):
+            while (fetch := self._fetches.get(Selection(study_uid))) and fetch.is_copy:
+                await fetch.ended.wait()
 
     def check_not_fetched(self, study_uid: str) -> None:
         """Check that no part of this study is being fetched.

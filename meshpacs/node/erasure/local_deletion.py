@@ -74,6 +74,7 @@ class StudyDeletion:
             )
         self._holds.check_not_held(study_uid)
         await self.retention.check(study_uid)
+        await self._fetcher.wait_for_copy(study_uid)
         self._fetcher.check_not_fetched(study_uid)
         if confirmed and not even_if_last:
             holdings = await self._verified(study_uid, entries, holdings)
@@ -155,6 +156,7 @@ class StudyDeletion:
                     archive.discard(stage)
             return patient, aside
 
+        await self._fetcher.wait_for_copy(study_uid)
         # Checks again: a hold or a fetch may have come while the other members were asked.
         self._holds.check_not_held(study_uid)
         with self._fetcher.block_fetches(study_uid):

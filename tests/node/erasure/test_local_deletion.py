@@ -1,5 +1,7 @@
 """A study is deleted from one archive: what is refused, and what other members can still fetch."""
 
+from contextlib import asynccontextmanager
+
 import pytest
 import trio
 
@@ -201,3 +203,31 @@ async def test_an_instance_lost_by_the_disk_can_be_fetched_from_a_member_that_do
 
 def _fails(*_, **__):
     raise LocalFault("It tripped.")
+
+
+async def test_a_deletion_waits_for_a_copy_that_replication_has_just_begun(tmp_path, monkeypatch):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        await nord.take_in(tmp_path / "in", FILES)
+        await sued.fetch(STUDY)
+        fetcher, dialled, waits = sued.service.deletion._fetcher, trio.Event(), trio.Event()
+        wait_for_copy = fetcher.wait_for_copy
+
+        @asynccontextmanager
+        async def slow_link(node):
+            dialled.set()
+            await waits.wait()
+            async with sued.context.connections.bulk(node) as link:
+                yield link
+
+        async def noted_wait(study_uid):
+            waits.set()
+            await wait_for_copy(study_uid)
+
+        monkeypatch.setattr(fetcher, "wait_for_copy", noted_wait)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fetcher.copy, STUDY, (nord.context.node,), slow_link)
+            await dialled.wait()
+            assert (await delete(sued)).instances == 3
+        assert held(sued) == 0
