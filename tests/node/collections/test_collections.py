@@ -8,7 +8,7 @@ import pytest
 
 from meshpacs.archive.index.search import START
 from meshpacs.deidentification.views import Decisions
-from meshpacs.errors import LocalFault, MeshError, Unavailable
+from meshpacs.errors import LocalFault, Unavailable
 from meshpacs.mesh.protocol.messages import (
     CollectionStatus,
     OpenCollection,
@@ -78,8 +78,9 @@ async def test_before_a_release_the_laboratory_gets_no_row_or_byte(asked):
     assert {(each.status, each.release, each.key) for each in said} == {
         (CollectionStatus.WAITING, b"", b"")
     }
-    with suppress(MeshError):
-        assert not (await asked.lab.find()).matches
+    found = await asked.lab.find()
+    assert not found.matches
+    assert [each.status for each in found.report.members].count("refused") == 2
 
 
 async def test_an_open_collection_gives_nothing_of_the_clinics_archive(released):
