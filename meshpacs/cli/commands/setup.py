@@ -4,6 +4,7 @@ from functools import partial
 
 import click
 
+from meshpacs.cli.node_imports import import_node
 from meshpacs.cli.options import home_option
 from meshpacs.node.core.home import Home, typable
 
@@ -26,6 +27,7 @@ def setup(*, home: Home) -> int:
     invite, create the first user and connect the first modality. Then the command goes on as
     `meshpacs up` does. If it is interrupted, repeat it: it continues.
     """
+    import_node()
     from urllib.parse import urlsplit
 
     import trio

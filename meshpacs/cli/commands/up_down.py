@@ -1,6 +1,5 @@
 """`meshpacs up`, `restart` and `down`: run the node in the foreground, and stop it."""
 
-import gc
 import re
 import time
 from functools import partial
@@ -9,6 +8,7 @@ from typing import Any
 import click
 
 from meshpacs.cli.client import Client, NodeNotRunning
+from meshpacs.cli.node_imports import import_node
 from meshpacs.cli.options import address_options, config_fields, home_option, json_option
 from meshpacs.cli.output import print_json
 from meshpacs.errors import LocalFault, MeshError, Unavailable
@@ -75,7 +75,7 @@ def up(
     error. Options given here override config.toml. docs/install.md shows how to start the node at
     boot.
     """
-    gc.disable()  # imports leave no garbage, and looking for it takes a sixth of their time
+    import_node()
     import structlog
     import trio
 
@@ -83,7 +83,6 @@ def up(
     from meshpacs.node.core.config_file import ConfigFile
     from meshpacs.node.core.logs import log_warnings_without_text, set_up_logs
 
-    gc.enable()
     home.require_node()
     overrides = config_fields(addresses)
     if log_level is not None:

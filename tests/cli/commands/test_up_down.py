@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import time
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -316,3 +317,23 @@ def test_the_demo_fits_one_screen_and_its_logs_name_no_patient(tmp_path: Path) -
     for study in STUDIES:
         assert study.name.partition("^")[0] not in text
         assert study.born not in text
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_a_node_loads_no_codec_and_its_workers_decode(home: Path) -> None:
+    file = TEST_FILES / "MR_small_jp2klossless.dcm"
+    study = pydicom.dcmread(file).StudyInstanceUID
+    with up(home) as node:
+        assert meshpacs(home, "import", str(file)).code == 0
+        token = meshpacs(home, "token", "add", "viewer").out.strip()
+        request = urllib.request.Request(
+            f"http://{node.ready['web']}/dicomweb/studies/{study}",
+            headers={
+                "Authorization": f"Bearer {token}",
+                "Accept": 'multipart/related; type="application/dicom"',
+            },
+        )
+        with urllib.request.urlopen(request) as response:
+            assert pydicom.dcmread(TEST_FILES / "MR_small.dcm").PixelData in response.read()
+        loaded = Path(f"/proc/{node.process.pid}/maps").read_text()
+        assert not [name for name in ("/numpy/", "/PIL/", "gdcm", "openjpeg") if name in loaded]
