@@ -245,7 +245,9 @@ def _run_together(commands: Sequence[Sequence[str]], env: Mapping[str, str]) -> 
             _, errors = process.communicate(timeout=TOOL_LIMIT_S)
             if process.returncode:
                 text = errors.decode(errors="replace").strip()
-                raise Broken(f"{command[0]} ended with {process.returncode}: {text[-300:]}")
+                raise Broken(
+                    f"`{' '.join(command)}` ended with {process.returncode}: {text[-300:]}"
+                )
         return perf_counter() - began
     finally:
         for process in processes:

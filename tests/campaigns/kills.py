@@ -345,7 +345,7 @@ class KillCampaign(TwoNodes):
 KILLS = Campaign(
     "kills",
     "kill -9 at random moments of import, fetch, query, join and roster update; 1,000 times in "
-    "about half an hour.",
+    "about 90 minutes.",
     add_options,
     run,
 )

@@ -6,20 +6,21 @@ studies have no date, one day has more studies than the limit, and one series mo
 
 import argparse
 import csv
+import hashlib
 import json
 import os
 import random
 import shutil
 import signal
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from time import monotonic, sleep
 
 from meshpacs.archive.archive import Archive
-from testbed.images import Study, slices
+from testbed.images import Study, data_set, slices
 from testbed.nodes import Broken, NodeProcess, NotHere, free_ports, single_node, wait_listening
 from testbed.orthanc import Orthanc, orthanc, program
 from tests.campaigns.campaign import (
@@ -243,6 +244,22 @@ def verify(node: NodeProcess, name: str) -> list[dict[str, str]]:
     return [each for each in rows if each["section"] == "verification" if each["result"] != "equal"]
 
 
+def check_export(node: NodeProcess, files: Path, folder: Path, outcome: Outcome) -> None:
+    """The whole archive, exported and imported into a new Orthanc, has the source's data sets."""
+
+    def digests(contents: Iterable[bytes]) -> list[bytes]:
+        return sorted(hashlib.sha256(data_set(each)).digest() for each in contents)
+
+    out = folder / "export"
+    subprocess.run(node.command("export", str(out), "--all"), check=True, capture_output=True)
+    with orthanc(folder / "next", options={"SyncStorageArea": False}, verbose=False) as server:
+        server.import_files(*out.rglob("IM*"))
+        found = digests(server.fetch(f"/instances/{i}/file") for i in server.ask("/instances"))
+    is_equal = found == digests(each.read_bytes() for each in files.iterdir())
+    outcome.check(is_equal, f"the export has brought {len(found)} instances, not the source's")
+    outcome.counts["instances exported into Orthanc"] += len(found)
+
+
 def migrate_with_kills(
     node: NodeProcess, source: str, pacs: OldPacs, kills: int, draw: random.Random, studies: int
 ) -> dict:
@@ -282,6 +299,8 @@ def run(options: argparse.Namespace, context: CampaignContext) -> Outcome:
                 is_whole = view["copied"] == view["unreleased"] == len(expected)
                 outcome.check(is_whole and view["completeness"] != "cut_off", f"{name}: {view}")
                 check_log(node.log, name, outcome, *EXPECTED)
+                if not outcome.counts["instances exported into Orthanc"]:
+                    check_export(node, files, folder, outcome)
                 node.down()
                 file = check_archive(node, expected, outcome)
                 removed = file.read_bytes()
@@ -312,7 +331,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 MIGRATION = Campaign(
     "migration",
     "Migrates 20,000 instances from Orthanc, its DICOMweb and dcmqrscp while both sides are "
-    "killed, verifies them, and compares the speed with movescu. Takes half an hour.",
+    "killed, verifies them, exports them into another Orthanc, and compares the speed with "
+    "movescu. Takes half an hour.",
     add_options,
     run,
 )

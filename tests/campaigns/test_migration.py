@@ -23,3 +23,4 @@ def test_nothing_is_missing_or_twice_and_a_removed_instance_is_found(tmp_path: P
         pytest.skip(str(reason))
     assert outcome.failures == []
     assert outcome.counts["removed instances found"] == len(migration.SOURCES)
+    assert outcome.counts["instances exported into Orthanc"] == options.instances
