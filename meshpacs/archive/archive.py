@@ -60,6 +60,7 @@ from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.archive.s3.storage import S3Storage
 from meshpacs.archive.scrub_cursor import Rereading
 from meshpacs.archive.text.index import TextIndex
+from meshpacs.archive.unreleased_file import UnreleasedFile
 from meshpacs.archive.versions.active_version import (
     follow_manifests,
     list_versions,
@@ -145,6 +146,8 @@ class Archive:
         """Which images are to be read again next."""
         self.hidden = HiddenStudies(storage)
         """Erased instances that can be restored."""
+        self.unreleased = UnreleasedFile(storage.blobs.images.blobs, self.check_folder)
+        """Studies that the node must keep inside the clinic."""
         self.s3 = S3Storage(storage, self.hidden, Contents(self), s3_files)
         """The bucket, if the images are in one."""
         self.text = TextIndex(storage, Contents(self).metadata)
@@ -209,6 +212,8 @@ class Archive:
         archive = cls(storage, report, issuer, issuers, s3_files)
         archive._index_checked = check or not report.unclean
         try:
+            if s3_files is not None and s3_files.needs_comparison:  # the home does not know them
+                archive.s3.on_found = archive.unreleased.add
             report.index_rebuilt |= archive.s3.start(is_new_index=report.is_new_index)
             settle_transfers(storage, report)
             if check or report.index_rebuilt:

@@ -177,7 +177,9 @@ async def open_node(
                     await NoteStore.open(home.notes, stored_identity, wall_us, borrowed)
                 ) as notes,
                 _closed(WorkItems(home.work_items)) as work_items,
-                _closed(UnreleasedStudies(home.unreleased)) as unreleased,
+                _closed(
+                    UnreleasedStudies(home.unreleased, executor.archive.unreleased)
+                ) as unreleased,
             ):
                 network = Network(
                     home, config, stored_identity, executor, await executor.boots(), settings

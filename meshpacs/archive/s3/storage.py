@@ -54,7 +54,7 @@ class S3Storage:
         self._comparison: Iterator[None] | None = None
         self._has_aborted = False
         self.on_found: Callable[[str], None] = lambda _study_uid: None
-        """See `compare_bucket`. The node sets it, so it is not called for a rebuilt index."""
+        """See `compare_bucket`. `Archive.open` may set it for a rebuilt index, then the node."""
         self.deletion_fault: MeshError | None = None
         self.is_on = False
         """Whether images may be in a bucket."""

@@ -13,6 +13,7 @@ import trio
 
 from meshpacs.archive.importing.file_import import Handling
 from meshpacs.archive.importing.other_archives import ArchiveFile, ArchiveFiles
+from meshpacs.archive.unreleased_file import UnreleasedFile
 from meshpacs.errors import LocalFault, PeerFault, Reason, Refused, Unavailable
 from meshpacs.ids import SECOND, Digest, NodeId
 from meshpacs.limits import MAX_NOTES_PER_MESSAGE
@@ -51,6 +52,9 @@ class OldHomeImport:
         self._restrictions = restrictions
         self._files = ArchiveFiles(context.home.folder)
         self._homes: dict[Path, OldHome] = {}
+        self._seen_blobs: set[Path] = set()
+        self._inside: set[str] = set()
+        """The studies that these folders list as unreleased: their home may be lost."""
         self._listed = lru_cache(MANIFESTS_AT_ONCE)(self._origins)
         self._corrected = lru_cache(STUDIES_AT_ONCE)(self._correct)
         self.restricted: int | None = None
@@ -74,6 +78,9 @@ class OldHomeImport:
             raise _left_out("It was erased, deleted or restricted.")
         if file.kind in ("damaged", "staging", "arriving"):
             raise _left_out("It is damaged or unfinished.")
+        if (blobs := path.parent.parent) not in self._seen_blobs:
+            self._inside.update(UnreleasedFile(blobs))
+            self._seen_blobs.add(blobs)
         if file.home is None:
             return Handling(check=partial(self._check, None, None))
         if file.home not in self._homes:
@@ -115,7 +122,8 @@ class OldHomeImport:
         is_erased = self._is_erased(home, image, uid, sop_uid, root)
         if self._is_withheld(home, uid) or (is_erased and root not in self._listed(home, uid)):
             raise _left_out("It is erased, or restricted to another clinic.")
-        if home and uid in home.unreleased and self._context.archive.absent_studies([uid]):
+        is_inside = uid in self._inside or (home is not None and uid in home.unreleased)
+        if is_inside and self._context.archive.absent_studies([uid]):
             self._unreleased.add(uid)
         self._corrected(home, uid)
 

@@ -177,7 +177,9 @@ def _place(home: Home, saved: str, chosen: str | None) -> FolderId:
 
 def _restore_retained(backup: BackupFolder, home: Home, record: BackupRecord) -> RestoredImages:
     """Add the images that the archive had hidden or lost, and prepare it for its bucket."""
-    has_bucket = bool(S3Files(home.folder).address().url)
+    s3_files = S3Files(home.folder)
+    if has_bucket := bool(s3_files.address().url):
+        s3_files.needs_comparison = True  # before an index is rebuilt from the bucket
     identity = read_stored_identity(_Unfinished(home.folder))
     with open_catalog(backup, record, identity) as catalog:
         if not (has_bucket or catalog.study_uids(only_retained=True)):

@@ -1,8 +1,8 @@
 """`UnreleasedStudies`: migrated studies that stay inside this clinic until they are released.
 
 No other member has heard of them, so they need no signed notes: a file of their own lists them,
-which outlasts the index. A study is listed before its first instance is stored. The memory has
-eight bytes for each.
+which outlasts the index. A second list beside the images outlasts the home; each start unites the
+two. A study is listed before its first instance is stored. The memory has eight bytes for each.
 """
 
 import hashlib
@@ -10,14 +10,15 @@ import sqlite3
 from array import array
 from bisect import bisect_left
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import Lock
 
 import trio
 
+from meshpacs.archive.unreleased_file import UnreleasedFile
 from meshpacs.disk import disk_fault
-from meshpacs.errors import Damaged, Unavailable
+from meshpacs.errors import Damaged, MeshError, Unavailable
 from meshpacs.node.core.sqlite_store import open_sqlite
 
 SCHEMA = """
@@ -40,13 +41,14 @@ def _key(study_uid: str) -> int:
 class UnreleasedStudies(Collection[str]):
     """`in` and `len` are for any thread. Iterating and the other methods use the disk."""
 
-    def __init__(self, path: Path) -> None:
-        """Read the file, if there is one.
+    def __init__(self, path: Path, beside_images: UnreleasedFile) -> None:
+        """Read both lists, and complete each from the other.
 
         Raises:
-            Damaged: it is. To begin anew would release all its studies.
+            Damaged: that of the home is. To begin anew might release all its studies.
         """
         self._path = path
+        self._beside_images = beside_images
         self._lock = Lock()
         self._con: sqlite3.Connection | None = None
         self._closed = False
@@ -59,12 +61,20 @@ class UnreleasedStudies(Collection[str]):
             self._close()
             raise Damaged(
                 f"{path} was damaged. It lists the migrated studies that stay inside this clinic.",
-                f"Restore it from a backup, then delete {damaged}. If you only delete that file, "
-                "all these studies are released.",
+                f"Delete {damaged}: {beside_images.path} has the same list."
+                if beside_images.path.is_file()
+                else f"Restore it from a backup, then delete {damaged}. If you only delete that "
+                "file, all these studies are released.",
             )
-        if self._con is not None:
+        if self._con is not None or any(beside_images):
             with self._transaction() as con:
                 self._keys = self._read_keys(con)
+                lacking = ((_key(uid), uid) for uid in beside_images if uid not in self)
+                if con.executemany("REPLACE INTO unreleased VALUES (?, ?)", lacking).rowcount:
+                    self._keys = self._read_keys(con)
+        if self._keys:
+            with suppress(MeshError):  # the disk is missing or full, which `status` reports
+                beside_images.replace(self)
 
     async def close(self) -> None:
         await trio.to_thread.run_sync(self._close, abandon_on_cancel=True)
@@ -120,6 +130,7 @@ class UnreleasedStudies(Collection[str]):
         with self._transaction() as con:
             if study_uid not in self:
                 key, keys = _key(study_uid), self._keys[:]
+                self._beside_images.add(study_uid)
                 con.execute("INSERT INTO unreleased VALUES (?, ?)", (key, study_uid))
                 con.commit()  # before another thread stores an instance of it
                 keys.insert(bisect_left(keys, key), key)
@@ -138,6 +149,9 @@ class UnreleasedStudies(Collection[str]):
             )
             con.executemany("DELETE FROM unreleased WHERE key BETWEEN ? AND ?", ranges)
             before, keys = len(self._keys), self._read_keys(con)
+            # First there: the next start would take back a release that only the home knows.
+            rows = con.execute("SELECT study_uid FROM unreleased")
+            self._beside_images.replace(uid for (uid,) in rows)
             con.commit()  # before anything can leave
             self._keys = keys
         return before - len(keys)

@@ -159,7 +159,7 @@ async def test_a_successor_is_told_of_restricted_studies_until_it_has_imported_t
         assert note.what.startswith("1 study of restricted patients")
 
 
-@pytest.mark.parametrize("source", ["home", "backup"])
+@pytest.mark.parametrize("source", ["Old", "backup", "images"])
 async def test_a_migrated_study_of_an_old_home_stays_unreleased(tmp_path, source):
     async with local_mesh(tmp_path) as mesh:
         old, new = await mesh.founder("Old"), await mesh.founder("New")
@@ -167,5 +167,6 @@ async def test_a_migrated_study_of_an_old_home_stays_unreleased(tmp_path, source
         await old.take_in(tmp_path / "in", {"1": study(1), "2": study(2)})
         await save(old, tmp_path / "backup")
         await old.stop()
-        await imported(new, old.home.folder if source == "home" else tmp_path / "backup")
+        shutil.copytree(old.home.archive / "blobs", tmp_path / "images" / "blobs")
+        await imported(new, tmp_path / source)
         assert (len(uids(await new.find())), [*new.service.migration._unreleased]) == (2, [KEPT])

@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 import trio
 
+from meshpacs.archive.unreleased_file import UnreleasedFile
 from meshpacs.dataset.attributes import SOP_INSTANCE_UID, Level
 from meshpacs.dicom.protocol.messages import StoreRequest
 from meshpacs.errors import Damaged, LocalFault, MeshError, Unavailable
@@ -160,11 +161,53 @@ async def test_they_stay_inside_after_a_rebuilt_index_and_a_restored_backup(nord
         await nord.stop()
 
 
+@pytest.mark.parametrize("loses_index", [False, True])
+async def test_those_migrated_after_a_backup_stay_inside_if_a_restore_keeps_their_images(
+    nord, pacs, tmp_path, loses_index
+):
+    await trio.to_thread.run_sync(back_up, nord.home, tmp_path / "backup", lambda *_: None)
+    pacs.add("1.1")
+    pacs.add("1.2")
+    await migrate(nord.service.migration)
+    await nord.service.migration.release(["1.2"])
+    await nord.stop()
+    images, nord.home = nord.home.archive, Home(tmp_path / "restored")
+    restore(tmp_path / "backup", nord.home, lambda *_: None, str(images))
+    for file in nord.home.archive.glob("index.sqlite*") if loses_index else ():
+        file.unlink()
+    await nord.start()
+    await until(lambda: held(nord, "1.1") and held(nord, "1.2"))
+    assert await nord.service.gate.withheld(LinkVisitor()) == {"1.1"}
+
+
+async def test_either_list_of_unreleased_studies_replaces_the_other(nord, pacs):
+    pacs.add("1.1")
+    await migrate(nord.service.migration)
+    for lost in (nord.home.unreleased, nord.context.archive.unreleased.path) * 2:
+        await nord.stop()
+        lost.unlink()
+        await nord.start()
+        assert await nord.service.gate.withheld(LinkVisitor()) == {"1.1"}
+    await nord.service.migration.release()
+    await nord.stop()
+    await nord.start()
+    assert not await nord.service.gate.withheld(LinkVisitor())
+
+
 async def test_a_damaged_list_of_unreleased_studies_releases_nothing(tmp_path):
     (tmp_path / "list").write_bytes(b"no database" * 100)
+    beside_images = UnreleasedFile(tmp_path)
     for _ in range(2):
         with pytest.raises(Damaged, match="Restore it"):
-            UnreleasedStudies(tmp_path / "list")
+            UnreleasedStudies(tmp_path / "list", beside_images)
+    beside_images.path.write_bytes(b'"1.')  # a crash has cut it off
+    beside_images.add("1.1")
+    with pytest.raises(Damaged, match="has the same list"):
+        UnreleasedStudies(tmp_path / "list", beside_images)
+    (tmp_path / "list.damaged").unlink()
+    unreleased = UnreleasedStudies(tmp_path / "list", beside_images)
+    assert [*unreleased] == ["1.1"]
+    await unreleased.close()
 
 
 async def test_a_release_reaches_replication_after_a_crash(nord, pacs):

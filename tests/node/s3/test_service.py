@@ -11,6 +11,7 @@ import trio
 from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.errors import LocalFault, MeshError
 from meshpacs.node.backup.backup import back_up
+from meshpacs.node.backup.folder import INDEX
 from meshpacs.node.backup.old_home import OldHome
 from meshpacs.node.backup.restore import check, restore
 from meshpacs.node.s3 import service
@@ -97,6 +98,25 @@ async def test_files_stay_until_a_backup_has_the_key_and_a_restore_needs_no_disk
     assert all([study(n) in await exported(nord, n) for n in (1, 2, 3)])
     assert await problems(nord) == ""
     assert [*nord.service.s3._unreleased] == [uid(3)]
+
+
+async def test_studies_of_the_bucket_stay_inside_if_a_restore_has_no_index(
+    mesh, s3_store, tmp_path
+):
+    nord, backup = await mesh.founder(), tmp_path / "backup"
+    await connect(nord, s3_store.new_folder())
+    await settled(nord)
+    done = await trio.to_thread.run_sync(back_up, nord.home, backup, quiet)
+    (backup / "files" / done.record.files[INDEX]).unlink()
+    nord.service.s3._unreleased.add(uid(1))
+    await nord.take_in(tmp_path / "1", {"1": study(1)})
+    await settled(nord)
+    await nord.stop()
+    shutil.rmtree(nord.home.folder)
+    await trio.to_thread.run_sync(restore, backup, nord.home, quiet)
+    await nord.start()
+    await settled(nord, uploaded=1)
+    assert [*nord.service.s3._unreleased] == [uid(1)]
 
 
 async def test_health_knows_of_a_failed_read_at_once(mesh, s3_store, tmp_path, monkeypatch):
