@@ -417,7 +417,7 @@ class _Features:
             audit_requests=AuditRequests(context, audit, restrictions.withholds),
             membership=membership,
             founders=Founders(context, membership),
-            departures=Departures(context, membership, states),
+            departures=Departures(context, membership, states, stores.unreleased),
             patients=patients,
             deletion=StudyDeletion(
                 context,

@@ -118,7 +118,7 @@ def retire(who: str, *, yes: bool, except_restricted: bool, as_json: bool, home:
             question = f"Retire {safe(look['name'])}? It cannot be undone."
             click.confirm(question, abort=True, err=True)
     left = client.post("/v1/retire", {"who": who, "confirmed": True}, answer_s=FIND_S)
-    is_copied = left["complete"] and not left["only_there"]
+    is_copied = left["complete"] and not (left["only_there"] or left["unreleased"])
     code = 0 if is_copied and (except_restricted or not left["restricted"]) else INCOMPLETE
     if as_json:
         print_json(left)
@@ -128,13 +128,14 @@ def retire(who: str, *, yes: bool, except_restricted: bool, as_json: bool, home:
     _print_only_there(left)
     _offer_handover(left)
     click.echo("Until it is revoked, it can delete other clinics' studies: meshpacs copies remove")
-    click.echo("Studies that it has migrated and not released are not counted here: ask it.")
     revoke_it = f"meshpacs revoke {shell.quote(name)}"
     if is_copied and left["restricted"]:
         click.echo("Other clinics have all its other studies. Keep its home or a backup of it for")
         click.echo(f"its successor to import. Then nothing is lost without it: {revoke_it}")
     elif is_copied:
         click.echo(f"Nothing is lost without it: {revoke_it}")
+    elif left["complete"] and not left["only_there"]:
+        click.echo("Keep that node running, and type this again after the release.")
     elif not left["only_there"]:
         click.echo("See that its node runs, and type this again. If the node is lost for ever:")
         click.echo(f"  {revoke_it}")
@@ -158,6 +159,13 @@ def _print_only_there(view: Json, *, err: bool = False) -> None:
     if view["restricted"]:
         restricted = count_studies(view["restricted"])
         click.echo(f"{name} has restricted {restricted}, which no other clinic gets.", err=err)
+    if view["unreleased"]:
+        click.echo(
+            f"{name} has not released {count_studies(view['unreleased'])} from its migration, of "
+            "which no other clinic gets copies.\nAsk it to run `meshpacs migrate --release`, or to "
+            "keep a backup.",
+            err=err,
+        )
 
 
 @click.command()

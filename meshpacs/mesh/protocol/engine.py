@@ -25,6 +25,7 @@ from meshpacs.mesh.protocol.messages import (
     AskPopular,
     AskSpace,
     AskTrace,
+    AskUnreleased,
     AwaitCalls,
     Call,
     CallAnswer,
@@ -91,6 +92,7 @@ from meshpacs.mesh.protocol.messages import (
     Space,
     StopDelivering,
     Trace,
+    Unreleased,
     Unsupported,
     ViewerData,
     WantAccesses,
@@ -344,7 +346,7 @@ class Engine:
                 | AskSpace() | Space() | OfferCopies() | OfferAnswers()
                 | RenewPromises() | DifferingGroups() | Promises() | Noted()
                 | ReleaseCopies() | Released() | ProveCopies() | Proofs() | ReportRetrievals()
-                | AskPopular() | Popular() | AskTrace() | Trace()
+                | AskPopular() | Popular() | AskTrace() | Trace() | AskUnreleased() | Unreleased()
                 | CompareNotes() | NoteNames() | ExchangeNotes() | MissingNotes()
                 | ConnectViewer() | ViewerData()
                 | WantCount() | Count() | OpenCollection() | CollectionState()

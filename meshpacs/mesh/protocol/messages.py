@@ -554,6 +554,21 @@ class HiddenPart:
     data: bytes = field(repr=False)
 
 
+@dataclass(frozen=True, slots=True)
+class AskUnreleased:
+    """Asks a member that is to leave how many migrated studies it has not released (9.9)."""
+
+    TYPE: ClassVar[int] = 44
+
+
+@dataclass(frozen=True, slots=True)
+class Unreleased:
+    """Their number. Their UIDs stay inside that clinic."""
+
+    TYPE: ClassVar[int] = 176
+    studies: int
+
+
 # ---------------------------------------------------------------- delivery links (PROTOCOL 12)
 
 
@@ -1041,7 +1056,7 @@ Message = (
     | Deliver | Delivering | Delivered | StopDelivering | Prefetch
     | AskSpace | Space | OfferCopies | OfferAnswers | RenewPromises | DifferingGroups | Promises
     | Noted | ReleaseCopies | Released | ProveCopies | Proofs | ReportRetrievals
-    | AskPopular | Popular | AskTrace | Trace
+    | AskPopular | Popular | AskTrace | Trace | AskUnreleased | Unreleased
     | CompareNotes | NoteNames | ExchangeNotes | MissingNotes
     | ConnectViewer | ViewerData | WantCount | Count | OpenCollection | CollectionState
     | FindCases | FoundCases

@@ -3,7 +3,7 @@
 Its copies no longer count, and the others replace them (PROTOCOL 10.2). Then it can be revoked.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sized
 from typing import Protocol
 
 import structlog
@@ -11,7 +11,9 @@ import trio
 
 from meshpacs.ids import NodeId
 from meshpacs.mesh.membership.founder_chains import Retire
+from meshpacs.mesh.protocol.messages import AskUnreleased, Unreleased
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.views import DepartureView
 from meshpacs.problems import Health, Problem
@@ -20,6 +22,9 @@ log = structlog.get_logger()
 
 LOOK_S = 25.0
 """Seconds in which the studies of a member are compared with those of the others."""
+
+COUNT_S = 10.0
+"""Seconds before that in which it counts its unreleased studies."""
 
 
 class MemberStudies(Protocol):
@@ -33,10 +38,31 @@ class MemberStudies(Protocol):
 class Departures:
     """Retires members, and finds the studies that only they have."""
 
-    def __init__(self, context: NodeContext, membership: Membership, states: MemberStudies) -> None:
+    def __init__(
+        self, context: NodeContext, membership: Membership, states: MemberStudies, unreleased: Sized
+    ) -> None:
         self._context = context
         self._membership = membership
         self._states = states
+        self._unreleased = unreleased
+        context.requests.serve(AskUnreleased, self._answer)
+
+    async def _answer(self, _peer: NodeId, _question: AskUnreleased) -> Unreleased:
+        return Unreleased(len(self._unreleased))
+
+    async def _unreleased_at(self, node: NodeId) -> int | None:
+        """The number of a member's unreleased studies; None if it does not answer."""
+        answers = await ask_members(
+            self._context.connections,
+            {node}.intersection(self._context.other_archives()),
+            lambda link: request(link, AskUnreleased(), Unreleased),
+            COUNT_S,
+            "unreleased_studies_unheard",
+        )
+        answer = answers.get(node, NoAnswer.UNSUPPORTED)
+        if isinstance(answer, Unreleased):
+            return answer.studies
+        return 0 if answer is NoAnswer.UNSUPPORTED else None  # such a node cannot migrate
 
     async def retire(self, who: str, *, confirmed: bool) -> DepartureView:
         """Retire a member, if `confirmed`, and list the studies that only it has.
@@ -52,6 +78,7 @@ class Departures:
             await self._membership.decide(Retire(node))
             log.info("member_retired", peer=node.hex()[:8])
             await self._membership.audit(f"member {member.name} ({node.hex()[:8]}) retired")
+        unreleased = await self._unreleased_at(node)  # first, so that a release hides no study
         only_there: dict[str, None] = {}
         complete = False
         with trio.move_on_after(LOOK_S):
@@ -62,9 +89,10 @@ class Departures:
             name=self._context.names().get(node, node.hex()[:8]),
             retired=member is not None and member.retired,
             copied=member is not None and bool(member.hours),
-            complete=complete,
+            complete=complete and unreleased is not None,
             only_there=tuple(sorted(only_there)),
             restricted=self._states.restricted_by(node),
+            unreleased=unreleased or 0,
         )
 
 

@@ -88,3 +88,5 @@ class DepartureView:
     """Studies of which no member that answered has all instances but this one."""
     restricted: int = 0
     """Further studies that it has restricted: no other clinic gets copies of them."""
+    unreleased: int = 0
+    """Further studies that it has migrated and not released: they have no copies either."""

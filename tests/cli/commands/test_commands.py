@@ -749,6 +749,16 @@ def test_retire_says_what_only_that_clinic_has(node: Served) -> None:
     assert node.run("retire", "Süd", "--yes", "--json").return_value == 1
 
 
+def test_retire_does_not_advise_to_revoke_a_clinic_with_unreleased_studies(node: Served) -> None:
+    node.mesh.departure = replace(node.mesh.departure, only_there=(), unreleased=2)
+    retired = node.run("retire", "Süd", "--yes", "--except-restricted")
+    assert retired.return_value == 1
+    assert "meshpacs revoke" not in retired.stdout
+    for text in (retired.stdout, node.run("revoke", "Süd", answer="y\n").stderr):
+        assert "has not released 2 studies" in text
+        assert "meshpacs migrate --release" in text
+
+
 def test_revoke_names_the_studies_that_would_be_lost(node: Served) -> None:
     assert STUDY in node.run("revoke", "Süd", answer="y\n").stderr
     assert node.mesh.asked == [("retire", "Süd", False), ("revoke", "Süd")]

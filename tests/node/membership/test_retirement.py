@@ -6,6 +6,7 @@ import pydicom
 import pytest
 
 from meshpacs.errors import LocalFault
+from meshpacs.node.core.member_requests import NoAnswer
 from tests.mesh.transfer.fetch_nodes import STUDY, instance
 from tests.node.replication.test_replicator import COPYING, instances, until
 from tests.node.whole_nodes import local_mesh, study
@@ -83,3 +84,30 @@ async def test_a_study_with_an_impossible_date_or_a_copy_only_at_a_retired_membe
         await nord.service.departures.retire("West", confirmed=True)
         look = await nord.service.departures.retire("Sued", confirmed=False)
         assert look.only_there == (ONE, TWO)
+
+
+async def test_unreleased_studies_are_counted_and_their_uids_stay_inside(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        sued.service.restrictions.unreleased.add(ONE)
+        await sued.take_in(tmp_path / "in", {"1": study(1)})
+        look = await nord.service.departures.retire("Sued", confirmed=True)
+        assert (look.complete, look.only_there) == (True, ())
+        assert look.unreleased == 1
+        await sued.service.migration.release()
+        look = await nord.service.departures.retire("Sued", confirmed=True)
+        assert (look.unreleased, look.only_there) == (0, (ONE,))
+
+
+@pytest.mark.parametrize("answer", NoAnswer)
+async def test_only_a_release_without_migrations_need_not_count_them(tmp_path, monkeypatch, answer):
+    async def ask_members(_connections, nodes, *_):
+        return dict.fromkeys(nodes, answer)
+
+    monkeypatch.setattr("meshpacs.node.membership.retirement.ask_members", ask_members)
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        await mesh.member("Sued", nord)
+        look = await nord.service.departures.retire("Sued", confirmed=False)
+        assert look.complete == (answer is NoAnswer.UNSUPPORTED)
