@@ -377,7 +377,8 @@ class _Features:
         copies.pinned.append(prefetch.kept)
         migration = Migration(context, stores.notes, base.ownership, stores.unreleased, audit)
         s3 = S3Service(context, stores.unreleased)
-        health.checks += [migration.problems, s3.problems]
+        status.checks.append(s3.problems)
+        status.quick_checks.append(migration.problems)
         return NodeService(
             context=context,
             finder=finder,

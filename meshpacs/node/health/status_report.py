@@ -80,6 +80,8 @@ class StatusReporter:
         self._commitment_store = commitments
         self.checks: list[Callable[[], Iterable[Problem]]] = []
         """More checks, which servers beside the node add. They run in a thread."""
+        self.quick_checks: list[Callable[[], Iterable[Problem]]] = []
+        """Checks that only read the memory. They run on the event loop; notes are for `health`."""
         self.missing_studies: Callable[[], Awaitable[Iterable[Problem]]] | None = None
         """Reports studies that the archive has lost without a trace, such as with its disk."""
 
@@ -218,6 +220,8 @@ class StatusReporter:
             )
         problems = [*archive_problems, *commitment_problems, *server_problems]
         problems += self._problems(peers, unreachable=not for_health)
+        found = (problem for check in self.quick_checks for problem in check())
+        problems += (each for each in found if for_health or each.level is not Health.FINE)
         if not for_health and self.missing_studies is not None:
             with trio.move_on_after(CHECKS_S), suppress(MeshError):
                 problems += await self.missing_studies()

@@ -351,7 +351,7 @@ class Migration:
         return report_text(await self._opened(), await self.view(), clinic, now_us)
 
     def problems(self) -> Iterator[Problem]:
-        """The findings of `meshpacs health`."""
+        """The findings of `meshpacs status` and `health`."""
         context, progress, work = self._context, self._progress, self._work
         obstacle = self._fault if self._is_active else ""
         if work and work.obstacle and trio.current_time() > work.obstacle_since_s + OBSTACLE_S:

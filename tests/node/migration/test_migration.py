@@ -251,6 +251,16 @@ async def test_a_bad_instance_is_named_and_does_not_hold_back_the_others(nord, p
     assert (await migrate(migration)).failed == 0
 
 
+async def test_status_shows_the_problems_of_a_migration_and_health_shows_them_once(nord, pacs):
+    pacs.add("1.1", 2)
+    pacs.broken = {"1.1.1.2"}
+    await migrate(nord.service.migration)
+    for report in (await nord.service.status.report(), await nord.service.health.report()):
+        (problem,) = [each for each in report.troubles if "migration" in each.what]
+        assert "could not copy 1 study" in problem.what
+        assert report.level is Health.DEGRADED
+
+
 async def test_a_migration_stops_if_nothing_ever_arrives_and_goes_further_next_time(nord, pacs):
     for n in range(15):
         pacs.add(f"1.{n}", day=f"20{30 - n}0101")

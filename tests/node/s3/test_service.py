@@ -119,7 +119,9 @@ async def test_studies_of_the_bucket_stay_inside_if_a_restore_has_no_index(
     assert [*nord.service.s3._unreleased] == [uid(1)]
 
 
-async def test_health_knows_of_a_failed_read_at_once(mesh, s3_store, tmp_path, monkeypatch):
+async def test_status_and_health_know_of_a_failed_read_at_once(
+    mesh, s3_store, tmp_path, monkeypatch
+):
     monkeypatch.setattr(service, "CHECK_S", 3600)
     nord = await mesh.founder()
     await nord.take_in(tmp_path / "1", {"1": study(1)})
@@ -128,7 +130,8 @@ async def test_health_knows_of_a_failed_read_at_once(mesh, s3_store, tmp_path, m
     with away():
         with pytest.raises(MeshError):
             await exported(nord, 1)
-        assert "cannot be reached" in await problems(nord)
+        for report in (await nord.service.status.report(), await nord.service.health.report()):
+            assert sum("S3 store cannot be reached" in e.what for e in report.troubles) == 1
     await until(lambda: not [*nord.service.s3.problems()])
 
 
