@@ -415,6 +415,8 @@ class Missing:
     TYPE: ClassVar[int] = 147
     request: int
     root: Digest
+    unreadable: bool = False
+    """It has it, but cannot read it now: its S3 store fails."""
 
 
 @dataclass(frozen=True, slots=True)

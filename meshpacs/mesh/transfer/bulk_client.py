@@ -269,6 +269,8 @@ class HolderSessions:
         """Holders that sent nothing, and why."""
         self.lost: dict[NodeId, str] = {}
         """Holders whose links were lost after their manifests had come, and why."""
+        self.unreadable: defaultdict[NodeId, set[Digest]] = defaultdict(set)
+        """The contents that each holder has, but cannot read now."""
         self.bytes: Counter[NodeId] = Counter()
         """Verified bytes by holder."""
         self._unchecked: Counter[NodeId] = Counter()
@@ -417,6 +419,8 @@ class HolderSessions:
                     self._start_instance, transfer, holder, transfer.entries[root], leaves
                 )
             case Leaves(root=root) | Missing(root=root):
+                if isinstance(answer, Missing) and answer.unreadable:
+                    self.unreadable[holder].add(root)
                 transfer.plan.missing(holder, root)
                 self._note_change()
             case Chunk() | CompressedChunk():

@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from enum import Enum
 from functools import partial
 from itertools import islice
 from types import MappingProxyType
@@ -76,6 +77,15 @@ IDLE_S = 120.0
 """Seconds until an idle link is closed. A fetch with faster holders may pause for a while."""
 
 
+class Unreadable(Enum):
+    """Stands for a chunk that is here, and may be readable later."""
+
+    NOW = "now"
+
+
+FoundChunk = Buffer | Unreadable | None
+
+
 class BulkLink(MessageChannel, Protocol):
     """A link with a known peer."""
 
@@ -105,7 +115,7 @@ class LeafSource(Protocol):
     async def leaves(self, root: Digest) -> bytes:
         """The leaf digests of a content; empty if it is not here."""
 
-    async def chunks(self, wanted: Sequence[tuple[Digest, int]]) -> Sequence[Buffer | None]:
+    async def chunks(self, wanted: Sequence[tuple[Digest, int]]) -> Sequence[FoundChunk]:
         """The first of these chunks, as many as fit into a batch. None: not here, or damaged."""
 
 
@@ -348,15 +358,15 @@ class _RequestedChunks:
         self._pending += islice(self._rest, READ_BATCH_CHUNKS - len(self._pending))
         return [(root, index) for _, root, index in self._pending]
 
-    def answers(self, request: int, found: Sequence[Buffer | None]) -> Iterator[Message]:
+    def answers(self, request: int, found: Sequence[FoundChunk]) -> Iterator[Message]:
         """The answers for the first chunks that `next` has returned."""
         done, self._pending = self._pending[: len(found)], self._pending[len(found) :]
         for (number, root, index), data in zip(done, found, strict=True):
             if number in self._missing:
                 continue
-            if data is None:
+            if data is None or data is Unreadable.NOW:
                 self._missing.add(number)
-                yield Missing(request, root)
+                yield Missing(request, root, unreadable=data is Unreadable.NOW)
             else:
                 yield Chunk(request, root, index, data)
 

@@ -405,6 +405,16 @@ class Fetch:
             if contents_of(self._sessions.manifests[holder][1].held) & contents
         }
         count = f"{len(missing)} of {len(self._goal.wanted)} instances"
+        if unable := [
+            self._services.name(holder)
+            for holder, roots in self._sessions.unreadable.items()
+            if any(entry.root in roots for entry in missing)
+        ]:
+            raise Unavailable(
+                f"{count} could not be fetched: {', '.join(unable)} cannot read them from the S3 "
+                "store now.",
+                "Fetch again later. If it lasts, `meshpacs status` at that clinic says why.",
+            )
         if lost:
             raise Unavailable(
                 f"{count} could not be fetched: lost {self._names(lost)} on the way.",

@@ -17,13 +17,20 @@ import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index.search import START, Position
+from meshpacs.disk import BucketUnavailable
 from meshpacs.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.ids import Digest, NodeId
 from meshpacs.limits import LEAF_BYTES
 from meshpacs.mesh.protocol.answers import Rows
 from meshpacs.mesh.protocol.codec import pack
 from meshpacs.mesh.protocol.messages import LinkPurpose
-from meshpacs.mesh.transfer.bulk_server import MAX_PACKED_ROWS_BYTES, Buffer, BulkLink, PackedPage
+from meshpacs.mesh.transfer.bulk_server import (
+    MAX_PACKED_ROWS_BYTES,
+    BulkLink,
+    FoundChunk,
+    PackedPage,
+    Unreadable,
+)
 from meshpacs.mesh.transfer.manifest import StudyManifests
 from meshpacs.mesh.transfer.manifest_store import ManifestStore
 from meshpacs.mesh.transport.encrypted_stream import BufferPool
@@ -182,7 +189,7 @@ class MemberSource:
         except (Damaged, Unavailable):
             return b""
 
-    async def chunks(self, wanted: Sequence[tuple[Digest, int]]) -> Sequence[Buffer | None]:
+    async def chunks(self, wanted: Sequence[tuple[Digest, int]]) -> Sequence[FoundChunk]:
         """The first of these chunks, verified, all of one study. None: not here, or damaged."""
         await self._look_up([root for root, _ in wanted])
         if (opened := await self._open(self._studies.get(wanted[0][0]), Event.SENT)) is None:
@@ -192,12 +199,14 @@ class MemberSource:
 
     def _read_chunks(
         self, study: OpenStudy, wanted: Sequence[tuple[Digest, int]]
-    ) -> list[memoryview | None]:
-        chunks: list[memoryview | None] = []
+    ) -> list[FoundChunk]:
+        chunks: list[FoundChunk] = []
         size = 0
         for root, index in wanted:
             try:
                 data = study.stored_leaf_into(root, index, self._shared.pool.allocate)
+            except BucketUnavailable:  # each attempt takes long, and the member waits for a sign
+                return [*chunks, Unreadable.NOW]
             except (Damaged, Unavailable, LocalFault) as fault:
                 if isinstance(fault, Damaged):
                     log.warning("content_damaged", cause=fault.what)

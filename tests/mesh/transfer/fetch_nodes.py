@@ -126,7 +126,7 @@ class FetchNode:
 
     async def _chunks(self, wanted: Sequence[tuple[Digest, int]]) -> Sequence[bytes | None]:
         found = [
-            None if data is None else bytes(data)
+            bytes(data) if isinstance(data, memoryview) else data
             for data in await self._new_source().chunks(wanted)
         ]
         for number, (root, index) in enumerate(wanted[: len(found)]):

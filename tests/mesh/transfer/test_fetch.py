@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 from meshpacs.acting_user import ActingUser, act_for
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.ingest.staging import ReceivedLeaf, Stage
-from meshpacs.disk import DiskFull, DiskReserveReached
+from meshpacs.disk import BucketUnavailable, DiskFull, DiskReserveReached
 from meshpacs.errors import PeerFault, Unavailable
 from meshpacs.fetch_results import FetchDone, FetchProgress
 from meshpacs.ids import Digest, NodeId
@@ -518,6 +518,27 @@ async def test_a_fetch_fails_if_nobody_has_any_instance(tmp_path: Path) -> None:
         anna.change = lambda _root, _index, _data: None
         with pytest.raises(Unavailable, match="3 of 3 instances could not be fetched: nobody"):
             await bert.fetch()
+
+
+@pytest.mark.parametrize("cached", [0, 1])
+async def test_a_fetch_says_that_the_holder_cannot_read_from_its_bucket(
+    tmp_path: Path, cached: int
+) -> None:
+    async with fetch_nodes(tmp_path, "anna", "bert") as nodes:
+        anna, bert = nodes
+        anna.take(*series(3))
+        blobs, local = anna.archive._storage.blobs, [e.root for e in anna.entries()[:cached]]
+
+        def open_blob(name: Any) -> Any:
+            if name.root not in local:
+                raise BucketUnavailable("The S3 store cannot be reached.")
+            return blobs.open_local(name)
+
+        blobs.open = open_blob
+        with pytest.raises(Unavailable, match=f"{3 - cached} of 3 .*: anna cannot read .* later"):
+            await bert.fetch()
+        blobs.open = blobs.open_local
+        assert (await bert.fetch()).instances == 3
 
 
 async def test_a_damaged_instance_is_not_sent(tmp_path: Path) -> None:
