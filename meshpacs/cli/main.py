@@ -123,7 +123,10 @@ def run(arguments: Sequence[str] | None = None) -> int:
     as_json = "--json" in (arguments if arguments is not None else sys.argv)
     try:
         result: Any = meshpacs.main(args=arguments, prog_name="meshpacs", standalone_mode=False)
-    except click.Abort:
+    except (click.Abort, KeyboardInterrupt) as error:
+        # click turns Ctrl-C into `Abort`, as it does a question that was answered with no.
+        if isinstance(cause := error.__cause__ or error, KeyboardInterrupt):
+            click.echo(" ".join(("Interrupted.", *getattr(cause, "__notes__", ()))), err=True)
         return INTERRUPTED
     except click.ClickException as error:
         error.show()
@@ -132,9 +135,6 @@ def run(arguments: Sequence[str] | None = None) -> int:
             path = context.command_path if context else "meshpacs"
             _print_json_error(error.format_message(), f"See `{path} --help`.")
         return FAILED
-    except KeyboardInterrupt:
-        click.echo("interrupted", err=True)
-        return INTERRUPTED
     except (MeshError, BaseExceptionGroup) as error:
         fault = only_fault(error)
         if fault is None:

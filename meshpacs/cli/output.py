@@ -79,6 +79,16 @@ def progress_text(description: str, *, quiet: bool) -> Iterator[Callable[[str], 
         yield lambda changed: progress.update(task, description=changed)
 
 
+@contextmanager
+def if_interrupted(advice: Callable[[], str]) -> Iterator[None]:
+    """Let the program say after Ctrl-C what was done, and how to go on."""
+    try:
+        yield
+    except KeyboardInterrupt as interrupt:
+        interrupt.add_note(safe(typable(advice())))
+        raise
+
+
 def clock(unix_us: int, *, now: datetime | None = None) -> str:
     """Write a time as 14:02, with the date if it is not today; 0 is `never`."""
     if not unix_us:

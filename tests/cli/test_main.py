@@ -5,6 +5,8 @@ import os
 import socket
 import subprocess
 import sys
+from collections import defaultdict
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -12,11 +14,13 @@ import click
 import pytest
 
 from meshpacs.cli import main as program
+from meshpacs.cli.client import Client
 from meshpacs.cli.commands.dicom.group import dicom
 from meshpacs.cli.main import FAILED, INTERRUPTED, declared_commands, run
 from meshpacs.cli.output import clock, duration, milliseconds, plural, safe, size
 from meshpacs.daemon import notify_systemd
 from meshpacs.errors import LocalFault
+from tests.cli.served_node import create_home
 
 COMMANDS = [each.name for each in declared_commands()]
 
@@ -113,6 +117,44 @@ def test_an_interrupted_command_exits_130(
 
     monkeypatch.setattr(program.meshpacs, "main", interrupted)
     assert run(["status"]) == INTERRUPTED
+
+
+@pytest.mark.parametrize(
+    ("command", "words"),
+    [
+        ("export out --all", "Exported: at least 2 studies, 5.0 kB. The same command continues."),
+        ("migrate OLD", "The node goes on (copying: 2 of 3 studies). `meshpacs migrate --home"),
+        ("s3 move --back", "The node goes on (1 image left, 5.0 kB). `meshpacs s3 status --home"),
+        ("restore folder --archive", "The same command continues."),
+        ("status", ""),
+    ],
+)
+def test_ctrl_c_says_what_was_done_and_how_to_go_on(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    command: str,
+    words: str,
+) -> None:
+    def ctrl_c(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    def lines(*_: object) -> Iterator[object]:
+        yield {"event": "progress", "studies": 2, "studies_total": 3, "bytes": 5000}
+        ctrl_c()
+
+    view = defaultdict(
+        lambda: None, phase="copying", listed=3, waiting=1, uploaded=1, uploaded_bytes=5000
+    )
+    monkeypatch.setattr(Client, "__init__", lambda *_: None)
+    monkeypatch.setattr(Client, "lines", lines)
+    monkeypatch.setattr(Client, "post", lambda *_, **__: view)
+    monkeypatch.setattr(Client, "get", lambda _, path: view if path == "/v1/s3" else ctrl_c())
+    monkeypatch.setattr("meshpacs.node.s3.setup.S3Setup.move_back", lambda _: None)
+    monkeypatch.setattr("time.sleep", ctrl_c)
+    monkeypatch.setattr("meshpacs.node.core.home._selected", [])
+    assert run([*command.split(), "--home", str(create_home(tmp_path).folder)]) == INTERRUPTED
+    assert capsys.readouterr().err.splitlines()[-1].startswith(f"Interrupted. {words}".strip())
 
 
 def test_an_error_without_a_remedy_is_one_sentence(

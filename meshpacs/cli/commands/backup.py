@@ -14,6 +14,7 @@ from meshpacs.cli.output import (
     Json,
     clock,
     count_studies,
+    if_interrupted,
     plural,
     print_json,
     print_list,
@@ -51,6 +52,8 @@ NEWER = """\
 `meshpacs fetch --own` gets newer studies back that other clinics have. The modalities must send
 the others again: those of restricted patients, and those that were not copied yet."""
 
+CONTINUES = "The same command continues."
+
 FOLDER = click.Path(path_type=Path, file_okay=False)
 
 
@@ -76,7 +79,10 @@ def backup(folder: Path, *, new: bool, verify: bool, as_json: bool, home: Home) 
     """
     from meshpacs.node.backup.backup import back_up
 
-    with progress_text("copying settings and lists", quiet=as_json) as show:
+    with (
+        if_interrupted(lambda: CONTINUES),
+        progress_text("copying settings and lists", quiet=as_json) as show,
+    ):
         done = back_up(home, folder, _images(show, "copied"), new=new, verify=verify)
     if as_json:
         print_json(
@@ -182,7 +188,10 @@ def restore(
     from meshpacs.node.backup.restore import check
     from meshpacs.node.backup.restore import restore as restore_home
 
-    with progress_text("reading settings and lists", quiet=as_json) as show:
+    with (
+        if_interrupted(lambda: "Nothing was changed." if only_check else CONTINUES),
+        progress_text("reading settings and lists", quiet=as_json) as show,
+    ):
         if only_check:
             found = check(folder, _images(show, "verified"))
         else:
@@ -208,6 +217,7 @@ def restore_images(home: Home, folder: Path, study_uid: str, *, quiet: bool) -> 
     body = {"folder": str(folder.absolute()), "study_uid": study_uid}
     event: Json = {}
     with (
+        if_interrupted(lambda: CONTINUES),
         progress_text("reading the backup's lists", quiet=quiet) as show,
         closing(Client(home).lines("/v1/restore", body)) as events,
     ):

@@ -7,7 +7,16 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.options import home_option_of_caller, json_option
-from meshpacs.cli.output import Json, count_studies, plural, print_json, progress_text, safe, size
+from meshpacs.cli.output import (
+    Json,
+    count_studies,
+    if_interrupted,
+    plural,
+    print_json,
+    progress_text,
+    safe,
+    size,
+)
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.node.core.home import Home
 
@@ -117,13 +126,19 @@ def _export_archive(
     home: Home, folder: Path, keys: list[str], *, verify: bool, as_json: bool
 ) -> int:
     body = {"folder": str(folder.absolute()), "keys": keys, "all": not keys, "verify": verify}
-    done: Json = {}
+    done: Json = {"studies": 0, "bytes": 0}
+
+    def so_far() -> str:
+        return f"{count_studies(done['studies'])}, {size(done['bytes'])}"
+
     with (
+        if_interrupted(lambda: f"Exported: at least {so_far()}. The same command continues."),
         closing(Client(home).lines("/v1/export/archive", body)) as events,
         progress_text("exporting", quiet=as_json) as show_progress,
     ):
-        for done in events:
-            show_progress(f"{count_studies(done['studies'])}, {size(done['bytes'])}")
+        for event in events:
+            done = event
+            show_progress(so_far())
     del done["event"]
     if as_json:
         print_json(done)

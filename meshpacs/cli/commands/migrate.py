@@ -18,6 +18,7 @@ from meshpacs.cli.output import (
     console,
     count_studies,
     duration,
+    if_interrupted,
     plural,
     print_json,
     safe,
@@ -219,7 +220,11 @@ def _watch(client: Client, view: Json, *, verify: bool, quiet: bool) -> Json:
         hint = "The node goes on if you press Ctrl-C. `meshpacs migrate` shows the progress."
         click.echo(typable(hint), err=True)
     ends = "following", "finished", "stopped"
-    with _progress_bar(quiet=quiet) as show:
+    advice = "`meshpacs migrate` shows the progress, and `meshpacs migrate --stop` ends it."
+    with (
+        if_interrupted(lambda: f"The node goes on ({_progress(view)[1]}). {advice}"),
+        _progress_bar(quiet=quiet) as show,
+    ):
         while _is_verifying(view) if verify else view["phase"] not in ends:
             show(view)
             time.sleep(LOOK_S)

@@ -7,7 +7,7 @@ import click
 
 from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, plural, print_json, progress_text, safe, size
+from meshpacs.cli.output import Json, if_interrupted, plural, print_json, progress_text, safe, size
 from meshpacs.cli.run_as_service import act_for_caller
 from meshpacs.node.core.home import Home, typable
 
@@ -97,8 +97,12 @@ def _login(access_key: str | None, *, is_known: bool) -> tuple[str, str] | None:
 
 def _follow(client: Client, *, quiet: bool) -> Json:
     """Wait until the images have moved, or transfers keep failing."""
-    worked_s = time.monotonic()
-    with progress_text("connecting", quiet=quiet) as show:
+    worked_s, text = time.monotonic(), "connecting"
+    advice = "`meshpacs s3 status` shows the progress."
+    with (
+        if_interrupted(lambda: f"The node goes on ({text}). {advice}"),
+        progress_text(text, quiet=quiet) as show,
+    ):
         while True:
             began_s = time.monotonic()
             state = client.get("/v1/s3")
@@ -108,7 +112,8 @@ def _follow(client: Client, *, quiet: bool) -> Json:
             if (is_over and state["bucket"] == state["wanted"]) or began_s > worked_s + PATIENCE_S:
                 return state
             left = f"{plural(state[kind], 'image')} left, {size(state[f'{kind}_bytes'])}"
-            show("comparing the bucket with the index" if state["comparing"] else left)
+            text = "comparing the bucket with the index" if state["comparing"] else left
+            show(text)
             time.sleep(max(POLL_S, 5 * (time.monotonic() - began_s)))
 
 
