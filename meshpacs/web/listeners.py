@@ -3,13 +3,14 @@
 import errno
 import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from meshpacs.addresses import is_loopback, parse_address, write_address
 from meshpacs.dicom.tls_key_store import create_credentials, read_credentials
 from meshpacs.dicom.x509_certificates import hosts_of
 from meshpacs.errors import LocalFault
-from meshpacs.node.core.config import Config
+from meshpacs.node.core.config import WEB_LISTEN, Config
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.own_addresses import advertised, on_this_host, only_loopback
@@ -57,6 +58,18 @@ def prepare_listeners(home: Home, config: Config, host: str = "") -> None:
             _check_address(address, is_own=port in own_ports)
     if host or servers != before:
         ensure_certificate(home, config, host)
+
+
+def unusable_addresses(config: Config) -> Iterator[LocalFault]:
+    """Why a node that is not running could not listen on its addresses now."""
+    if config.web_listen == WEB_LISTEN:  # the node takes another port if this one is in use
+        config = replace(config, web_listen="")
+    for addresses in _addresses(config):
+        for address in addresses:
+            try:
+                _check_address(address, is_own=False)
+            except LocalFault as fault:
+                yield fault
 
 
 def ensure_certificate(home: Home, config: Config, host: str = "") -> None:

@@ -1,5 +1,6 @@
 """`meshpacs init` and `meshpacs join`: create a node."""
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -14,6 +15,7 @@ from meshpacs.cli.options import (
     json_option,
 )
 from meshpacs.cli.output import plural, print_json, safe, size
+from meshpacs.errors import LocalFault
 from meshpacs.limits import GIB
 from meshpacs.members import Role
 from meshpacs.node.core.home import Home, typable
@@ -93,6 +95,7 @@ def init(
 
     config = new_config(home, name, copies, space, issuer=issuer, **config_fields(addresses))
     node = found(home, config, mesh_name or name)
+    _warn_of_addresses(home)
     if as_json:
         print_json(
             {
@@ -149,6 +152,7 @@ def join(
 
     config = new_config(home, name, copies, space, issuer=issuer, **config_fields(addresses))
     node = trio.run(join_mesh, home, invite, config)
+    _warn_of_addresses(home)
     if as_json:
         print_json(
             {
@@ -176,6 +180,17 @@ def join(
         click.echo(typable("pseudonymised studies: `meshpacs count`, `meshpacs collection new`."))
         _explain_page(config)
     click.echo(typable(f"Next: `{home.start_command}` starts the node."))
+
+
+def _warn_of_addresses(home: Home) -> None:
+    """It is no error: the program that has a port, such as the old PACS, may be stopped later."""
+    from meshpacs.node.core.config_file import load_config
+    from meshpacs.web.listeners import unusable_addresses
+
+    with suppress(LocalFault):  # a mistake in a config.toml that was there before
+        if faults := [fault.what for fault in unusable_addresses(load_config(home.config))]:
+            click.secho(f"The node cannot start yet. {' '.join(faults)}", err=True, fg="yellow")
+            click.echo(f"  Free each address, or choose another in {home.config}.", err=True)
 
 
 def _explain_node(home: Home, node: "FoundedMesh | JoinedMesh") -> None:

@@ -78,6 +78,18 @@ def test_init_creates_nothing_if_an_address_is_wrong(tmp_path: Path) -> None:
     assert not (tmp_path / "new").exists()
 
 
+def test_init_and_join_warn_of_a_port_that_is_in_use(home: Path, tmp_path: Path) -> None:
+    with up(home), socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        options = "--name", "Süd", *ANYWHERE, "--web-listen", f"127.0.0.1:{port}", "--json"
+        invite = meshpacs(home, "invite", "--local", "--json").json["text"]
+        for command in (["init"], ["join", invite]):
+            created = meshpacs(tmp_path / command[0], *command, *options)
+            assert (created.code, created.json["name"]) == (0, "Süd")
+            assert f"cannot start yet. The port {port} is in use." in created.err
+    assert meshpacs(tmp_path / "free", "init", *options).err == ""
+
+
 def test_join_refuses_a_wrong_invite(tmp_path: Path) -> None:
     joined = meshpacs(tmp_path / "new", "join", "meshpacs:abc", "--name", "Süd")
     assert joined.code == 2
