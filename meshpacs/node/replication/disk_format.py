@@ -11,7 +11,9 @@ import hmac
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import accumulate, count
 from pathlib import Path
+from struct import iter_unpack
 from typing import BinaryIO, Self
 
 from nacl import bindings
@@ -87,13 +89,17 @@ def write_study(path: Path, secret: bytes, head: StudyHead, leaves: Iterable[byt
         out.write(salt)
         out.write(boxes.seal(0, len(packed).to_bytes(LENGTH_BYTES, "big")))
         out.write(boxes.seal(1, packed))
+        lengths = []
         for number, leaf in enumerate(leaves, start=2):
             if head.is_compressed:
                 codec, data = compress(leaf)
                 sealed = boxes.seal(number, bytes((codec,)) + data)
-                out.write(len(sealed).to_bytes(CHUNK_LENGTH_BYTES, "big") + sealed)
+                lengths.append(len(sealed).to_bytes(CHUNK_LENGTH_BYTES, "big"))
+                out.write(lengths[-1] + sealed)
             else:
                 out.write(boxes.seal(number, leaf))
+        if lengths:  # once more, or else one damaged length would hide all later chunks
+            out.write(boxes.seal(2 + len(lengths), b"".join(lengths)))
         out.finish()
 
 
@@ -126,6 +132,8 @@ class StudyReader:
             self._contents[content.root] = content, number, at
             number += leaf_count(content.size_bytes)
             at += content.stored_bytes
+        self._last_piece: int | None = number
+        """Has the lengths of all compressed chunks. None once it has been read."""
 
     def _read_head(self) -> tuple[StudyHead, int]:
         """The head, and the offset after it."""
@@ -158,7 +166,10 @@ class StudyReader:
         size = min(LEAF_BYTES, content.size_bytes - index * LEAF_BYTES)
         try:
             if self.head.is_compressed:
-                return self._compressed_leaf(number + index, size)
+                chunk = self._compressed_leaf(number + index, size)
+                if chunk is None and self._read_lengths():
+                    return self._compressed_leaf(number + index, size)
+                return chunk
             leaf = self._open(number + index, at + index * (LEAF_BYTES + TAG_BYTES), size)
         except OSError as error:
             self.fault = error
@@ -180,6 +191,17 @@ class StudyReader:
             return decompress(piece[0], memoryview(piece)[1:], size) if piece else None
         except Undecodable:
             return None
+
+    def _read_lengths(self) -> bool:
+        """Take the positions of all chunks from the end of the file; returns whether it did now."""
+        number, self._last_piece = self._last_piece, None
+        if number is None:
+            return False
+        size = (number - 2) * CHUNK_LENGTH_BYTES
+        if lengths := self._open(number, max(0, self._parts.size() - size - TAG_BYTES), size):
+            steps = (CHUNK_LENGTH_BYTES + each for (each,) in iter_unpack(">I", lengths))
+            self._starts = [*accumulate(steps, initial=self._starts[0])]
+        return bool(lengths)
 
     def _open(self, number: int, at: int, size: int) -> bytes | None:
         return self._boxes.open(number, self._parts.read(at, size + TAG_BYTES))
@@ -240,9 +262,9 @@ class _PartWriter:
         while view:
             if not self._free:
                 self._next_part()
-            count = self._file.write(view[: self._free])
-            self._free -= count
-            view = view[count:]
+            written = self._file.write(view[: self._free])
+            self._free -= written
+            view = view[written:]
 
     def _next_part(self) -> None:
         self._close_part()
@@ -287,6 +309,16 @@ class _PartReader:
                 break
             data += found
         return bytes(data)
+
+    def size(self) -> int:
+        """Bytes up to the first part that is missing or not full."""
+        size = 0
+        with suppress(FileNotFoundError):
+            for part in count():
+                size += self._first.with_suffix(f".{part}").stat().st_size
+                if size != (part + 1) * PART_BYTES:
+                    break
+        return size
 
     def _open(self, part: int) -> BinaryIO:
         self.close()

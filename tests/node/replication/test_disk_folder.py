@@ -3,6 +3,7 @@
 import errno
 import os
 import random
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -127,8 +128,22 @@ def test_compressed_chunks_are_read_in_any_order_and_damage_is_noticed(tmp_path,
     assert read(data) == leaves
     assert read(data[:9000] + bytes(8) + data[9008:]) == [leaves[0], None, leaves[2]]
     assert read(data[:9000]) == [leaves[0], None, None]
-    length = (1 + LEAF_BYTES + disk_study.TAG_BYTES).to_bytes(4, "big")
-    assert read(data.replace(length, b"\xff" * 4, 1)) == [leaves[0], None, None]
+    assert read(data[:-1]) == leaves
+
+
+@pytest.mark.parametrize("damage", [b"\xff" * 4, (77).to_bytes(4, "big"), bytes(512)], ids=len)
+@pytest.mark.parametrize("part_bytes", [1500, 100_000])
+def test_a_damaged_length_loses_no_later_chunk(folder, monkeypatch, damage, part_bytes):
+    monkeypatch.setattr(disk_study, "PART_BYTES", part_bytes)
+    leaves = [random.Random(seed).randbytes(1000) for seed in range(4)]
+    path = store(replace(folder, is_compressed=True), *([each] for each in leaves))
+    data = path.read_bytes()
+    at = data.index((1 + 1000 + disk_study.TAG_BYTES).to_bytes(4, "big"))
+    path.write_bytes(data[:at] + damage + data[at + len(damage) :])
+    study = StudyReader(path, folder.secret)
+    found = [study.leaf(content(each).root, 0) for each in reversed(leaves)][::-1]
+    study.close()
+    assert found == [leaves[0] if len(damage) == 4 else None, *leaves[1:]]
 
 
 def test_changed_and_missing_bytes_are_noticed(folder, monkeypatch):

@@ -183,7 +183,7 @@ async def test_copies_travel_on_a_disk_and_count_once_the_clinics_are_connected(
         second = await export(other_disk, "Sued", ignore)
         assert (second.studies, second.other_disks) == (0, 5)
         damaged = next(disk.glob("*/*/*.0"))
-        damaged.write_bytes(damaged.read_bytes()[:-1] + b"?")
+        damaged.write_bytes(damaged.read_bytes()[:-30])  # within its last chunk
 
         await nord.stop()
         await sued.start()
