@@ -64,6 +64,8 @@ def move(
 
     if back == (url is not None):
         raise click.UsageError("Name either the bucket's URL, or --back.")
+    if back and new:
+        raise click.UsageError("If the bucket is lost, first move to an empty one: URL --new.")
     home.require_node()
     act_for_caller()
     setup = S3Setup(home)

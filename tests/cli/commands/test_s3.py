@@ -22,6 +22,7 @@ def test_one_command_moves_an_archive_to_the_bucket_and_one_moves_it_back(tmp_pa
 
     with single_node(tmp_path) as node:
         assert said("move")[0] == said("move", url, "--back")[0] == said("move", "north")[0] == 2
+        assert said("move", "--back", "--new")[0] == 2
         assert "once the node runs" in said("move", url, "--cache-gib", "0")[1]
         node.up()
         write_slices(Study(1), 3, tmp_path / "images")
