@@ -55,8 +55,9 @@ async def test_no_file_of_a_reviewed_export_names_patient_or_clinic(nord, tmp_pa
     assert len(read(files["DICOMDIR"]).DirectoryRecordSequence) == 6
     assert b"IHE_PDI/ST000001/SE000002/IM000001.JPG" in files["index.html"]
     assert b"Thorax" in files["index.html"]
+    body = re.sub(rb"2\.25\.\d+", b"", reply.body)  # a random UID may begin like a year
     for text in ("Größmann", "K-4711", "Wendelin", "Nordklinik", "1961", "20240301", "1.9.1"):
-        assert not re.search(rb"\b" + re.escape(text.encode()), reply.body), text
+        assert not re.search(rb"\b" + re.escape(text.encode()), body), text
 
     await nord.service.collections.opt_out(PATIENT)
     assert b"opted out" in (await person.post(export)).body
