@@ -183,7 +183,9 @@ async def test_copies_travel_on_a_disk_and_count_once_the_clinics_are_connected(
         second = await export(other_disk, "Sued", ignore)
         assert (second.studies, second.other_disks) == (0, 5)
         damaged = next(disk.glob("*/*/*.0"))
-        damaged.write_bytes(damaged.read_bytes()[:-30])  # within its last chunk
+        data = bytearray(damaged.read_bytes())
+        data[-30] ^= 1  # within its last chunk
+        damaged.write_bytes(data)
 
         await nord.stop()
         await sued.start()
