@@ -1,6 +1,7 @@
 """Imports the node without the libraries that pydicom and structlog load if they are installed.
 
-The node needs none of them: its workers decode the pixels, and its log has plain tracebacks.
+Workers decode the pixels, and the log has plain tracebacks. Only a de-identification review loads
+numpy and pillow later, to merge its pictures.
 """
 
 import gc
