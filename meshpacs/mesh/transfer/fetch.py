@@ -22,7 +22,7 @@ from meshpacs.archive.ingest.staging import Stage
 from meshpacs.errors import MeshError, Refused, Unavailable, ungrouped
 from meshpacs.fetch_results import FetchDone, FetchProgress, NoHolderFound, StudyLost
 from meshpacs.ids import Digest, NodeId, short
-from meshpacs.instances import Content, InstanceEntry, leaf_count
+from meshpacs.instances import InstanceEntry, leaf_count
 from meshpacs.limits import LEAF_BYTES
 from meshpacs.mesh.transfer.bulk_client import Bulk, HolderSessions, StudyTransfer
 from meshpacs.mesh.transfer.bulk_server import COPY_STALL_S, STALL_S
@@ -56,8 +56,6 @@ class _Goal:
     """Those of both that are not in the archive."""
     stages: dict[bool, tuple[str, Stage]]
     """Name and stage, by whether it is for `others`."""
-    staged: dict[Content, None]
-    """Contents that are durable in the stages."""
     size_bytes: int = 0
     """Size of `entries`. Cached, because progress is polled often."""
 
@@ -98,7 +96,7 @@ class Fetch:
         self._services = services
         self._holders = holders
         self._located = Located((), ())
-        self._goal = _Goal((), (), (), {}, {})
+        self._goal = _Goal((), (), (), {})
         self._present = (0, 0)
         """Selected instances that were in the archive or staged before, and their bytes."""
         self._received: Counter[NodeId] = Counter()
@@ -238,7 +236,7 @@ class Fetch:
             missing = contents_of(wanted)
             present = [e.size_bytes for e in entries if (e.sop_uid, e.content) not in missing]
             size = sum(entry.size_bytes for entry in entries)
-            goal = _Goal(entries, others, wanted, {}, {}, size)
+            goal = _Goal(entries, others, wanted, {}, size)
             for aside, some in ((False, entries), (True, others)):
                 if contents_of(some) & missing:
                     name = self.selection.stages[aside]
@@ -300,7 +298,6 @@ class Fetch:
         missing_bytes = 0
         for entry in goal.wanted:
             if (entry.sop_uid, entry.content) in staged:
-                goal.staged[entry.content] = None
                 self.stored.append(entry)
                 present.add(entry.root)
                 continue
@@ -318,7 +315,6 @@ class Fetch:
 
     def _on_instance(self, entry: InstanceEntry, holder: NodeId, refused: Refused | None) -> None:
         if refused is None:
-            self._goal.staged[entry.content] = None
             self.stored.append(entry)
             self._received[holder] += 1
         else:
@@ -349,7 +345,8 @@ class Fetch:
     async def _finish(self, began_s: float) -> FetchDone:
         goal, sessions = self._goal, self._sessions
         archive, uid = self._services.archive, self.selection.study_uid
-        missing = tuple(entry for entry in goal.wanted if entry.content not in goal.staged)
+        staged = contents_of(self.stored)
+        missing = tuple(e for e in goal.wanted if (e.sop_uid, e.content) not in staged)
         if missing:
             self._check_missing(missing)
         received = [manifests.signed for manifests, _ in sessions.manifests.values()]
@@ -421,7 +418,7 @@ class Fetch:
                 "What has come is staged and will not be sent again; fetch once more when "
                 "they are back.",
             )
-        if not self._goal.staged and not self._present[0]:
+        if not self.stored and not self._present[0]:
             self._check_not_lost()
             unreached = self._sessions.unreached
             who = f"; not reached: {self._names(unreached)}" if unreached else ""

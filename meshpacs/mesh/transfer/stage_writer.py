@@ -15,7 +15,7 @@ import trio
 from meshpacs.archive.ingest.instance_writer import Buffer
 from meshpacs.archive.ingest.staging import WRITERS, ReceivedLeaf, Stage, WrongLeaf
 from meshpacs.errors import Refused
-from meshpacs.ids import NodeId
+from meshpacs.ids import Digest, NodeId
 from meshpacs.instances import InstanceEntry
 
 WAITING_BYTES = 16 * 1024 * 1024
@@ -78,6 +78,8 @@ class StageWriter:
         self._batch_ready = trio.Event()
         self._workers = 0
         self._closed = False
+        self._refused: dict[Digest, Refused] = {}
+        """By root. The thread that completes an instance may return before others that wrote it."""
         self._complete: list[tuple[InstanceEntry, NodeId]] = []
         """Instances that are written but not durable."""
         self._complete_bytes = 0
@@ -151,10 +153,13 @@ class StageWriter:
             self._write, [leaf for _, leaf in batch], limiter=self._limiter
         )
         for (holder, leaf), fault in zip(batch, faults, strict=True):
-            complete = self._on_leaf(holder, leaf, fault)
-            if complete and isinstance(fault, Refused):
-                self._on_instance(leaf.entry, holder, fault)
-            elif complete:
+            if isinstance(fault, Refused):
+                self._refused[leaf.entry.root] = fault
+            if not self._on_leaf(holder, leaf, fault):
+                continue
+            if refused := self._refused.pop(leaf.entry.root, None):
+                self._on_instance(leaf.entry, holder, refused)
+            else:
                 self._complete.append((leaf.entry, holder))
                 self._complete_bytes += leaf.entry.size_bytes
         self.release(size)

@@ -17,13 +17,14 @@ from meshpacs.acting_user import ActingUser, act_for
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.ingest.staging import ReceivedLeaf, Stage
 from meshpacs.disk import BucketUnavailable, DiskFull, DiskReserveReached
-from meshpacs.errors import PeerFault, Unavailable
+from meshpacs.errors import PeerFault, Refused, Unavailable
 from meshpacs.fetch_results import FetchDone, FetchProgress
 from meshpacs.ids import Digest, NodeId
 from meshpacs.instances import InstanceEntry
 from meshpacs.limits import LEAF_BYTES
 from meshpacs.mesh.protocol.messages import LinkPurpose
 from meshpacs.mesh.transfer import fetch as fetching
+from meshpacs.mesh.transfer import stage_writer
 from meshpacs.mesh.transfer.bulk_client import HolderSessions
 from meshpacs.mesh.transfer.bulk_server import BulkServer, answer_requests
 from meshpacs.mesh.transfer.fetch_manager import FetchHandle
@@ -878,6 +879,52 @@ async def test_a_manifest_entry_that_does_not_match_its_content_is_blamed(
         assert (done.instances, done.missing) == (1, (f"{STUDY}.1.1",))
         assert [node for node, _ in bert.blamed] == [anna.node]
         assert "fetched_refused" in {line["event"] for line in logs}
+
+
+async def test_a_refused_instance_is_missing_whichever_thread_reports_last(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write, on_leaf = Stage.write, HolderSessions.on_leaf
+    first, refused = threading.Lock(), threading.Event()
+
+    def write_and_lag(stage, leaves):
+        faults = write(stage, leaves)
+        if leaves[0].entry.series_uid == "6.6.6" and not any(faults) and first.acquire(False):
+            assert refused.wait(60)
+        return faults
+
+    def note_refusal(sessions, holder, leaf, fault):
+        if isinstance(fault, Refused):
+            refused.set()
+        return on_leaf(sessions, holder, leaf, fault)
+
+    monkeypatch.setattr(stage_writer, "BATCH_LEAVES", 1)
+    monkeypatch.setattr(Stage, "write", write_and_lag)
+    monkeypatch.setattr(HolderSessions, "on_leaf", note_refusal)
+    async with fetch_nodes(tmp_path, "anna", "bert") as nodes:
+        anna, bert = nodes
+        anna.take(instance(1, size=3 * LEAF_BYTES), instance(2))
+        large, small = anna.entries()
+        lie = (large._replace(series_uid="6.6.6"), small)
+        monkeypatch.setattr(anna.archive, "own_entries", lambda *_: lie)
+        monkeypatch.setattr(anna.archive, "study_entries", lambda _study: lie)
+        done = await bert.fetch()
+        assert (done.instances, done.missing, done.partial) == (1, (large.sop_uid,), True)
+        assert [node for node, _ in bert.blamed] == [anna.node]
+
+
+async def test_an_entry_with_the_content_of_another_instance_is_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with fetch_nodes(tmp_path, "anna", "bert") as nodes:
+        anna, bert = nodes
+        anna.take(instance(1))
+        (true,) = anna.entries()
+        lie = (true, true._replace(sop_uid=f"{STUDY}.1.2"))
+        monkeypatch.setattr(anna.archive, "own_entries", lambda *_: lie)
+        monkeypatch.setattr(anna.archive, "study_entries", lambda _study: lie)
+        done = await bert.fetch()
+        assert (done.instances, done.missing, done.partial) == (1, (f"{STUDY}.1.2",), True)
 
 
 @pytest.mark.parametrize("begun", [0, 2], ids=["new", "begun"])
