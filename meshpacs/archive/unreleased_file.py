@@ -4,6 +4,7 @@ The images may outlive the home, and be newer than its backup. The file may be o
 no database: each line is a Study Instance UID as a JSON string.
 """
 
+import hashlib
 import json
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -20,6 +21,8 @@ from meshpacs.disk import (
 
 UNRELEASED_FILE = "unreleased.txt"
 
+ABSENT = FileNotFoundError, NotADirectoryError
+
 
 class UnreleasedFile:
     """For one thread at a time. A change is durable when its method returns."""
@@ -30,12 +33,17 @@ class UnreleasedFile:
         self._check_folder = check_folder
 
     def __iter__(self) -> Iterator[str]:
-        absent = FileNotFoundError, NotADirectoryError
-        with disk_faults(self.path), suppress(*absent), self.path.open("rb") as file:
+        with disk_faults(self.path), suppress(*ABSENT), self.path.open("rb") as file:
             for line in file:
                 with suppress(ValueError):  # a crash has cut it off, before any image was stored
                     if line.startswith(b'"'):
                         yield json.loads(line)
+
+    def digest(self) -> bytes:
+        """Of the file's bytes; empty if there is no file."""
+        with disk_faults(self.path), suppress(*ABSENT), self.path.open("rb") as file:
+            return hashlib.file_digest(file, "sha256").digest()
+        return b""
 
     def add(self, study_uid: str) -> None:
         self._check_folder()

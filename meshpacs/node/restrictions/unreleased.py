@@ -25,6 +25,8 @@ SCHEMA = """
 CREATE TABLE IF NOT EXISTS unreleased (key INTEGER PRIMARY KEY, study_uid TEXT NOT NULL);
 -- Released studies, until replication was told to look at them again.
 CREATE TABLE IF NOT EXISTS released (key INTEGER PRIMARY KEY, study_uid TEXT NOT NULL);
+-- The digest of both lists when they were last united. To unite 200,000 studies takes a second.
+CREATE TABLE IF NOT EXISTS united (id INTEGER PRIMARY KEY, digest BLOB NOT NULL);
 """
 
 AT_ONCE = 1000
@@ -67,14 +69,24 @@ class UnreleasedStudies(Collection[str]):
                 "file, all these studies are released.",
             )
         if self._con is not None or any(beside_images):
-            with self._transaction() as con:
+            self._unite()
+
+    def _unite(self) -> None:
+        with self._transaction() as con:
+            self._keys = self._read_keys(con)
+            if con.execute("SELECT digest FROM united").fetchone() == (self._digest(),):
+                return
+            lacking = ((_key(uid), uid) for uid in self._beside_images if uid not in self)
+            if con.executemany("REPLACE INTO unreleased VALUES (?, ?)", lacking).rowcount:
                 self._keys = self._read_keys(con)
-                lacking = ((_key(uid), uid) for uid in beside_images if uid not in self)
-                if con.executemany("REPLACE INTO unreleased VALUES (?, ?)", lacking).rowcount:
-                    self._keys = self._read_keys(con)
         if self._keys:
             with suppress(MeshError):  # the disk is missing or full, which `status` reports
-                beside_images.replace(self)
+                self._beside_images.replace(self)
+                with self._transaction() as con:
+                    con.execute("REPLACE INTO united VALUES (0, ?)", (self._digest(),))
+
+    def _digest(self) -> bytes:
+        return hashlib.sha256(self._keys).digest() + self._beside_images.digest()
 
     async def close(self) -> None:
         await trio.to_thread.run_sync(self._close, abandon_on_cancel=True)

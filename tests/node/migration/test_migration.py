@@ -210,6 +210,33 @@ async def test_a_damaged_list_of_unreleased_studies_releases_nothing(tmp_path):
     await unreleased.close()
 
 
+async def test_a_start_unites_the_lists_of_unreleased_studies_only_if_one_has_changed(tmp_path):
+    home, beside_images = tmp_path / "list", UnreleasedFile(tmp_path)
+
+    async def start():
+        unreleased = UnreleasedStudies(home, beside_images)
+        listed = sorted(unreleased)
+        await unreleased.close()
+        assert sorted(beside_images) == listed
+        return listed, beside_images.path.stat().st_ino
+
+    beside_images.add("1.1")
+    assert await start() == await start()  # the same file
+    old_home = home.read_bytes()
+    beside_images.add("1.2")
+    assert (await start())[0] == ["1.1", "1.2"]
+    home.write_bytes(old_home)
+    assert (await start())[0] == ["1.1", "1.2"]
+    beside_images.path.unlink()
+    assert (await start())[0] == ["1.1", "1.2"]
+    old_file = beside_images.path.read_bytes()
+    unreleased = UnreleasedStudies(home, beside_images)
+    unreleased.add("1.3")
+    await unreleased.close()
+    beside_images.path.write_bytes(old_file)
+    assert (await start())[0] == ["1.1", "1.2", "1.3"]
+
+
 async def test_a_release_reaches_replication_after_a_crash(nord, pacs):
     sued = await nord.mesh.member("Sued", nord, **COPYING)
     pacs.add("1.1")
