@@ -123,7 +123,7 @@ def _show(state: Json, *, as_json: bool) -> int:
     if as_json:
         print_json(state)
     elif not state["bucket"]:
-        click.echo("All images are on the local disk.")
+        click.echo(f"{'The remaining' if state['lost'] else 'All'} images are on the local disk.")
     else:
         moving = "" if state["wanted"] else " They are moving back."
         click.echo(
@@ -140,6 +140,9 @@ def _show(state: Json, *, as_json: bool) -> int:
         if state["wanted"] and not state["key_saved"]:
             advice = "Run `meshpacs backup FOLDER`, or `meshpacs s3 key`."
             click.echo(typable(f"No local file is removed until the key is saved. {advice}"))
+    if state["lost"] and not as_json:
+        advice = "`meshpacs health` says how to get them back."
+        click.echo(typable(f"Lost: {plural(state['lost'], 'image')}. {advice}"))
     if state["problem"] and not as_json:
         click.secho(typable(safe(state["problem"])), err=True, fg="red")
     return int(bool(state["problem"]))

@@ -122,7 +122,8 @@ class S3Service:
             return S3View(
                 s3.files.address().url if s3.is_on else "", config.s3, *s3.uploaded(),
                 backlog.waiting, backlog.waiting_bytes, backlog.cached_bytes,
-                int(config.s3_cache_gib * GIB), backlog.deletions, s3.files.needs_comparison,
+                int(config.s3_cache_gib * GIB), backlog.deletions,
+                self._context.archive.counts(only_losses=True).losses, s3.files.needs_comparison,
                 s3.files.is_key_saved(), str(fault or ""),
             )  # fmt: skip
 

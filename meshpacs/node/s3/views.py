@@ -20,6 +20,8 @@ class S3View:
     cache_limit_bytes: int
     deletions: int
     """Objects that are still to be deleted."""
+    lost: int
+    """Images that neither the bucket nor the local disk has any more."""
     comparing: bool
     key_saved: bool
     problem: str

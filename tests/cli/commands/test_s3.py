@@ -34,3 +34,9 @@ def test_one_command_moves_an_archive_to_the_bucket_and_one_moves_it_back(tmp_pa
         assert node.run("s3", "status")["key_saved"]
         assert said("move", "--back") == (0, "All images are on the local disk.\n")
         assert s3_store.versions(url) == []
+
+        assert said("move", s3_store.new_folder(), "--cache-gib", "0")[0] == 0
+        while node.run("s3", "status")["cached_bytes"]:
+            pass
+        assert "Lost: 3 images." in said("move", s3_store.new_folder(), "--new")[1]
+        assert re.match(r"The remaining images .*\nLost: 3 images", said("move", "--back")[1])

@@ -174,10 +174,9 @@ async def test_a_lost_bucket_is_filled_again_from_a_backup(mesh, s3_store, tmp_p
     with pytest.raises(LocalFault, match="does not have them"):
         await connect(nord, new)
     await connect(nord, new, new=True)
-    await settled(nord, uploaded=0)
-    assert len(nord.context.archive.losses()) == 1
+    await settled(nord, uploaded=0, lost=1)
     assert (await nord.service.backups.restore(backup)).restored == 1
-    await settled(nord, uploaded=1, bucket=new)
+    await settled(nord, uploaded=1, lost=0, bucket=new)
     assert study(1) in await exported(nord, 1)
 
 
