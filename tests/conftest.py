@@ -77,6 +77,21 @@ def _no_acting_user():
     act_for(NOBODY)
 
 
+@pytest.fixture(autouse=True, scope="session")
+def _pynetdicom_gets_its_responses():
+    """Its reactor may count as paused just after it woke up, and then drops the next response."""
+    with pytest.MonkeyPatch.context() as patch:
+        if (dimse := sys.modules.get("pynetdicom.dimse")) is not None:
+            get_msg = dimse.DIMSEServiceProvider.get_msg
+
+            def unless_paused(provider, block=False):
+                may_take = block or provider.assoc._reactor_checkpoint.is_set()
+                return get_msg(provider, block) if may_take else (None, None)
+
+            patch.setattr(dimse.DIMSEServiceProvider, "get_msg", unless_paused)
+        yield
+
+
 @pytest.fixture(scope="session")
 def s3_store(tmp_path_factory):
     """SeaweedFS with a bucket that keeps versions. It takes 20 s to start."""
