@@ -410,7 +410,7 @@ class Fetch:
             raise Unavailable(
                 f"{count} could not be fetched: {', '.join(unable)} cannot read them from the S3 "
                 "store now.",
-                "Fetch again later. If it lasts, `meshpacs status` at that clinic says why.",
+                "Fetch again later. If it lasts, ask that clinic: its status says why.",
             )
         if lost:
             raise Unavailable(
