@@ -118,12 +118,15 @@ class S3Service:
 
         def read() -> S3View:
             self._context.archive.check_folder()
+            # Before the counts: with older ones, a move that just begins would look finished.
+            bucket = s3.files.address().url if s3.is_on else ""
+            comparing = s3.files.needs_comparison
             backlog, fault = s3.backlog(), self._present_fault or s3.deletion_fault
             return S3View(
-                s3.files.address().url if s3.is_on else "", config.s3, *s3.uploaded(),
+                bucket, config.s3, *s3.uploaded(),
                 backlog.waiting, backlog.waiting_bytes, backlog.cached_bytes,
                 int(config.s3_cache_gib * GIB), backlog.deletions,
-                self._context.archive.counts(only_losses=True).losses, s3.files.needs_comparison,
+                self._context.archive.counts(only_losses=True).losses, comparing,
                 s3.files.is_key_saved(), str(fault or ""),
             )  # fmt: skip
 

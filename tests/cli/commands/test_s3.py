@@ -35,6 +35,9 @@ def test_one_command_moves_an_archive_to_the_bucket_and_one_moves_it_back(tmp_pa
         assert said("move", "--back") == (0, "All images are on the local disk.\n")
         assert s3_store.versions(url) == []
 
+        node.down()  # else it reads new images for metadata and text, and so caches them again
+        node.configure("search.text", False)
+        node.up()
         assert said("move", s3_store.new_folder(), "--cache-gib", "0")[0] == 0
         while node.run("s3", "status")["cached_bytes"]:
             pass

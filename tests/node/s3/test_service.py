@@ -8,14 +8,16 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.s3.home_files import BucketAddress, S3Files
 from meshpacs.errors import LocalFault, MeshError
 from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.folder import INDEX
 from meshpacs.node.backup.old_home import OldHome
 from meshpacs.node.backup.restore import check, restore
+from meshpacs.node.outgoing import metadata_preparation
 from meshpacs.node.s3 import service
 from meshpacs.node.s3.setup import S3Setup
+from meshpacs.node.search import text_indexing
 from testbed.seaweedfs import ACCESS_KEY, SECRET_KEY
 from tests.archive.s3.test_storage import away
 from tests.dataset.small_files import blobs
@@ -40,6 +42,8 @@ def quiet(*_):
 async def mesh(tmp_path, monkeypatch):
     monkeypatch.setattr(service, "LOOK_S", 0.05)
     monkeypatch.setattr(service, "FREE_BYTES", 0)
+    for reader in (metadata_preparation, text_indexing):  # they would fill the cache again
+        monkeypatch.setattr(reader, "LOOK_S", 1e9)
     async with local_mesh(tmp_path) as mesh:
         yield mesh
 
@@ -178,6 +182,26 @@ async def test_a_lost_bucket_is_filled_again_from_a_backup(mesh, s3_store, tmp_p
     assert (await nord.service.backups.restore(backup)).restored == 1
     await settled(nord, uploaded=1, lost=0, bucket=new)
     assert study(1) in await exported(nord, 1)
+
+
+async def test_a_move_that_begins_while_the_view_is_read_is_not_shown_as_finished(
+    mesh, s3_store, tmp_path
+):
+    nord, url = await mesh.founder(), s3_store.new_folder()
+    await nord.take_in(tmp_path / "1", {"1": study(1)})
+    s3 = nord.context.archive.s3
+    s3.files.key(create=True)
+
+    def count_and_begin():
+        del s3.backlog
+        counted = s3.backlog()
+        s3.files.keep_address(BucketAddress(url))
+        s3._begin()
+        return counted
+
+    s3.backlog = count_and_begin
+    view = await nord.service.s3.view()
+    assert (view.bucket, view.waiting) == ("", 0)
 
 
 async def test_the_paper_key_gives_a_new_node_the_images(mesh, s3_store, tmp_path):
