@@ -23,8 +23,11 @@ import structlog
 import trio
 from starlette.types import ASGIApp
 
-from meshpacs.addresses import parse_address
-from meshpacs.connection_limits import web_connection_limiter
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.connection_limits import web_connection_limiter
+from meshpacs.common.errors import LocalFault, MeshError, only_fault
+from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.problems import Problem
 from meshpacs.dicom.access_control import AccessControl
 from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.association_driver import SEND_S
@@ -42,8 +45,6 @@ from meshpacs.dicom.tls_key_store import (
     credential_problems,
     read_credentials,
 )
-from meshpacs.errors import LocalFault, MeshError, only_fault
-from meshpacs.ids import SECOND, NodeId
 from meshpacs.node.core.config import WEB_LISTEN, Config
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import FIELDS, ConfigFile
@@ -54,7 +55,6 @@ from meshpacs.node.migration.settings import Settings
 from meshpacs.node.migration.source import Source
 from meshpacs.node.service import NodeService
 from meshpacs.node.startup import open_node
-from meshpacs.problems import Problem
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.app import web_app
 from meshpacs.web.callers import Callers

@@ -46,7 +46,7 @@ from benchmarks import (
 )
 from benchmarks.measurement import BenchmarkContext, Figure, Unmeasurable, busy_loops, machine
 from meshpacs import __version__
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from testbed.nodes import Broken, script_folder
 
 BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {

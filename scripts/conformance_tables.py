@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from pydicom.uid import UID, UID_dictionary
 
-from meshpacs import limits
+from meshpacs.common import limits
 from meshpacs.dataset import uids
 from meshpacs.dataset.attributes import ATTRIBUTES, NEVER_MATCHED, NUMBER_VRS, Attribute, element
 from meshpacs.dataset.character_sets import CODECS, DESIGNATIONS, codec_of

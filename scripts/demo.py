@@ -14,7 +14,7 @@ from pathlib import Path
 
 from meshpacs.cli.output import console, person_name, text
 from meshpacs.cli.tables import Table
-from meshpacs.disk import remove_folder
+from meshpacs.common.disk import remove_folder
 from meshpacs.node.core.home import Home
 from meshpacs.web.users import UserRole, add_user
 from testbed.demo_studies import CLINICS, CURRENT, PRIOR, SCHEDULED, STUDIES, write_studies

@@ -33,9 +33,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from meshpacs.archive.archive import Archive
+from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.limits import MAX_TTL
 from meshpacs.dataset.attributes import Level
-from meshpacs.ids import SECOND, NodeId
-from meshpacs.limits import MAX_TTL
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Ball, Everyone, Query, Row
 from meshpacs_sim.graphs import graph as identities

@@ -11,7 +11,7 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
-from meshpacs.acting_user import NOBODY, act_for
+from meshpacs.common.acting_user import NOBODY, act_for
 from tests.repeatable import RepeatableFailures
 
 # How quick a machine is says nothing about a rule: no test may fail because another program took

@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from meshpacs import daemon
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 

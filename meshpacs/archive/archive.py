@@ -35,14 +35,6 @@ from meshpacs.archive.index.reader import ChangePosition, StudyStateCache
 from meshpacs.archive.index.search import Issuers, Page, Position, Search, SearchResult
 from meshpacs.archive.index.stored_corrections import stored_correction
 from meshpacs.archive.index.writer import now_us
-from meshpacs.archive.ingest import restoring
-from meshpacs.archive.ingest.instance_writer import (
-    Admit,
-    AnnouncedInstance,
-    InstanceWriter,
-    commit_together,
-)
-from meshpacs.archive.ingest.staging import AdoptReport, Stage, adopt_selection, discard_selection
 from meshpacs.archive.key_objects import forget_key_object, new_key_objects
 from meshpacs.archive.recovery import (
     RepairReport,
@@ -60,7 +52,7 @@ from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.archive.s3.storage import S3Storage
 from meshpacs.archive.scrub_cursor import Rereading
 from meshpacs.archive.text.index import TextIndex
-from meshpacs.archive.unreleased_file import UnreleasedFile
+from meshpacs.archive.unreleased_list import UnreleasedList
 from meshpacs.archive.versions.active_version import (
     follow_manifests,
     list_versions,
@@ -74,7 +66,7 @@ from meshpacs.archive.versions.conflicts import (
     settle_old,
     use_correction,
 )
-from meshpacs.archive.versions.demographics import (
+from meshpacs.archive.versions.corrected_version import (
     CorrectedImages,
     PatientCorrection,
     correct_patient,
@@ -82,12 +74,20 @@ from meshpacs.archive.versions.demographics import (
 )
 from meshpacs.archive.versions.reindexing import count_unfilled, fill_new_attributes
 from meshpacs.archive.versions.split_studies import join_split_studies
+from meshpacs.archive.writers import restoring
+from meshpacs.archive.writers.instance_writer import (
+    Admit,
+    AnnouncedInstance,
+    InstanceWriter,
+    commit_together,
+)
+from meshpacs.archive.writers.staging import AdoptReport, Stage, adopt_selection, discard_selection
+from meshpacs.common.disk import DiskFull, TemporaryFile, disk_faults, sync_file, write_all
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.ids import Digest, Micros, NodeId
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.dataset.character_sets import default_codec
-from meshpacs.disk import DiskFull, TemporaryFile, disk_faults, sync_file, write_all
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.ids import Digest, Micros, NodeId
-from meshpacs.instances import InstanceEntry
-from meshpacs.limits import LEAF_BYTES
 from meshpacs.query.query import Query
 from meshpacs.transcoding.patient_issuer import with_issuer
 
@@ -146,7 +146,7 @@ class Archive:
         """Which images are to be read again next."""
         self.hidden = HiddenStudies(storage)
         """Erased instances that can be restored."""
-        self.unreleased = UnreleasedFile(storage.blobs.images.blobs, self.check_folder)
+        self.unreleased = UnreleasedList(storage.blobs.images.blobs, self.check_folder)
         """Studies that the node must keep inside the clinic."""
         self.s3 = S3Storage(storage, self.hidden, Contents(self), s3_files)
         """The bucket, if the images are in one."""

@@ -18,13 +18,13 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.reader import StoredContent, find_content, is_uploaded
 from meshpacs.archive.index.stored_corrections import Correction, corrected_data
 from meshpacs.archive.metadata import Metadata
+from meshpacs.common.disk import disk_fault, disk_faults, filled_bytes, remove_file
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Reason, Refused, Unavailable
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import Content, is_leaf, leaf, leaf_count
+from meshpacs.common.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
 from meshpacs.dataset.byte_stream import Read
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
-from meshpacs.disk import disk_fault, disk_faults, filled_bytes, remove_file
-from meshpacs.errors import Damaged, LocalFault, MeshError, Reason, Refused, Unavailable
-from meshpacs.ids import Digest
-from meshpacs.instances import Content, is_leaf, leaf, leaf_count
-from meshpacs.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
 from meshpacs.transcoding.frames import end_of_header
 
 FILE_MISSING = "its file is missing"

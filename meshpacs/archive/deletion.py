@@ -13,10 +13,10 @@ from meshpacs.archive.index.database import IndexTransaction, NewManifest, save_
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.reader import entries
 from meshpacs.archive.index.writer import SEPARATOR, now_us, remove_unused_patient
-from meshpacs.disk import remove_file
-from meshpacs.errors import LocalFault
-from meshpacs.ids import Digest
-from meshpacs.instances import InstanceEntry
+from meshpacs.common.disk import remove_file
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import InstanceEntry
 
 
 def remove_study(

@@ -14,9 +14,9 @@ import trio
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.files.folder_id import ArchiveMissing
-from meshpacs.disk import DiskFull, DiskReadOnly
-from meshpacs.errors import MeshError
-from meshpacs.problems import Health, Problem
+from meshpacs.common.disk import DiskFull, DiskReadOnly
+from meshpacs.common.errors import MeshError
+from meshpacs.common.problems import Health, Problem
 
 log = structlog.get_logger()
 

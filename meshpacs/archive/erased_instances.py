@@ -27,8 +27,8 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.reader import is_uploaded
 from meshpacs.archive.index.writer import add_row, now_us
-from meshpacs.archive.ingest.instance_writer import InstanceWriter
-from meshpacs.disk import (
+from meshpacs.archive.writers.instance_writer import InstanceWriter
+from meshpacs.common.disk import (
     disk_fault,
     disk_faults,
     open_private,
@@ -38,9 +38,9 @@ from meshpacs.disk import (
     sync_file,
     write_durably,
 )
-from meshpacs.errors import Refused
-from meshpacs.ids import Digest, Micros
-from meshpacs.instances import Content
+from meshpacs.common.errors import Refused
+from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.instances import Content
 
 NEVER_US = 2**63 - 1
 """A time after all others."""

@@ -17,7 +17,7 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.context import CorrectionPolicy
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.index.search import Page, Position
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.query.matching import may_be_unindexed
 from meshpacs.query.query import Query, Row
 

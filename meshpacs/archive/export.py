@@ -10,9 +10,9 @@ from typing import Protocol
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.context import Storage
 from meshpacs.archive.index.stored_corrections import Correction
-from meshpacs.disk import disk_faults, remove_file, replace_file, write_all
-from meshpacs.errors import LocalFault, Unavailable
-from meshpacs.instances import InstanceEntry, exported_name
+from meshpacs.common.disk import disk_faults, remove_file, replace_file, write_all
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.instances import InstanceEntry, exported_name
 
 
 class _Archive(Protocol):

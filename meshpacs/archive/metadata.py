@@ -25,18 +25,18 @@ from meshpacs.archive.index.stored_corrections import (
     pack_correction,
     stored_correction,
 )
-from meshpacs.dataset.byte_stream import InflatedWindow, Read, memory_reader
-from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
-from meshpacs.disk import BucketUnavailable
-from meshpacs.errors import MeshError, Reason, Refused
-from meshpacs.instances import Content, InstanceEntry
-from meshpacs.json_xml.json_writer import Document, RepeatedElements, write_json
-from meshpacs.limits import (
+from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.errors import MeshError, Reason, Refused
+from meshpacs.common.instances import Content, InstanceEntry
+from meshpacs.common.limits import (
     LEAF_BYTES,
     MAX_KEPT_METADATA_BYTES,
     MAX_METADATA_BYTES,
     MAX_SERIES_METADATA_BYTES,
 )
+from meshpacs.dataset.byte_stream import InflatedWindow, Read, memory_reader
+from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
+from meshpacs.json_xml.json_writer import Document, RepeatedElements, write_json
 from meshpacs.transcoding.frames import end_of_header
 
 VERSION = b"2"

@@ -32,14 +32,14 @@ from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName, BlobStore
 from meshpacs.archive.index.database import Index, IndexTransaction
 from meshpacs.archive.index.reader import find_content, is_uploaded
 from meshpacs.archive.index.writer import StoreOutcome, WrittenInstance, add_instance, has_size
-from meshpacs.archive.ingest.instance_writer import AnnouncedInstance, scan_file
-from meshpacs.archive.ingest.staging import stage_folder
+from meshpacs.archive.writers.instance_writer import AnnouncedInstance, scan_file
+from meshpacs.archive.writers.staging import stage_folder
+from meshpacs.common.disk import IndexDamaged, disk_faults, open_private, remove_file, remove_folder
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import DIGEST_BYTES, Content, LeafDigests
+from meshpacs.common.limits import MAX_FILE_META_BYTES
 from meshpacs.dataset.part10 import read_file_meta
-from meshpacs.disk import IndexDamaged, disk_faults, open_private, remove_file, remove_folder
-from meshpacs.errors import Reason, Refused
-from meshpacs.ids import Digest
-from meshpacs.instances import DIGEST_BYTES, Content, LeafDigests
-from meshpacs.limits import MAX_FILE_META_BYTES
 
 BATCH = 128
 """Blobs whose rows change in one transaction."""

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import msgspec
 
 from meshpacs.archive.context import Storage
-from meshpacs.ids import Digest, Micros
+from meshpacs.common.ids import Digest, Micros
 
 
 class RereadProgress(msgspec.Struct, frozen=True):

@@ -7,10 +7,10 @@ from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import quote
 
-from meshpacs.addresses import parse_address
 from meshpacs.cli.output import Json
 from meshpacs.cli.run_as_service import access_as, caller_name, other_owner
-from meshpacs.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:  # it is slow to import, and `--help` does not need it

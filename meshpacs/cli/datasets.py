@@ -17,7 +17,7 @@ from meshpacs.cli.output import (
     progress_text,
     safe,
 )
-from meshpacs.errors import LocalFault, MeshError
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.core.home import Home
 
 EXPORT_NOTES = {
@@ -50,9 +50,9 @@ def export(name: str, folder: Path, *, as_json: bool, home: Home) -> int:
     """
     import msgspec
 
-    from meshpacs.node.datasets import folder as files
-    from meshpacs.node.datasets.lists import SignedDocuments
-    from meshpacs.node.datasets.views import SeriesView
+    from meshpacs.node.research.datasets import folder as files
+    from meshpacs.node.research.datasets.lists import SignedDocuments
+    from meshpacs.node.research.datasets.views import SeriesView
 
     client, series = Client(home), list[SeriesView]()
     with progress_text("Asking the clinics", quiet=as_json) as tell:
@@ -95,8 +95,8 @@ def verify(folder: Path, *, as_json: bool, home: Home) -> int:
     It needs no node. If one runs and has the collection, it also names the studies that were
     withdrawn since. Exits with 1 if it finds anything.
     """
-    from meshpacs.node.datasets import folder as files
-    from meshpacs.node.datasets.lists import folder_name
+    from meshpacs.node.research.datasets import folder as files
+    from meshpacs.node.research.datasets.lists import folder_name
 
     with progress_text("Verifying", quiet=as_json) as tell:
         view = files.verify(folder, lambda done, total: tell(f"{done} of {total} files"))

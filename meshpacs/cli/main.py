@@ -20,7 +20,7 @@ from typing import Any, NamedTuple, NoReturn
 import click
 
 from meshpacs import __version__
-from meshpacs.errors import MeshError, only_fault
+from meshpacs.common.errors import MeshError, only_fault
 
 FAILED = 2
 """The exit code of a command that failed or was refused. 1 is an incomplete result, 0 success."""

@@ -16,8 +16,8 @@ from tempfile import mkstemp
 from typing import IO, TYPE_CHECKING
 
 from meshpacs.cli.output import Json
-from meshpacs.disk import disk_fault, remove_file, remove_folder, replace_file, sync_file
-from meshpacs.errors import LocalFault, Unavailable
+from meshpacs.common.disk import disk_fault, remove_file, remove_folder, replace_file, sync_file
+from meshpacs.common.errors import LocalFault, Unavailable
 
 if TYPE_CHECKING:
     from meshpacs.cli.client import Client

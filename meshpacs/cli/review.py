@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from meshpacs.cli.output import Json, plural, print_list, progress_text, safe
-from meshpacs.errors import Unavailable
+from meshpacs.common.errors import Unavailable
 
 if TYPE_CHECKING:
     from meshpacs.cli.client import Client

@@ -14,9 +14,9 @@ from html import escape
 from pathlib import Path
 
 from meshpacs.cli.output import Json
-from meshpacs.disk import disk_faults, write_durably
-from meshpacs.errors import LocalFault
-from meshpacs.text_files import text_lines
+from meshpacs.common.disk import disk_faults, write_durably
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.text_files import text_lines
 
 WORDS, SERIES = "words.csv", "series.csv"
 

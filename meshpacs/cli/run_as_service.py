@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from meshpacs.acting_user import ActingUser, act_for
-from meshpacs.errors import LocalFault
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import SERVICE_HOME
 
 SERVICE_USER = "meshpacs"

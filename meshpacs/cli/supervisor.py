@@ -15,9 +15,9 @@ from threading import Event, Lock, Thread
 from typing import IO
 
 from meshpacs.cli.client import Client
-from meshpacs.disk import replace_file
-from meshpacs.errors import MeshError
-from meshpacs.limits import MAX_LOG_FILE_BYTES, MAX_LOG_LINE_BYTES, OLD_LOG_FILES
+from meshpacs.common.disk import replace_file
+from meshpacs.common.errors import MeshError
+from meshpacs.common.limits import MAX_LOG_FILE_BYTES, MAX_LOG_LINE_BYTES, OLD_LOG_FILES
 from meshpacs.node.core.home import Home
 
 RESTART_S = 5.0

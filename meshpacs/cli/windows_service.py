@@ -13,14 +13,14 @@ from typing import Any
 
 import click
 
-from meshpacs import shell
 from meshpacs.cli.client import Client
 from meshpacs.cli.output import Json
 from meshpacs.cli.run_as_service import AS_ADMINISTRATOR
 from meshpacs.cli.supervisor import supervise
-from meshpacs.disk import disk_faults
-from meshpacs.errors import LocalFault, MeshError, Unavailable
-from meshpacs.mounts import network_fault
+from meshpacs.common import quoting
+from meshpacs.common.disk import disk_faults
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.mounts import network_fault
 from meshpacs.node.core.home import Home
 from meshpacs.windows import sddl
 from meshpacs.windows.service_home import installed_home, set_installed_home
@@ -129,7 +129,7 @@ def _prepare(home: Home) -> None:
             raise LocalFault(
                 f"{folder} belongs to another user, or its disk has no ACLs.",
                 "Choose a folder on NTFS with --home. If you trust the contents of this one, type "
-                f"`icacls {shell.quote(str(folder))} /setowner *S-1-5-32-544 /T`.",
+                f"`icacls {quoting.quote(str(folder))} /setowner *S-1-5-32-544 /T`.",
             )
         if sddl.SERVICE_SID in found and sddl.is_private(found):
             return

@@ -7,8 +7,8 @@ milliseconds for a chunk: call them in a thread.
 import sys
 from enum import IntEnum
 
-from meshpacs.errors import PeerFault
-from meshpacs.limits import KIB, LEAF_BYTES
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.limits import KIB, LEAF_BYTES
 
 if sys.version_info >= (3, 14):
     from compression import zstd

@@ -13,11 +13,11 @@ from contextlib import suppress
 import structlog
 import trio
 
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.limits import CHUNK_CODEC_THREADS, CHUNK_CODEC_TIMEOUT_S, DECODER_IDLE_S
 from meshpacs.compression.codecs import Buffer, Codec, Undecodable, compress, decompress
 from meshpacs.compression.speed import Speed
 from meshpacs.compression.worker import Decode, Encode
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.limits import CHUNK_CODEC_THREADS, CHUNK_CODEC_TIMEOUT_S, DECODER_IDLE_S
 from meshpacs.transcoding.transfer_syntax import installed
 from meshpacs.transcoding.worker_pool import DecoderPool
 

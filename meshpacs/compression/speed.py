@@ -3,7 +3,7 @@
 from collections import deque
 from statistics import median_low
 
-from meshpacs.limits import GIB, KIB
+from meshpacs.common.limits import GIB, KIB
 
 SAMPLE_BYTES = 256 * KIB
 SAMPLES = 9

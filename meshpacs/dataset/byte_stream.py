@@ -7,8 +7,8 @@ import re
 import zlib
 from collections.abc import Callable
 
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import MAX_COMPRESSION_RATIO, MAX_HEADER_BYTES
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_COMPRESSION_RATIO, MAX_HEADER_BYTES
 
 STEP_BYTES = 64 * 1024
 """Size of one read. Most headers fit into it."""

@@ -12,16 +12,16 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate, takewhile
 
-from meshpacs.dataset.attributes import CHARACTER_SET, Record, Value, element
-from meshpacs.dataset.character_sets import ESCAPE, Charset, charset, encode_text, is_defined_term
-from meshpacs.errors import PeerFault
-from meshpacs.limits import (
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.limits import (
     MAX_IDENTIFIER_BYTES,
     MAX_IDENTIFIER_DEPTH,
     MAX_QUERY_KEYS,
     MAX_VALUE_CHARACTERS,
     MAX_VALUES_PER_KEY,
 )
+from meshpacs.dataset.attributes import CHARACTER_SET, Record, Value, element
+from meshpacs.dataset.character_sets import ESCAPE, Charset, charset, encode_text, is_defined_term
 
 
 class MalformedIdentifier(PeerFault):

@@ -17,6 +17,15 @@ import struct
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import (
+    MAX_ATTRIBUTE_BYTES,
+    MAX_HEADER_ELEMENTS,
+    MAX_INDEXED_BYTES,
+    MAX_SEQUENCE_DEPTH,
+    MAX_VALUES_PER_KEY,
+    MIB,
+)
 from meshpacs.dataset.attributes import CHARACTER_SET, Record
 from meshpacs.dataset.byte_stream import FileWindow, Truncated
 from meshpacs.dataset.character_sets import Charset, charset
@@ -32,15 +41,6 @@ from meshpacs.dataset.encoding import (
     texts,
 )
 from meshpacs.dataset.uids import EXPLICIT_BIG, IMPLICIT_LITTLE
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import (
-    MAX_ATTRIBUTE_BYTES,
-    MAX_HEADER_ELEMENTS,
-    MAX_INDEXED_BYTES,
-    MAX_SEQUENCE_DEPTH,
-    MAX_VALUES_PER_KEY,
-    MIB,
-)
 
 GE_PRIVATE_IMPLICIT = "1.2.840.113619.5.2"
 """Implicit little endian with big-endian pixels, from older GE systems."""

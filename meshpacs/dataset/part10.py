@@ -9,6 +9,8 @@ import struct
 from dataclasses import dataclass, replace
 
 from meshpacs import __version__
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_UID_CHARACTERS
 from meshpacs.dataset.encoding import LONG_VRS, SHORT_VRS, UNDEFINED, write_element
 from meshpacs.dataset.uids import (
     EXPLICIT_BIG,
@@ -16,8 +18,6 @@ from meshpacs.dataset.uids import (
     IMPLEMENTATION_CLASS,
     IMPLICIT_LITTLE,
 )
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import MAX_FILE_META_BYTES, MAX_UID_CHARACTERS
 
 MEDIA_DIRECTORY = "1.2.840.10008.1.3.10"
 """SOP class of a DICOMDIR."""

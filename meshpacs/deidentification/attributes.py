@@ -13,6 +13,7 @@ from typing import NamedTuple
 from pydicom.datadict import dictionary_has_tag, keyword_dict, keyword_for_tag
 from pydicom.uid import UID
 
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.character_sets import Charset, charset
 from meshpacs.dataset.encoding import (
     CHARACTER_SET_VRS,
@@ -31,7 +32,6 @@ from meshpacs.deidentification import rules
 from meshpacs.deidentification.free_text import WordFilter
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.deidentification.rules import Action
-from meshpacs.patient_id import PatientId
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
 from meshpacs.transcoding.element_writer import in_byte_order, vr_of
 

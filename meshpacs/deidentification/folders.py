@@ -13,15 +13,21 @@ import msgspec
 import trio
 
 from meshpacs import __version__
+from meshpacs.common.disk import (
+    disk_faults,
+    remove_file,
+    replace_file,
+    unreadable_source,
+    write_secret,
+)
+from meshpacs.common.errors import LocalFault, Reason, Refused
+from meshpacs.common.limits import MAX_CONVERTED_BYTES
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.deidentification import store
 from meshpacs.deidentification.jobs import Why
 from meshpacs.deidentification.pseudonyms import KEY_BYTES, Pseudonyms
 from meshpacs.deidentification.review import FILE, Review, Workers, batches
-from meshpacs.disk import disk_faults, remove_file, replace_file, unreadable_source, write_secret
-from meshpacs.errors import LocalFault, Reason, Refused
-from meshpacs.limits import MAX_CONVERTED_BYTES
-from meshpacs.patient_id import PatientId
 
 SCOPE = ""
 

@@ -1,6 +1,8 @@
 """Inspects or de-identifies one instance. This runs in a worker process."""
 
 from meshpacs import __version__
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import DECODABLE_SYNTAXES, DEFLATED_SYNTAXES, EXPLICIT_LITTLE, VIDEOS
 from meshpacs.dataset.words import split_words
@@ -16,8 +18,6 @@ from meshpacs.deidentification.attributes import (
 from meshpacs.deidentification.jobs import Cleaning, Findings, Inspection, Series, Why
 from meshpacs.deidentification.pixels import PIXEL_VRS, Pixels
 from meshpacs.deidentification.pseudonyms import KEY_BYTES, Pseudonyms
-from meshpacs.errors import Reason, Refused
-from meshpacs.patient_id import PatientId
 from meshpacs.transcoding.transfer_syntax import CheckSize, can_render, decode, inflate, installed
 
 STORAGE = "1.2.840.10008.5.1.4.1.1."

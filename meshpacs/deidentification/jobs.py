@@ -4,7 +4,7 @@ from enum import StrEnum
 
 import msgspec
 
-from meshpacs.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId
 
 Box = tuple[int, int, int, int]
 """Left, top, width and height of a mask, in pixels of the image."""

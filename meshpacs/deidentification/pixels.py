@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable
 
+from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.encoding import element_header
 from meshpacs.deidentification.attributes import TAG, Attributes
 from meshpacs.deidentification.jobs import Box
-from meshpacs.errors import Reason, Refused
 
 PIXEL_VRS = {
     TAG["PixelData"]: b"OW",

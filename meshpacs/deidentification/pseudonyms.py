@@ -8,7 +8,7 @@ import base64
 import hmac
 import uuid
 
-from meshpacs.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId
 
 KEY_BYTES = 32
 

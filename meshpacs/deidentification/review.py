@@ -14,13 +14,13 @@ from typing import TypeVar
 import msgspec
 import trio
 
+from meshpacs.common.disk import disk_fault, sqlite_uri
+from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused, ungrouped
+from meshpacs.common.limits import MAX_DECODERS, REVIEW_BATCH
+from meshpacs.common.patient_id import PatientId
 from meshpacs.deidentification import store
 from meshpacs.deidentification.jobs import Cleaning, Findings, Inspection, Series, TextSearch, Why
 from meshpacs.deidentification.views import ReviewView
-from meshpacs.disk import disk_fault, sqlite_uri
-from meshpacs.errors import LocalFault, MeshError, Reason, Refused, ungrouped
-from meshpacs.limits import MAX_DECODERS, REVIEW_BATCH
-from meshpacs.patient_id import PatientId
 from meshpacs.transcoding.worker_pool import DecoderPool
 
 T = TypeVar("T")

@@ -12,12 +12,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_MASKS, MAX_REVIEW_PICTURES
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.words import split_words
 from meshpacs.deidentification.jobs import Box, Findings, Picture, Series, Why
 from meshpacs.deidentification.views import Decisions, LeftOutView, Mask, SeriesView, WordView
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_MASKS, MAX_REVIEW_PICTURES
-from meshpacs.patient_id import PatientId
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS settings (name TEXT PRIMARY KEY, value BLOB);

@@ -8,12 +8,12 @@ import sys
 
 import msgspec
 
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import OCR_BYTES
 from meshpacs.deidentification import rules
 from meshpacs.deidentification.instance import CAN_RENDER, clean, inspect
 from meshpacs.deidentification.jobs import Cleaning, Inspection, Job
 from meshpacs.deidentification.ocr import load_reader, masks_for
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import OCR_BYTES
 from meshpacs.transcoding.transfer_syntax import CheckSize
 from meshpacs.transcoding.worker import serve_jobs
 

@@ -5,8 +5,9 @@ from dataclasses import dataclass, field
 
 import structlog
 
-from meshpacs import shell
-from meshpacs.addresses import is_ae_title, is_loopback
+from meshpacs.common import quoting
+from meshpacs.common.addresses import is_ae_title, is_loopback
+from meshpacs.common.limits import MIN_PDU_BYTES
 from meshpacs.dataset.uids import Service
 from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.protocol.pdu import (
@@ -19,7 +20,6 @@ from meshpacs.dicom.protocol.pdu import (
     AssociateRequest,
     describe_reject,
 )
-from meshpacs.limits import MIN_PDU_BYTES
 from meshpacs.node.incoming.recent_callers import RecentCallers
 
 log = structlog.get_logger()
@@ -67,7 +67,7 @@ class AccessControl:
         words = [calling, entry.host if entry else host]
         for service in services:
             words += ["--service", service]
-        return f"meshpacs dicom ae add {shell.join(words)}"
+        return f"meshpacs dicom ae add {quoting.join(words)}"
 
     def rejection_of(
         self,
@@ -93,7 +93,7 @@ class AccessControl:
             reject = CALLING_TITLE_NOT_RECOGNIZED
             mend = (
                 "Another certificate is trusted for that title. To trust this one: "
-                f"meshpacs dicom tls trust {shell.quote(request.calling)} FILE"
+                f"meshpacs dicom tls trust {quoting.quote(request.calling)} FILE"
             )
         elif 0 < request.user.max_length < MIN_PDU_BYTES:
             reject = NO_REASON_GIVEN
@@ -105,7 +105,7 @@ class AccessControl:
             mend = (
                 f"{fault.what} {fault.mend}"
                 if fault
-                else f"meshpacs dicom ae add {shell.quote(request.calling)} {host}"
+                else f"meshpacs dicom ae add {quoting.quote(request.calling)} {host}"
             )
         else:
             return None

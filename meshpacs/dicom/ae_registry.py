@@ -18,14 +18,20 @@ import msgspec
 import structlog
 import trio
 
-from meshpacs.addresses import AE_TITLE_RULE, is_ae_title, parse_address, plain_host, write_address
+from meshpacs.common.addresses import (
+    AE_TITLE_RULE,
+    is_ae_title,
+    parse_address,
+    plain_host,
+    write_address,
+)
+from meshpacs.common.disk import locked, write_durably
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.limits import MAX_SHARED_DESTINATIONS
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS, syntax_uid
-from meshpacs.disk import locked, write_durably
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.limits import MAX_SHARED_DESTINATIONS
 from meshpacs.node.core.pending_changes import record_change
-from meshpacs.problems import Health, Problem
-from meshpacs.text_files import in_toml_terms, parse_toml, read_text
 
 log = structlog.get_logger()
 

@@ -15,6 +15,9 @@ from typing import assert_never
 
 import trio
 
+from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.limits import MAX_PDU_BYTES
 from meshpacs.dicom.protocol.association import (
     INVALID_PARAMETER,
     UNRECOGNIZED_PDU,
@@ -40,9 +43,6 @@ from meshpacs.dicom.protocol.pdu import (
 )
 from meshpacs.dicom.protocol.statuses import UnknownPdu
 from meshpacs.dicom.tcp_transport import ReceiveBuffer, Transport, quick_ack
-from meshpacs.errors import PeerFault, Unavailable
-from meshpacs.ids import SECOND, Micros
-from meshpacs.limits import MAX_PDU_BYTES
 
 SEND_S = 60.0
 """Seconds without progress until a peer that does not read is disconnected: a workstation may write

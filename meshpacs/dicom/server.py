@@ -10,16 +10,24 @@ from functools import partial
 import structlog
 import trio
 
-from meshpacs.addresses import is_loopback, parse_address, subscriber_network, write_address
-from meshpacs.connection_limits import LimitedConnection, dicom_connection_limiter, peer_address
+from meshpacs.common.addresses import is_loopback, parse_address, subscriber_network, write_address
+from meshpacs.common.connection_limits import (
+    LimitedConnection,
+    dicom_connection_limiter,
+    peer_address,
+)
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.limits import (
+    MAX_ASSOCIATIONS,
+    MAX_ASSOCIATIONS_PER_ADDRESS,
+    TLS_HANDSHAKE_TIMEOUT_S,
+)
 from meshpacs.dicom.access_control import RepeatFilter
 from meshpacs.dicom.association_driver import DicomConnection
 from meshpacs.dicom.scp.acceptor import ScpContext, serve_association
 from meshpacs.dicom.tcp_transport import TcpTransport
 from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
 from meshpacs.dicom.tls_transport import TlsTransport, check_first_byte
-from meshpacs.errors import LocalFault, MeshError, Unavailable
-from meshpacs.limits import MAX_ASSOCIATIONS, MAX_ASSOCIATIONS_PER_ADDRESS, TLS_HANDSHAKE_TIMEOUT_S
 
 log = structlog.get_logger()
 

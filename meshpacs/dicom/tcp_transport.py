@@ -17,9 +17,9 @@ from typing import Protocol
 
 import trio
 
+from meshpacs.common.errors import PeerFault
 from meshpacs.dicom.protocol.pdu import Pdu, PdvFragment
 from meshpacs.dicom.protocol.pdu_reader import PduReader
-from meshpacs.errors import PeerFault
 
 RECEIVE_BYTES = 256 * 1024
 """Size of the receive buffer: two of DCMTK's largest PDUs."""

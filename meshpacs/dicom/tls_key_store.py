@@ -23,7 +23,10 @@ from urllib.parse import quote, unquote
 import structlog
 import trio
 
-from meshpacs.addresses import is_wildcard, parse_address
+from meshpacs.common.addresses import is_wildcard, parse_address
+from meshpacs.common.disk import make_folder, read_secret, write_durably, write_secret
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.problems import Health, Problem
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.x509_certificates import (
     Certificate,
@@ -37,12 +40,9 @@ from meshpacs.dicom.x509_certificates import (
     read_certificates,
     subject_of,
 )
-from meshpacs.disk import make_folder, read_secret, write_durably, write_secret
-from meshpacs.errors import LocalFault
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.own_addresses import own_addresses
-from meshpacs.problems import Health, Problem
 
 log = structlog.get_logger()
 

@@ -11,8 +11,8 @@ import ssl
 
 import trio
 
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.limits import MAX_TLS_HANDSHAKES
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.limits import MAX_TLS_HANDSHAKES
 
 CHUNK_BYTES = 64 * 1024
 """Bytes that are read from the socket, or encrypted, at once: four TLS records."""

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 
 KEY_BITS = 3072
 """RSA, as strong as 128 bits (NIST SP 800-57); RFC 9325 4.5 requires at least 2048. Not an elliptic

@@ -3,8 +3,8 @@
 import re
 from itertools import accumulate
 
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import MAX_PARSED_VALUES, MAX_SEQUENCE_DEPTH
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_PARSED_VALUES, MAX_SEQUENCE_DEPTH
 
 JSON_DEPTH = 3 * MAX_SEQUENCE_DEPTH + 5
 """A sequence is an attribute, a list and an item. Around them are a list and a data set, and inside

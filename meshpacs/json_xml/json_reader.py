@@ -11,6 +11,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
 from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.encoding import (
     ITEM,
@@ -24,9 +26,7 @@ from meshpacs.dataset.encoding import (
     element_header,
     write_element,
 )
-from meshpacs.errors import Reason, Refused
 from meshpacs.json_xml.bounds import too_deep
-from meshpacs.limits import MAX_SEQUENCE_DEPTH
 
 OF_ANSWERS = frozenset({0x0008_0054, 0x0008_0056, 0x0008_1190, 0x0008_3002})
 """Elements that only answers to requests have: where and how an instance can be retrieved."""

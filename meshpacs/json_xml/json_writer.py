@@ -22,6 +22,16 @@ from typing import NamedTuple
 
 import msgspec
 
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import (
+    KIB,
+    LEAF_BYTES,
+    MAX_HEADER_ELEMENTS,
+    MAX_METADATA_BYTES,
+    MAX_METADATA_VALUES,
+    MAX_SEQUENCE_DEPTH,
+    MIB,
+)
 from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read
 from meshpacs.dataset.character_sets import Charset, charset
@@ -48,17 +58,7 @@ from meshpacs.dataset.header_scanner import (
     is_explicit,
 )
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_BIG
-from meshpacs.errors import Reason, Refused
 from meshpacs.json_xml.bounds import too_deep
-from meshpacs.limits import (
-    KIB,
-    LEAF_BYTES,
-    MAX_HEADER_ELEMENTS,
-    MAX_METADATA_BYTES,
-    MAX_METADATA_VALUES,
-    MAX_SEQUENCE_DEPTH,
-    MIB,
-)
 from meshpacs.transcoding.documents import ENCAPSULATED_DOCUMENT
 from meshpacs.transcoding.element_writer import OPEN_VRS, PIXEL_REPRESENTATION, in_byte_order, vr_of
 

@@ -5,9 +5,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 from xml.etree import ElementTree as ET
 
-from meshpacs.errors import Reason, Refused
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
 from meshpacs.json_xml.bounds import check_xml, too_deep
-from meshpacs.limits import MAX_SEQUENCE_DEPTH
 
 Json = dict[str, Any]
 

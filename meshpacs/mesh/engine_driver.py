@@ -14,8 +14,8 @@ from typing import Protocol, TypeVar, assert_never
 import structlog
 import trio
 
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.ids import Micros, NodeId, QueryId, short
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.ids import Micros, NodeId, QueryId, short
 from meshpacs.mesh.pending_query import PendingQuery
 from meshpacs.mesh.protocol.effects import (
     DeliverFinal,

@@ -6,9 +6,9 @@ from typing import Protocol
 
 import trio
 
-from meshpacs.errors import Unavailable
-from meshpacs.ids import NodeId, QueryId
-from meshpacs.instances import InstanceEntry
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.ids import NodeId, QueryId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.query.matching import recent_keys_matcher
 from meshpacs.query.merge import Match, Progress, QueryResult, merge, needs_holdings
 from meshpacs.query.query import CompletenessReport, Query, Row, Status

@@ -16,9 +16,9 @@ from typing import Literal
 import structlog
 import trio
 
-from meshpacs.disk import remove_file, sync_file, sync_folder, write_durably
-from meshpacs.errors import Damaged, LocalFault, MeshError
-from meshpacs.ids import NodeId
+from meshpacs.common.disk import remove_file, sync_file, sync_folder, write_durably
+from meshpacs.common.errors import Damaged, LocalFault, MeshError
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.messages import RosterItems
 
 log = structlog.get_logger()

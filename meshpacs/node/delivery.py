@@ -13,16 +13,16 @@ from dataclasses import dataclass
 import structlog
 import trio
 
-from meshpacs import shell
-from meshpacs.errors import LocalFault, PeerFault, Unavailable, ungrouped
-from meshpacs.ids import NodeId, short
-from meshpacs.limits import (
+from meshpacs.common import quoting
+from meshpacs.common.errors import LocalFault, PeerFault, Unavailable, ungrouped
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import (
     MAX_DELIVERIES,
     MAX_DELIVERIES_PER_MEMBER,
     MAX_DELIVERY_INSTANCES,
     MAX_FAILED_PER_MESSAGE,
 )
-from meshpacs.members import Role
+from meshpacs.common.members import Role
 from meshpacs.mesh.protocol.messages import (
     Deliver,
     Delivered,
@@ -199,7 +199,7 @@ class DeliveryService:
             comment = result.comment.rstrip(".")
             raise Unavailable(
                 f"{title} is reached through {view.name}, which says: {comment}.",
-                f"`meshpacs dicom check {shell.quote(title)}` at {view.name} says more.",
+                f"`meshpacs dicom check {quoting.quote(title)}` at {view.name} says more.",
             )
         return view
 

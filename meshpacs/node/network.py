@@ -9,7 +9,7 @@ import trio
 
 from meshpacs import __version__
 from meshpacs.archive.executor import ArchiveExecutor
-from meshpacs.ids import Micros, NodeId
+from meshpacs.common.ids import Micros, NodeId
 from meshpacs.mesh.engine_driver import Clock, EngineDriver
 from meshpacs.mesh.membership.authentication import Authenticator, RosterCrypto
 from meshpacs.mesh.membership.gossip import RosterGossip

@@ -9,12 +9,12 @@ from pathlib import Path
 import structlog
 import trio
 
-from meshpacs.archive.importing.file_import import Import, RunningImport
-from meshpacs.archive.ingest.instance_writer import AnnouncedInstance
-from meshpacs.ids import NodeId
-from meshpacs.instances import InstanceEntry, InstanceReference
-from meshpacs.members import Role
-from meshpacs.mesh.transfer.manifest_store import ManifestStore
+from meshpacs.archive.file_import.importer import Import, RunningImport
+from meshpacs.archive.writers.instance_writer import AnnouncedInstance
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import InstanceEntry, InstanceReference
+from meshpacs.common.members import Role
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.attachments.attachments import Attachments
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.audit.audit_log import AuditLog
@@ -23,16 +23,14 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.backup.old_home_import import OldHomeImport
 from meshpacs.node.backup.partial_restore import Backups
 from meshpacs.node.backup.schedule import BackupSchedule
-from meshpacs.node.collections.collections import Collections
 from meshpacs.node.core.config import Value
 from meshpacs.node.core.config_change import Prepare, change_settings
 from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import logged
-from meshpacs.node.corrections.demographics import PatientCorrections
 from meshpacs.node.corrections.moves import SeriesMoves
+from meshpacs.node.corrections.patient_corrections import PatientCorrections
 from meshpacs.node.corrections.study_corrections import Corrections
-from meshpacs.node.datasets.datasets import Datasets
 from meshpacs.node.delivery import DeliveryService
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import StudyDeletion
@@ -40,6 +38,8 @@ from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.export.exports import Exports
 from meshpacs.node.health.alerts import Notifier
 from meshpacs.node.health.health_checks import HealthReporter
+from meshpacs.node.health.history import MeshHistory
+from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
 from meshpacs.node.incoming.recent_callers import RecentCallers
@@ -47,8 +47,6 @@ from meshpacs.node.membership.founders import Founders
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.retirement import Departures
 from meshpacs.node.migration.migration import Migration
-from meshpacs.node.monitoring.history import MeshHistory
-from meshpacs.node.monitoring.query_path import QueryPath
 from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.handovers import Handovers
@@ -58,19 +56,21 @@ from meshpacs.node.prefetch.prefetcher import Prefetcher
 from meshpacs.node.rejections.rejections import Rejections
 from meshpacs.node.repair.lost_studies import OwnStudies
 from meshpacs.node.replication.replicator import CopyService
+from meshpacs.node.research.collections.manager import Collections
+from meshpacs.node.research.datasets.datasets import Datasets
+from meshpacs.node.research.reviews.reviews import Reviews
+from meshpacs.node.research.teaching.case_search import CaseSearch
+from meshpacs.node.research.teaching.publishing import Publishing
 from meshpacs.node.restrictions.emergency_access import Emergencies
 from meshpacs.node.restrictions.restrictions import Restrictions
-from meshpacs.node.reviews.reviews import Reviews
 from meshpacs.node.s3.service import S3Service
 from meshpacs.node.search.finder import Finder
 from meshpacs.node.sharing.browser_relay import ViewerLinks
-from meshpacs.node.sharing.link_rules import LinkRules
+from meshpacs.node.sharing.share_rules import LinkRules
 from meshpacs.node.sharing.signed_manifests import pack_manifests
 from meshpacs.node.storage_commitment import CommitmentCheck, CommitmentStore
 from meshpacs.node.study_state.states import StudyStates
-from meshpacs.node.teaching.finding import Finding
-from meshpacs.node.teaching.publishing import Publishing
-from meshpacs.node.worklist.performed_steps import PerformedSteps
+from meshpacs.node.worklist.mpps_store import PerformedSteps
 from meshpacs.node.worklist.work_items import WorkItems
 from meshpacs.transcoding.worker_pool import Transcoder
 
@@ -94,7 +94,7 @@ class NodeService:
     attachments: Attachments
     collections: Collections
     datasets: Datasets
-    cases: Finding
+    cases: CaseSearch
     publishing: Publishing
     transcoder: Transcoder
     manifest_store: ManifestStore

@@ -12,16 +12,16 @@ import trio
 from meshpacs.archive.disk_monitor import DiskMonitor
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.files.disk_space import free_reserve_to_start
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import SECOND, NodeId, short
 from meshpacs.compression.compressor import Codecs
-from meshpacs.errors import MeshError
-from meshpacs.ids import SECOND, NodeId, short
 from meshpacs.mesh.engine_driver import wall_us
+from meshpacs.mesh.fetching.bulk_client import RETURN_S
+from meshpacs.mesh.fetching.bulk_server import BulkServer
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.protocol.settings import Settings
-from meshpacs.mesh.transfer.bulk_client import RETURN_S
-from meshpacs.mesh.transfer.bulk_server import BulkServer
-from meshpacs.mesh.transfer.fetch_manager import FetchManager
-from meshpacs.mesh.transfer.fetch_services import FetchServices
-from meshpacs.mesh.transfer.manifest_store import ManifestStore
 from meshpacs.node.attachments.attachments import Attachments
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.audit.audit_log import AuditLog
@@ -32,31 +32,29 @@ from meshpacs.node.backup.old_home_import import OldHomeImport
 from meshpacs.node.backup.partial_restore import Backups
 from meshpacs.node.backup.restored_home import RestoredHome
 from meshpacs.node.backup.schedule import BackupSchedule
-from meshpacs.node.collections.cohorts import Cohorts
-from meshpacs.node.collections.collection import Shared
-from meshpacs.node.collections.collections import Collections
 from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from meshpacs.node.core.own_addresses import use_local_port
 from meshpacs.node.core.sqlite_store import SqliteStore
-from meshpacs.node.corrections.demographics import PatientCorrections
 from meshpacs.node.corrections.moves import SeriesMoves
+from meshpacs.node.corrections.patient_corrections import PatientCorrections
 from meshpacs.node.corrections.study_corrections import Corrections, use_notes
-from meshpacs.node.datasets.datasets import Datasets
 from meshpacs.node.delivery import DeliveryService
-from meshpacs.node.erasure.erased_copies import ErasedCopies
-from meshpacs.node.erasure.hidden_copies import HiddenCopies
+from meshpacs.node.erasure.apply_erasures import ErasedCopies
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import StudyDeletion
 from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.erasure.patient_traces import PatientTraces
+from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
 from meshpacs.node.export.exports import Exports
 from meshpacs.node.health.alerts import Notifier
 from meshpacs.node.health.health_checks import HealthReporter
+from meshpacs.node.health.history import MeshHistory
+from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.membership.founders import Founders
 from meshpacs.node.membership.last_heard import (
@@ -68,11 +66,7 @@ from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
 from meshpacs.node.membership.retirement import Departures
 from meshpacs.node.migration.migration import Migration
-from meshpacs.node.monitoring.history import MeshHistory
-from meshpacs.node.monitoring.query_path import QueryPath
 from meshpacs.node.network import Network
-from meshpacs.node.notes.exchange import NoteExchange
-from meshpacs.node.notes.store import NoteStore
 from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.outgoing.member_source import MemberSources
 from meshpacs.node.outgoing.metadata_preparation import MetadataPreparation
@@ -81,8 +75,8 @@ from meshpacs.node.ownership.handovers import Handovers
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.patients.checks import missing_issuer
 from meshpacs.node.patients.identity import Patients
-from meshpacs.node.patients.links import PatientLinks
-from meshpacs.node.prefetch.links import PrefetchLinks
+from meshpacs.node.patients.linked_patients import PatientLinks
+from meshpacs.node.prefetch.connections import PrefetchLinks
 from meshpacs.node.prefetch.prefetcher import Prefetcher
 from meshpacs.node.rejections.rejections import Rejections
 from meshpacs.node.repair.archive_check import check_archive, fill_index
@@ -92,23 +86,29 @@ from meshpacs.node.repair.scrubbing import ImageChecks
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.replication.study_rules import StudyRules
+from meshpacs.node.research.collections.cohorts import Cohorts
+from meshpacs.node.research.collections.collection_archive import Shared
+from meshpacs.node.research.collections.manager import Collections
+from meshpacs.node.research.datasets.datasets import Datasets
+from meshpacs.node.research.reviews.reviews import Reviews
+from meshpacs.node.research.teaching.case_search import CaseSearch
+from meshpacs.node.research.teaching.publishing import Publishing
 from meshpacs.node.restrictions.emergency_access import Emergencies
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.table import RestrictionTable
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
-from meshpacs.node.reviews.reviews import Reviews
 from meshpacs.node.s3.service import S3Service
 from meshpacs.node.search.finder import Finder, ask_everyone, locate_study
 from meshpacs.node.search.text_indexing import TextIndexing
 from meshpacs.node.service import NodeService
 from meshpacs.node.sharing.browser_relay import ViewerLinks
-from meshpacs.node.sharing.link_rules import LinkRules
+from meshpacs.node.sharing.share_rules import LinkRules
+from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.storage_commitment import CommitmentCheck, CommitmentStore
 from meshpacs.node.study_state.losses import LostStudies, still_lost
 from meshpacs.node.study_state.states import StudyStates
-from meshpacs.node.teaching.finding import Finding
-from meshpacs.node.teaching.publishing import Publishing
-from meshpacs.node.worklist.performed_steps import PerformedSteps
+from meshpacs.node.worklist.mpps_store import PerformedSteps
 from meshpacs.node.worklist.work_items import WorkItems
 from meshpacs.transcoding.worker_pool import DecoderPool, Transcoder
 
@@ -272,7 +272,7 @@ class _Decisions:
         services, gate, audit = base.services, base.gate, base.audit
         self.handovers = Handovers(context, membership, exchange, audit)
         context.archive.set_successors(context.node, self.handovers.successors)
-        self.hidden = HiddenCopies(context, exchange, base.manifests, ownership, gate)
+        self.hidden = RestrictedCopies(context, exchange, base.manifests, ownership, gate)
         self.erased = ErasedCopies(
             context, exchange, services, base.fetcher, ownership, self.hidden, gate
         )
@@ -396,7 +396,7 @@ class _Features:
             ),
             collections=self._collections,
             datasets=Datasets(self._collections),
-            cases=Finding(self._collections, retrievals),
+            cases=CaseSearch(self._collections, retrievals),
             publishing=Publishing(self._collections, base.reviews),
             attachments=Attachments(
                 finder,

@@ -20,11 +20,11 @@ import msgspec
 import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
-from meshpacs.disk import DiskFull
-from meshpacs.errors import Damaged, MeshError, Unavailable
-from meshpacs.ids import SECOND, Digest, Micros
-from meshpacs.instances import InstanceReference
-from meshpacs.limits import (
+from meshpacs.common.disk import DiskFull
+from meshpacs.common.errors import Damaged, MeshError, Unavailable
+from meshpacs.common.ids import SECOND, Digest, Micros
+from meshpacs.common.instances import InstanceReference
+from meshpacs.common.limits import (
     LEAF_BYTES,
     MAX_CLOSED_COMMITMENTS,
     MAX_OPEN_COMMITMENT_INSTANCES,

@@ -4,8 +4,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Self
 
-from meshpacs.addresses import is_ae_title
-from meshpacs.limits import MAX_DELIVERY_UIDS, MAX_UID_CHARACTERS
+from meshpacs.common.addresses import is_ae_title
+from meshpacs.common.limits import MAX_DELIVERY_UIDS, MAX_UID_CHARACTERS
 
 SUCCESS = 0x0000
 CANNOT_PERFORM_SUB_OPERATIONS = 0xA702

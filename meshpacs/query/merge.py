@@ -12,6 +12,8 @@ or of the next one that has a value.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.instances import InstanceEntry, StudyState
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -26,8 +28,6 @@ from meshpacs.dataset.attributes import (
     tag_of,
 )
 from meshpacs.dataset.person_names import fold_name
-from meshpacs.ids import Digest, NodeId
-from meshpacs.instances import InstanceEntry, StudyState
 from meshpacs.query.query import CompletenessReport, Row, Snippet
 
 

@@ -6,8 +6,8 @@ key than that of a row, no further row can belong to the same match.
 
 from collections.abc import Iterable
 
+from meshpacs.common.ids import NodeId
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level, first_text
-from meshpacs.ids import NodeId
 from meshpacs.query.query import Row
 
 

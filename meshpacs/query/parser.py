@@ -10,6 +10,8 @@ import re
 from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_ROWS_PER_HOLDER, MAX_UID_CHARACTERS
 from meshpacs.dataset.attributes import (
     ATTRIBUTES,
     LEVELS,
@@ -25,8 +27,6 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.dates import PARSERS, parse_range
 from meshpacs.dataset.encoding import UNDIVIDED
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_ROWS_PER_HOLDER, MAX_UID_CHARACTERS
 from meshpacs.query.matching import EMPTY
 from meshpacs.query.query import Query, QueryPurpose, Rules, beyond_limits
 

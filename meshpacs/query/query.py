@@ -6,16 +6,16 @@ Section numbers are those of docs/protocol.md.
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, Value
-from meshpacs.errors import LocalFault
-from meshpacs.ids import Micros, NodeId, QueryId
-from meshpacs.instances import StudyState
-from meshpacs.limits import (
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Micros, NodeId, QueryId
+from meshpacs.common.instances import StudyState
+from meshpacs.common.limits import (
     MAX_QUERY_KEYS,
     MAX_ROWS_PER_HOLDER,
     MAX_VALUE_CHARACTERS,
     MAX_VALUES_PER_KEY,
 )
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, Value
 
 OMITTED_IF_NONE = {"omitted_if_none": True}
 """Metadata of a class's last fields, which are encoded only up to the last value (3.4)."""

@@ -14,10 +14,10 @@ from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from functools import cache
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_TEXT_DEPTH, MAX_TEXT_TERMS, MAX_VALUE_CHARACTERS
 from meshpacs.dataset.attributes import NUMBER, Level
 from meshpacs.dataset.words import split_words
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_TEXT_DEPTH, MAX_TEXT_TERMS, MAX_VALUE_CHARACTERS
 from meshpacs.query.query import Query
 
 _TOKEN = re.compile(

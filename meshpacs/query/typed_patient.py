@@ -2,8 +2,8 @@
 
 from datetime import date
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.person_names import GROUPS
-from meshpacs.errors import LocalFault
 from meshpacs.query.typed_search import birth_dates
 
 MOST_CHARACTERS = 64

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from datetime import date
 from itertools import product
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_SEARCH_CHARACTERS
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,
@@ -23,8 +25,6 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.dates import parse_da
 from meshpacs.dataset.person_names import TRANSLITERATED, fold_text, spellings, wild_card
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_SEARCH_CHARACTERS
 from meshpacs.query.order import DESCRIPTION, REFERRER
 from meshpacs.query.query import Query
 

@@ -1,7 +1,7 @@
 """Takes the PDF file out of an encapsulated document."""
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
-from meshpacs.errors import LocalFault
 from meshpacs.transcoding.element_reader import ElementReader
 
 ENCAPSULATED_DOCUMENT, DOCUMENT_LENGTH = 0x00420011, 0x00420015

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum
 
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
 from meshpacs.dataset.encoding import ITEM, ITEM_END, LONG_VRS, SEQUENCE_END, SHORT_VRS, UNDEFINED
 from meshpacs.dataset.header_scanner import (
     ITEM_HEAD,
@@ -19,8 +21,6 @@ from meshpacs.dataset.header_scanner import (
     is_explicit,
 )
 from meshpacs.dataset.uids import EXPLICIT_BIG
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import MAX_SEQUENCE_DEPTH
 
 _EXPLICIT = {order: struct.Struct(f"{order}HH2sH") for order in "<>"}
 _IMPLICIT = {order: struct.Struct(f"{order}HHL") for order in "<>"}

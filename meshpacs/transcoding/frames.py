@@ -11,6 +11,8 @@ from array import array
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_CONVERTED_BYTES, MAX_HEADER_BYTES, MIB
 from meshpacs.dataset.attributes import first_text
 from meshpacs.dataset.byte_stream import FileWindow, Read
 from meshpacs.dataset.encoding import ITEM, SEQUENCE_END, UNDEFINED, element_header, write_element
@@ -22,8 +24,6 @@ from meshpacs.dataset.uids import (
     VIDEOS,
     WAVELETS,
 )
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import MAX_CONVERTED_BYTES, MAX_HEADER_BYTES, MIB
 from meshpacs.transcoding.element_writer import WORDS, in_byte_order, rewrite
 
 EXTENDED_TABLE = 0x7FE00001

@@ -9,6 +9,8 @@ import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from meshpacs.common.errors import LocalFault, Reason, Refused
+from meshpacs.common.limits import MAX_HEADER_BYTES
 from meshpacs.dataset.attributes import (
     CHARACTER_SET,
     ISSUER_OF_PATIENT_ID,
@@ -19,8 +21,6 @@ from meshpacs.dataset.character_sets import charset
 from meshpacs.dataset.encoding import character_set_terms, write_element
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_BIG, EXPLICIT_LITTLE, IMPLICIT_LITTLE
-from meshpacs.errors import LocalFault, Reason, Refused
-from meshpacs.limits import MAX_HEADER_BYTES
 from meshpacs.transcoding.element_reader import ElementReader, Kind
 
 INSTITUTION, BIRTH_DATE, SEX = 0x0008_0080, 0x0010_0030, 0x0010_0040

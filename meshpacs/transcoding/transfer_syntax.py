@@ -25,6 +25,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.dataset.encoding import UNDEFINED, element_header, write_element
 from meshpacs.dataset.uids import (
     DECODABLE_SYNTAXES,
@@ -34,8 +36,6 @@ from meshpacs.dataset.uids import (
     UNCOMPRESSED_SYNTAXES,
     syntax_keyword,
 )
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import MAX_CONVERTED_BYTES
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
 from meshpacs.transcoding.element_writer import NewElement, rewrite, vr_of
 from meshpacs.transcoding.frames import samples_of

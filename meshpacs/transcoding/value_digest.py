@@ -7,10 +7,10 @@ lengths, padding, the order of elements, and offset tables of compressed pixels.
 from collections.abc import Iterator, Mapping
 from hashlib import sha256
 
+from meshpacs.common.errors import Refused
 from meshpacs.dataset.encoding import CHARACTER_SET_VRS, DIVIDED, UNDIVIDED
 from meshpacs.dataset.header_scanner import ITEM_HEAD
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, UNCOMPRESSED_SYNTAXES
-from meshpacs.errors import Refused
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
 from meshpacs.transcoding.element_writer import in_byte_order, vr_of
 from meshpacs.transcoding.transfer_syntax import PIXEL_DATA, inflate

@@ -22,15 +22,15 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from meshpacs.dataset.character_sets import ESCAPES
-from meshpacs.errors import Refused
-from meshpacs.limits import (
+from meshpacs.common.errors import Refused
+from meshpacs.common.limits import (
     DECODE_TIMEOUT_S,
     DECODER_EXTRA_BYTES,
     DECODER_IDLE_S,
     DECODER_PIXEL_COPIES,
     MAX_DECODER_ERROR_BYTES,
 )
+from meshpacs.dataset.character_sets import ESCAPES
 from meshpacs.transcoding.jobs import Decoding, FrameDecoding, Job, Photo
 from meshpacs.transcoding.transfer_syntax import (
     MODULES,

@@ -18,16 +18,10 @@ from typing import TypeVar
 import msgspec
 import trio
 
-from meshpacs.dataset.uids import (
-    DECODABLE_SYNTAXES,
-    EXPLICIT_LITTLE,
-    UNCOMPRESSED_SYNTAXES,
-    syntax_keyword,
-)
-from meshpacs.errors import LocalFault, MeshError, Unavailable
-from meshpacs.ids import Digest
-from meshpacs.instances import InstanceEntry
-from meshpacs.limits import (
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import (
     DECODE_TIMEOUT_S,
     MAX_CONVERSIONS,
     MAX_CONVERTED_BYTES,
@@ -35,6 +29,12 @@ from meshpacs.limits import (
     MAX_DECODER_ERROR_BYTES,
     MAX_DECODERS,
     UNCOUNTED_CONVERSION_BYTES,
+)
+from meshpacs.dataset.uids import (
+    DECODABLE_SYNTAXES,
+    EXPLICIT_LITTLE,
+    UNCOMPRESSED_SYNTAXES,
+    syntax_keyword,
 )
 from meshpacs.transcoding.jobs import LENGTH, Decoding, FrameDecoding, Photo, Rendering
 from meshpacs.transcoding.transfer_syntax import can_render, convert, installed

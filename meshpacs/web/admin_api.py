@@ -17,6 +17,11 @@ from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 from starlette.types import ASGIApp, Message
 
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.ids import SECOND
+from meshpacs.common.instances import InstanceReference
+from meshpacs.common.limits import MAX_COMMITMENT_INSTANCES, MAX_ROWS_PER_HOLDER, MAX_TTL
 from meshpacs.dataset.attributes import Level
 from meshpacs.dicom.association_driver import SILENCE_S
 from meshpacs.dicom.scp.modality_worklist import Worklist
@@ -24,38 +29,32 @@ from meshpacs.dicom.scp.study_sender import send_studies
 from meshpacs.dicom.scp.worklist_day import day_json
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests, request_commitment
 from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.fetch_results import FetchDone
-from meshpacs.ids import SECOND
-from meshpacs.instances import InstanceReference
-from meshpacs.limits import MAX_COMMITMENT_INSTANCES, MAX_ROWS_PER_HOLDER, MAX_TTL
 from meshpacs.node.audit import routes as audit
 from meshpacs.node.backup import routes as backup
-from meshpacs.node.collections import routes as collections
 from meshpacs.node.core.routes import Body, Parameters, Routes, SendEvents, absolute_path
 from meshpacs.node.core.routes import Route as FeatureRoute
 from meshpacs.node.core.view_json import Json, to_json
 from meshpacs.node.corrections import routes as corrections
-from meshpacs.node.datasets import routes as datasets
 from meshpacs.node.erasure import routes as erasure
 from meshpacs.node.export import routes as export
 from meshpacs.node.health import routes as health
 from meshpacs.node.incoming.receiver import DISCARD_S, TemporaryFile
 from meshpacs.node.membership import routes as membership
 from meshpacs.node.migration import routes as migration
-from meshpacs.node.monitoring import routes as monitoring
 from meshpacs.node.ownership import routes as ownership
 from meshpacs.node.patients import routes as patients
 from meshpacs.node.rejections import routes as rejections
 from meshpacs.node.repair import routes as repair
 from meshpacs.node.replication import routes as replication
+from meshpacs.node.research.collections import routes as collections
+from meshpacs.node.research.datasets import routes as datasets
+from meshpacs.node.research.reviews import routes as reviews
+from meshpacs.node.research.teaching import routes as teaching
 from meshpacs.node.restrictions import routes as restrictions
-from meshpacs.node.reviews import routes as reviews
 from meshpacs.node.s3 import routes as s3
 from meshpacs.node.search import routes as search
 from meshpacs.node.search.study_search import find_text
 from meshpacs.node.service import NodeService
-from meshpacs.node.teaching import routes as teaching
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Ball, Everyone, Query
@@ -158,7 +157,6 @@ FEATURES: tuple[Routes[NodeService], ...] = (
     health.ROUTES,
     membership.ROUTES,
     migration.ROUTES,
-    monitoring.ROUTES,
     ownership.ROUTES,
     patients.ROUTES,
     rejections.ROUTES,

@@ -9,9 +9,9 @@ from starlette.datastructures import Headers
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from meshpacs.acting_user import ActingUser, act_for
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_HTTP_BODY_BYTES
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_HTTP_BODY_BYTES
 
 BODY_S = 15.0
 """Seconds in which a request's body must arrive."""

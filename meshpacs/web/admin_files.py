@@ -8,11 +8,11 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, StreamingResponse
 from starlette.types import ASGIApp
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.routes import Body, SendEvents
 from meshpacs.node.core.view_json import to_json
-from meshpacs.node.datasets.routes import StudyBody
 from meshpacs.node.export.packing import Write, add_file, tar_stream
+from meshpacs.node.research.datasets.routes import StudyBody
 from meshpacs.node.service import NodeService
 from meshpacs.web.admin_json import EventStream, FileStream, read_json
 from meshpacs.web.page.attach import read_attachment

@@ -11,11 +11,11 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.types import Receive, Scope, Send
 
+from meshpacs.common.errors import LocalFault, MeshError, only_fault
+from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.ids import NodeId
 from meshpacs.dataset.dicom_json import readable
 from meshpacs.dicom.protocol.storage_commitment import CommitmentReport
-from meshpacs.errors import LocalFault, MeshError, only_fault
-from meshpacs.fetch_results import FetchDone
-from meshpacs.ids import NodeId
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json, counts_json, member_json, to_json
 from meshpacs.node.export.packing import Write

@@ -9,8 +9,8 @@ from starlette.datastructures import Headers
 from starlette.requests import cookie_parser
 from starlette.types import Scope
 
-from meshpacs.acting_user import ActingUser, act_for
-from meshpacs.ids import NodeId
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.ids import NodeId
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.proxy import PUBLIC_URL
 from meshpacs.web.sessions import Session, Sessions

@@ -15,7 +15,7 @@ import trio
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from meshpacs.addresses import is_loopback
+from meshpacs.common.addresses import is_loopback
 
 if sys.version_info >= (3, 14):
     from compression import zstd

@@ -7,8 +7,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from meshpacs.disk import no_file_handles
-from meshpacs.errors import Damaged, LocalFault, MeshError, PeerFault
+from meshpacs.common.disk import no_file_handles
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, PeerFault
 
 log = structlog.get_logger()
 

@@ -6,10 +6,10 @@ import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from meshpacs.addresses import is_loopback, parse_address, write_address
+from meshpacs.common.addresses import is_loopback, parse_address, write_address
+from meshpacs.common.errors import LocalFault
 from meshpacs.dicom.tls_key_store import create_credentials, read_credentials
 from meshpacs.dicom.x509_certificates import hosts_of
-from meshpacs.errors import LocalFault
 from meshpacs.node.core.config import WEB_LISTEN, Config
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home

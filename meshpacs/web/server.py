@@ -29,15 +29,15 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from meshpacs.addresses import is_loopback, parse_address, write_address
-from meshpacs.connection_limits import (
+from meshpacs.common.addresses import is_loopback, parse_address, write_address
+from meshpacs.common.connection_limits import (
     ConnectionLimiter,
     LimitedConnection,
     admin_connection_limiter,
     peer_address,
 )
-from meshpacs.errors import LocalFault
-from meshpacs.limits import ADMIN_TOKEN_TIMEOUT_S
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
 from meshpacs.web.admin_authentication import ON_TOKEN
 
 log = structlog.get_logger()

@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from meshpacs.limits import MAX_KEPT_VALUES, MAX_SESSIONS
+from meshpacs.common.limits import MAX_KEPT_VALUES, MAX_SESSIONS
 
 IDLE_S = 15 * 60.0
 """A session ends after this time without a request."""

@@ -7,8 +7,8 @@ from functools import partial
 
 import trio
 
-from meshpacs.addresses import parse_address
-from meshpacs.errors import LocalFault
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.config import DICOM_LISTEN, HTTP_LISTEN, MESH_LISTEN, WEB_LISTEN
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home

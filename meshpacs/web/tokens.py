@@ -11,10 +11,10 @@ from pathlib import Path
 
 import msgspec
 
-from meshpacs.disk import locked
-from meshpacs.errors import LocalFault
-from meshpacs.json_file import read_json_file, write_json_file
-from meshpacs.limits import MAX_NAME_CHARACTERS, MAX_TOKENS
+from meshpacs.common.disk import locked
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_TOKENS
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.web.watched_file import WatchedFile
 

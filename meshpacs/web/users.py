@@ -15,10 +15,10 @@ import msgspec
 from nacl.exceptions import InvalidkeyError
 from nacl.pwhash import argon2id
 
-from meshpacs.disk import locked
-from meshpacs.errors import LocalFault
-from meshpacs.json_file import read_json_file, write_json_file
-from meshpacs.limits import MAX_NAME_CHARACTERS, MAX_PASSWORD_CHARACTERS, MAX_USERS
+from meshpacs.common.disk import locked
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_PASSWORD_CHARACTERS, MAX_USERS
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.web.watched_file import WatchedFile
 

@@ -15,7 +15,7 @@ from pathlib import Path, PurePosixPath
 
 import msgspec
 
-from meshpacs.disk import (
+from meshpacs.common.disk import (
     disk_fault,
     disk_faults,
     make_folder,
@@ -23,8 +23,8 @@ from meshpacs.disk import (
     replace_file,
     write_durably,
 )
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_VIEWER_BYTES, MAX_VIEWER_FILES
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_VIEWER_BYTES, MAX_VIEWER_FILES
 
 TRIED: Mapping[str, str] = {
     "3.13.2": "WZdxmpmG7rqFgW9ZJLcbgr3XCtLi1KDNPoMaeY5PPe6j4G4fjEjjkycZM6C6Zk2F87BKxFfpq+jd5xXZB9E8"

@@ -6,7 +6,7 @@ from typing import Generic, TypeVar
 
 import structlog
 
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 
 log = structlog.get_logger()
 

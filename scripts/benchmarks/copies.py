@@ -1,6 +1,6 @@
 """The upkeep of copies in a mesh of 20 members: processor time, disk, and bytes an hour.
 
-One node has a `CopyBook` with its own studies, each with a copy at another member, and as many
+One node has a `LeaseTable` with its own studies, each with a copy at another member, and as many
 copies for others. Times are processor time. Bytes are those of the encoded messages of a day.
 
 In a *decision round* the node notes that a member is gone or has returned, and chooses who gets the
@@ -27,23 +27,23 @@ from benchmarks.measurement import (
     settle_system,
     under,
 )
-from meshpacs.ids import Digest, NodeId
+from meshpacs.common.ids import Digest, NodeId
 from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import (
     AskSpace,
+    LeasedStudy,
     Message,
     Noted,
     OfferAnswer,
     OfferAnswers,
     OfferCopies,
-    PromisedStudy,
     Promises,
     Proofs,
     ProveCopies,
     Space,
 )
 from meshpacs.mesh.replication import exchange
-from meshpacs.mesh.replication.copy_book import PROMISE_S, CopyBook
+from meshpacs.mesh.replication.lease_table import LEASE_S, LeaseTable
 from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.mesh.replication.presence import ALWAYS
 from meshpacs.node.replication.database import CopyStore
@@ -75,17 +75,17 @@ def bench(context: BenchmarkContext) -> list[Figure]:
     with context.temporary_folder("copies") as folder:
         file = folder / "copies.sqlite"
         con = sqlite3.connect(file, isolation_level=None)
-        book, holder = CopyBook(con, NORTH, 2), _book(SOUTH)
+        table, holder = LeaseTable(con, NORTH, 2), _table(SOUTH)
         con.execute("BEGIN")
-        _fill(book, holder, count)
+        _fill(table, holder, count)
         con.execute("COMMIT")
         until_s, digests = holder.renew(NORTH, NOW_S)
         works: dict[str, Callable[[], object]] = {
-            "renew the leases with a member": lambda: book.renew(SOUTH, NOW_S),
-            "compare those of a member": lambda: book.differences(SOUTH, until_s, digests, NOW_S),
-            "note that a member is gone": lambda: book.set_gone([SOUTH]),
-            "find 256 studies that lack copies": lambda: book.owed(256),
-            "note that it has returned": lambda: book.set_gone([]),
+            "renew the leases with a member": lambda: table.renew(SOUTH, NOW_S),
+            "compare those of a member": lambda: table.differences(SOUTH, until_s, digests, NOW_S),
+            "note that a member is gone": lambda: table.set_gone([SOUTH]),
+            "find 256 studies that lack copies": lambda: table.owed(256),
+            "note that it has returned": lambda: table.set_gone([]),
         }
         times: dict[str, list[float]] = {name: [] for name in works}
         for _ in range(context.rounds):
@@ -95,7 +95,7 @@ def bench(context: BenchmarkContext) -> list[Figure]:
                 work()
                 con.execute("COMMIT")
                 times[name].append((process_time() - began_s) * 1000)
-        hourly = _bytes_a_day(holder, book, count) / 24 / 1e6
+        hourly = _bytes_a_day(holder, table, count) / 24 / 1e6
         con.close()
         disk = file.stat().st_size / (2 * count)
         with get_context("spawn").Pool(1) as fresh_process:
@@ -123,7 +123,7 @@ def _decide(file: Path, rounds: int) -> tuple[tuple[float, ...], tuple[float, ..
 
         def note(gone: list[NodeId]) -> bool:
             began_s = thread_time()
-            more = store.book.set_gone(gone, COUNTED_AT_ONCE)
+            more = store.table.set_gone(gone, COUNTED_AT_ONCE)
             longest[-1] = max(longest[-1], (thread_time() - began_s) * 1000)
             return more
 
@@ -194,29 +194,29 @@ def _wait_copied(node: NodeProcess, instances: int) -> None:
         sleep(0.5)
 
 
-def _book(node: NodeId) -> CopyBook:
-    return CopyBook(sqlite3.connect(":memory:", isolation_level=None), node, 2)
+def _table(node: NodeId) -> LeaseTable:
+    return LeaseTable(sqlite3.connect(":memory:", isolation_level=None), node, 2)
 
 
-def _study(origin: int, number: int) -> PromisedStudy:
+def _study(origin: int, number: int) -> LeasedStudy:
     root = Digest(hashlib.sha256(b"%d %d" % (origin, number)).digest())
     uid = f"1.2.826.0.1.3680043.8.498.{int.from_bytes(root[:14], 'big')}"
-    return PromisedStudy(uid, MEMBERS[origin], root, 300, 100_000_000)
+    return LeasedStudy(uid, MEMBERS[origin], root, 300, 100_000_000)
 
 
-def _fill(book: CopyBook, holder: CopyBook, count: int) -> None:
+def _fill(table: LeaseTable, holder: LeaseTable, count: int) -> None:
     """Let North and the others have studies, and South the copies that North has given it."""
     for number in range(count):
         other = 1 + number % (len(MEMBERS) - 1)
         own = _study(0, number)
-        book.hold_own(own, NOW_S)
-        book.record(MEMBERS[other], NOW_S + PROMISE_S, [(own, (NORTH,))], NOW_S)
+        table.hold_own(own, NOW_S)
+        table.record(MEMBERS[other], NOW_S + LEASE_S, [(own, (NORTH,))], NOW_S)
         if MEMBERS[other] == SOUTH:
             holder.hold_copy(own, [NORTH], NOW_S)
-        book.hold_copy(_study(other, number), [MEMBERS[other]], NOW_S)
+        table.hold_copy(_study(other, number), [MEMBERS[other]], NOW_S)
 
 
-def _bytes_a_day(holder: CopyBook, book: CopyBook, count: int) -> float:
+def _bytes_a_day(holder: LeaseTable, table: LeaseTable, count: int) -> float:
     """Bytes that a node sends and receives: it asks all others, and all others ask it."""
     others = len(MEMBERS) - 1
     study = _study(0, 0)
@@ -231,18 +231,18 @@ def _bytes_a_day(holder: CopyBook, book: CopyBook, count: int) -> float:
         Proofs((bytes(32),) * 1000),
     )
     contact = LINK_BYTES + _size(AskSpace(), Space(1 << 40, 1 << 39))
-    renewal = _size(*_renewal(holder, book))
+    renewal = _size(*_renewal(holder, table))
     one_way = others * (24 * contact + renewal) + NEW_STUDIES * offer + count / 7 * proofs / 1000
     return 2 * one_way
 
 
-def _renewal(holder: CopyBook, book: CopyBook) -> Iterator[Message]:
-    steps = exchange.renew_promises(holder, NORTH, NOW_S)
+def _renewal(holder: LeaseTable, table: LeaseTable) -> Iterator[Message]:
+    steps = exchange.renew_leases(holder, NORTH, NOW_S)
     request = next(steps)
     try:
         while True:
             yield request
-            answer = exchange.answer(book, SOUTH, request, NOW_S)
+            answer = exchange.answer(table, SOUTH, request, NOW_S)
             yield answer
             request = steps.send(answer)
     except StopIteration:

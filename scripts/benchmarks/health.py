@@ -12,19 +12,19 @@ import trio
 
 from benchmarks.measurement import BenchmarkContext, Figure, Stopwatch
 from meshpacs.archive.archive import ROW_MOST
-from meshpacs.ids import SECOND, Digest, NodeId
-from meshpacs.json_file import write_json_file
+from meshpacs.common.ids import SECOND, Digest, NodeId
+from meshpacs.common.json_file import write_json_file
+from meshpacs.common.patient_id import PatientId
 from meshpacs.mesh.engine_driver import wall_us
-from meshpacs.mesh.notes.study_notes import Act
-from meshpacs.mesh.protocol.messages import PromisedStudy
-from meshpacs.mesh.replication.copy_book import PROMISE_S
+from meshpacs.mesh.protocol.messages import LeasedStudy
+from meshpacs.mesh.replication.lease_table import LEASE_S
+from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_identity, read_stored_identity
-from meshpacs.node.notes.store import NoteStore
 from meshpacs.node.replication.archive_watcher import POSITION
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.restrictions.table import Restricted, RestrictedPatient
-from meshpacs.patient_id import PatientId
+from meshpacs.node.signed_notes.store import NoteStore
 from testbed.images import Study, stock
 from testbed.nodes import NodeProcess, ending, found_and_join
 
@@ -69,10 +69,10 @@ async def _fill(homes: list[Home], count: int, decided: int) -> None:
     def lease(_con: sqlite3.Connection) -> None:
         for number in range(count):
             other = others[number % len(others)]
-            store.book.hold_own(study := _promised(number, own), now_s)
-            store.book.record(other, now_s + PROMISE_S, [(study, (own,))], now_s)
-            store.book.hold_copy(_promised(count + number, other), [other], now_s)
-        store.book.set_gone(others)
+            store.table.hold_own(study := _leased(number, own), now_s)
+            store.table.record(other, now_s + LEASE_S, [(study, (own,))], now_s)
+            store.table.hold_copy(_leased(count + number, other), [other], now_s)
+        store.table.set_gone(others)
         store.keep_fact(POSITION, (ROW_MOST, ROW_MOST))
 
     await store.do(lease)
@@ -88,5 +88,5 @@ async def _fill(homes: list[Home], count: int, decided: int) -> None:
     home.backups.write_text(json.dumps({"/backup": wall_us()}), encoding="utf-8")
 
 
-def _promised(number: int, origin: NodeId) -> PromisedStudy:
-    return PromisedStudy(Study(number).uid, origin, Digest(number.to_bytes(32)), 1, 100_000_000)
+def _leased(number: int, origin: NodeId) -> LeasedStudy:
+    return LeasedStudy(Study(number).uid, origin, Digest(number.to_bytes(32)), 1, 100_000_000)

@@ -18,7 +18,7 @@ from benchmarks.measurement import (
 from benchmarks.web import FILES, Server, add_token
 from meshpacs.archive.s3.downloads import REQUESTS
 from meshpacs.archive.s3.home_files import S3Files
-from meshpacs.limits import GIB
+from meshpacs.common.limits import GIB
 from meshpacs.node.core.home import Home
 from testbed.dicom_clients import NODELAY, store
 from testbed.images import Study, write_slices

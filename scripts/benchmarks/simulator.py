@@ -26,7 +26,7 @@ from benchmarks.measurement import (
     ratio,
     under,
 )
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curves
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.statistics.intervals import Estimate
 
 DEGREE = 8

@@ -11,6 +11,7 @@ from pathlib import Path
 from time import perf_counter, time_ns
 from types import MappingProxyType
 
+from meshpacs.common.limits import MAX_PDU_BYTES
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, STUDY_INSTANCE_UID, Level
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, IMPLICIT_LITTLE, STUDY_ROOT_FIND
 from meshpacs.dicom.protocol.identifiers import write_request_identifier
@@ -34,7 +35,6 @@ from meshpacs.dicom.protocol.pdu import (
 )
 from meshpacs.dicom.protocol.pdu_reader import PduReader
 from meshpacs.dicom.protocol.statuses import SUCCESS, is_pending
-from meshpacs.limits import MAX_PDU_BYTES
 from testbed.nodes import Broken, free_ports, wait_listening
 
 STUDY_DATE, MODALITIES, ACCESSION, COUNT = 0x0008_0020, 0x0008_0061, 0x0008_0050, 0x0020_1208

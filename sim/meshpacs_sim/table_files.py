@@ -15,8 +15,8 @@ from io import BufferedReader
 from pathlib import Path
 from typing import cast
 
-from meshpacs.errors import LocalFault
-from meshpacs.text_files import text_lines
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.text_files import text_lines
 
 MAX_TITLE_ROWS = 50
 """Most rows above the names of the columns."""

@@ -16,9 +16,9 @@ from meshpacs.archive.files.disk_space import DiskSpace
 from meshpacs.archive.index.database import IndexTransaction, NewManifest
 from meshpacs.archive.index.writer import StoreOutcome
 from meshpacs.archive.recovery import RepairReport
+from meshpacs.common.disk import DiskFull
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.dataset.attributes import Level
-from meshpacs.disk import DiskFull
-from meshpacs.errors import LocalFault, Unavailable
 from meshpacs.query.query import Query
 from tests.dataset.small_files import blobs, instance, take
 

@@ -12,9 +12,9 @@ from meshpacs.archive import disk_monitor as module
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.disk_monitor import SLOW_US, DiskMonitor, DiskState
 from meshpacs.archive.executor import READS, ArchiveExecutor
-from meshpacs.disk import DiskFull, DiskReadOnly, DiskReserveReached
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.problems import Health
+from meshpacs.common.disk import DiskFull, DiskReadOnly, DiskReserveReached
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.problems import Health
 
 
 @pytest.fixture

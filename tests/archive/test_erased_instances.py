@@ -9,9 +9,9 @@ from meshpacs.archive.contents import Contents
 from meshpacs.archive.erased_instances import HiddenStudies
 from meshpacs.archive.index.writer import StoreOutcome
 from meshpacs.archive.recovery import RepairReport
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.instances import Content
 from meshpacs.dataset.attributes import Level
-from meshpacs.errors import Unavailable
-from meshpacs.instances import Content
 from meshpacs.query.query import Query
 from tests.dataset.small_files import blobs, instance, take
 

@@ -11,7 +11,7 @@ import trio.testing
 from meshpacs.archive import executor as executor_module
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.executor import READS, STORE_THREADS, WRITES, ArchiveExecutor
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from tests.mesh.fakes import ANNA, BERT
 from tests.node.whole_nodes import ALL_STUDIES
 

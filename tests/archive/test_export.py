@@ -9,12 +9,12 @@ import pytest
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.export import _has_content, export_study
-from meshpacs.errors import LocalFault, Unavailable
-from meshpacs.ids import Digest
-from meshpacs.instances import InstanceEntry, _file_name
-from meshpacs.mesh.transfer.selection import Selection
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import InstanceEntry, _file_name
+from meshpacs.mesh.fetching.selection import Selection
 from tests.dataset.small_files import take
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 
 FILES = [instance(number, size=3000) for number in range(3)]
 

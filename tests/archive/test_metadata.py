@@ -9,7 +9,7 @@ import pytest
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.metadata import read_lines
-from meshpacs.errors import Refused
+from meshpacs.common.errors import Refused
 from meshpacs.transcoding.transfer_syntax import deflate
 from tests.archive.versions.test_active_version import send
 from tests.dataset.small_files import DEFLATED, blobs, dataset, instance, part10, take

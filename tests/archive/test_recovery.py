@@ -17,14 +17,14 @@ from meshpacs.archive.export import export_study
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.database import Index
 from meshpacs.archive.index.writer import StoreOutcome, WrittenInstance
-from meshpacs.archive.ingest.instance_writer import Storage
 from meshpacs.archive.recovery import RepairReport
+from meshpacs.archive.writers.instance_writer import Storage
+from meshpacs.common.disk import DiskFull, DiskReadOnly, IndexBusy, IndexDamaged, disk_fault
+from meshpacs.common.errors import Damaged, LocalFault, Unavailable
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.dataset.attributes import Level
-from meshpacs.disk import DiskFull, DiskReadOnly, IndexBusy, IndexDamaged, disk_fault
-from meshpacs.errors import Damaged, LocalFault, Unavailable
-from meshpacs.limits import LEAF_BYTES
 from meshpacs.query.query import Query
-from tests.archive.ingest.test_staging import LARGE, begin, fetch
+from tests.archive.writers.test_staging import LARGE, begin, fetch
 from tests.dataset.small_files import blobs, dataset, instance, store, stored_file, take
 
 STUDY = "1.2.3.1"

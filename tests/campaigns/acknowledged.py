@@ -10,9 +10,9 @@ from pathlib import Path
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
+from meshpacs.common.errors import Damaged, MeshError
+from meshpacs.common.instances import LeafDigests, leaf_count
 from meshpacs.dataset.part10 import read_file_meta
-from meshpacs.errors import Damaged, MeshError
-from meshpacs.instances import LeafDigests, leaf_count
 from meshpacs.node.core.config_file import parse_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity

@@ -12,8 +12,8 @@ from pathlib import Path
 from time import monotonic, sleep
 from typing import Self
 
-from meshpacs.addresses import parse_address
-from meshpacs.errors import MeshError
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.errors import MeshError
 from testbed.nodes import Broken, NodeProcess, NotHere, mesh, wait_complete
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome
 from tests.campaigns.growth import take_sample

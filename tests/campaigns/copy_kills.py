@@ -19,7 +19,7 @@ from pathlib import Path
 from time import monotonic, sleep, time
 
 from meshpacs.archive.archive import Archive
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from testbed.nodes import NodeProcess, ending, found_and_join, up_all, wait_complete

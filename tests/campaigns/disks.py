@@ -22,7 +22,7 @@ from pathlib import Path
 from statistics import median
 from time import monotonic, sleep
 
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from testbed.nodes import Broken, NodeProcess, ending, found_and_join, wait_complete
 from tests.campaigns.acknowledged import StudyFiles, identify
 from tests.campaigns.campaign import (

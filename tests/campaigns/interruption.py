@@ -12,7 +12,7 @@ from threading import Event, Thread
 from time import monotonic, sleep
 from typing import Generic, TypeVar
 
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from testbed.nodes import Broken, Json, NodeProcess
 from tests.campaigns.acknowledged import Acknowledged
 from tests.campaigns.campaign import Outcome

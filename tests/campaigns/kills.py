@@ -18,7 +18,7 @@ from statistics import median
 from time import monotonic, sleep
 
 from meshpacs.archive.archive import INDEX_FILE, Archive
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from testbed.images import stock

@@ -14,7 +14,7 @@ from pathlib import Path
 from time import monotonic, sleep
 
 from meshpacs.archive.archive import Archive
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from testbed.nodes import Broken, found_and_join, up_all, wait_complete
 from tests.campaigns.acknowledged import Roots, StudyFiles, write_study
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome

@@ -11,8 +11,8 @@ from pydicom import dcmread
 from pynetdicom import AE
 
 from meshpacs.archive.s3.home_files import S3Files
-from meshpacs.errors import MeshError
-from meshpacs.limits import GIB
+from meshpacs.common.errors import MeshError
+from meshpacs.common.limits import GIB
 from testbed.images import Study, slices
 from testbed.nodes import NodeProcess, single_node
 from testbed.seaweedfs import ENVIRONMENT, SeaweedFS, seaweedfs

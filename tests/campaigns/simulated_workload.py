@@ -13,7 +13,7 @@ from pathlib import Path
 from time import monotonic, sleep, time
 from typing import NamedTuple
 
-from meshpacs.ids import SECOND
+from meshpacs.common.ids import SECOND
 from testbed.images import Study, write_slices
 from testbed.nodes import Broken, NodeProcess, NotHere, ending, found_and_join, up_all
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome
@@ -92,7 +92,7 @@ def simulate(rounds: Sequence[Sequence[Step]], folder: Path) -> tuple[Result, li
     assert isinstance(clinics, ClinicMesh)
     clinics.advance(arrivals[-1].when + ROUND_S * SECOND)
     leased = [
-        {each for each in holders if clinics.clinics[each].book.held([str(study)])}
+        {each for each in holders if clinics.clinics[each].table.held([str(study)])}
         for study, holders in clinics.holders.items()
     ]
     cached = [clinics.holders[study] - some for study, some in enumerate(leased)]

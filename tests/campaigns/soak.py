@@ -15,7 +15,7 @@ from pathlib import Path
 from threading import Event, Lock
 from time import monotonic
 
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from testbed.images import Study, data_set, slices, stock_all
 from testbed.nodes import Broken, Json, NodeProcess, NotHere, mesh, wait_complete
 from tests.campaigns.campaign import Campaign, CampaignContext, Expected, Outcome, check_log

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from meshpacs.archive.archive import Archive
-from meshpacs.archive.importing.file_import import Import
-from meshpacs.errors import Unavailable
+from meshpacs.archive.file_import.importer import Import
+from meshpacs.common.errors import Unavailable
 from tests.campaigns import kills
 from tests.campaigns.acknowledged import Acknowledged, write_study
 from tests.campaigns.campaign import CampaignContext, Outcome

@@ -15,9 +15,9 @@ import pytest
 from benchmarks.measurement import memory_folder
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
-from meshpacs.archive.importing.file_import import Import
-from meshpacs.archive.importing.views import ImportStatus
-from meshpacs.archive.ingest.staging import ReceivedLeaf
+from meshpacs.archive.file_import.importer import Import
+from meshpacs.archive.file_import.views import ImportStatus
+from meshpacs.archive.writers.staging import ReceivedLeaf
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import found

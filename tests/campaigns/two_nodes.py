@@ -10,11 +10,11 @@ from time import monotonic, sleep
 
 import trio
 
+from meshpacs.common.errors import MeshError
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dicom.protocol.messages import StoreRequest
 from meshpacs.dicom.protocol.statuses import SUCCESS
 from meshpacs.dicom.scu.requestor import AssociationProposal, open_association
-from meshpacs.errors import MeshError
 from testbed.images import CT, data_set
 from testbed.nodes import Broken, Json, NodeProcess, local_addresses
 from tests.campaigns.acknowledged import Acknowledged, StudyFiles, write_study

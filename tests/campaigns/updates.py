@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from threading import Event
 from time import monotonic, sleep
 
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from meshpacs.node.core.home import Home
 from testbed.nodes import NotHere, ending, up_all, wait_complete
 from tests.campaigns.acknowledged import Acknowledged, StudyFiles, write_study

@@ -26,14 +26,15 @@ PASSWORD = "a long password for Wine"
 THEIRS, OURS, SHARED = Study(1), Study(2), Study(3)
 
 CORE_TESTS = (
-    "tests/test_disk.py", "tests/test_shell.py", "tests/windows", "tests/dataset", "tests/query",
-    "tests/dicom/protocol", "tests/archive/test_deletion.py",
+    "tests/common/test_disk.py", "tests/common/test_quoting.py", "tests/windows",
+    "tests/dataset", "tests/query", "tests/dicom/protocol", "tests/archive/test_deletion.py",
     "tests/archive/test_erased_instances.py",
 )  # fmt: skip
 
 HOLD_OPEN = "import sys, time; f = open(sys.argv[1]); print(flush=True); time.sleep(2)"
 MAKE_PRIVATE = (
-    "import pathlib, sys, meshpacs.disk; meshpacs.disk.keep_private(pathlib.Path(sys.argv[1]))"
+    "import pathlib, sys; from meshpacs.common.disk import keep_private; "
+    "keep_private(pathlib.Path(sys.argv[1]))"
 )
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from meshpacs.cli import client as client_module
 from meshpacs.cli.client import Client, NodeNotRunning
-from meshpacs.errors import LocalFault, Unavailable
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.node.core.home import Home
 from tests.cli.served_node import Served, create_home, served
 from tests.node.fake_node_service import FakeNodeService

@@ -6,14 +6,14 @@ from hashlib import sha256
 
 import pytest
 
-from meshpacs.errors import Unavailable
-from meshpacs.node.collections.documents import OfferedStudy
-from meshpacs.node.datasets import folder as files
-from meshpacs.node.datasets.lists import united
-from meshpacs.patient_id import PatientId
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.patient_id import PatientId
+from meshpacs.node.research.collections.documents import OfferedStudy
+from meshpacs.node.research.datasets import folder as files
+from meshpacs.node.research.datasets.lists import united
 from tests.cli.installed_program import meshpacs
-from tests.node.collections.lab import ct, research, store
-from tests.node.datasets.laboratory import commands, released, segmentation, stow
+from tests.node.research.collections.lab import ct, research, store
+from tests.node.research.datasets.laboratory import commands, released, segmentation, stow
 from tests.web.page.browser import Browser
 
 

@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from meshpacs.archive.disk_monitor import DiskState
-from meshpacs.archive.importing.views import ImportSummary
-from meshpacs.fetch_results import FetchDone
+from meshpacs.archive.file_import.views import ImportSummary
+from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.problems import Problem
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.corrections.views import (
@@ -56,8 +58,6 @@ from meshpacs.node.study_state.views import (
     ReceiptView,
     StudyStateView,
 )
-from meshpacs.patient_id import PatientId
-from meshpacs.problems import Problem
 from meshpacs.query.query import MemberAnswer, Status
 
 PAGE = (Path(__file__).parents[2] / "docs" / "admin-api.md").read_text(encoding="utf-8")

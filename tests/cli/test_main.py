@@ -18,8 +18,8 @@ from meshpacs.cli.client import Client
 from meshpacs.cli.commands.dicom.group import dicom
 from meshpacs.cli.main import FAILED, INTERRUPTED, declared_commands, run
 from meshpacs.cli.output import clock, duration, milliseconds, plural, safe, size
+from meshpacs.common.errors import LocalFault
 from meshpacs.daemon import notify_systemd
-from meshpacs.errors import LocalFault
 from tests.cli.served_node import create_home
 
 COMMANDS = [each.name for each in declared_commands()]

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from meshpacs.cli.received_files import receive_medium
-from meshpacs.errors import LocalFault, Unavailable
+from meshpacs.common.errors import LocalFault, Unavailable
 
 FILES = {"DICOM/ST000001/SE000001/IM000001": b"image", "DICOMDIR": b"directory"}
 WHOLE = FILES | {"result.json": b'{"instances": 1}'}

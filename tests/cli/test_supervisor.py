@@ -11,7 +11,7 @@ import trio
 
 from meshpacs.cli import supervisor
 from meshpacs.cli.supervisor import RotatingLog, supervise
-from meshpacs.limits import OLD_LOG_FILES
+from meshpacs.common.limits import OLD_LOG_FILES
 from meshpacs.node.core.home import Home
 from testbed.nodes import single_node
 from tests.waiting import until

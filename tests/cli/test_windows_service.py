@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshpacs.cli import windows_service
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 from meshpacs.windows import sddl
 from meshpacs.windows.service_state import ServiceState, State

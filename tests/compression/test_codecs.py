@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.compression.codecs import Codec, Undecodable, compress, decompress, zstd
-from meshpacs.limits import LEAF_BYTES
 from tests.compression.pixels import chunks, pixels
 
 SIZE = 1000

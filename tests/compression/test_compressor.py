@@ -12,20 +12,20 @@ from typing import Any
 import pytest
 import trio
 
+from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.compression import compressor as module
 from meshpacs.compression.codecs import Codec, Undecodable, zstd
 from meshpacs.compression.compressor import ZSTD_CODECS, Codecs, Compressor
 from meshpacs.compression.speed import Speed
-from meshpacs.errors import PeerFault, Unavailable
-from meshpacs.limits import LEAF_BYTES
+from meshpacs.mesh.fetching import bulk_server
+from meshpacs.mesh.fetching.bulk_client import BulkClient
 from meshpacs.mesh.protocol.codec import decode
 from meshpacs.mesh.protocol.messages import Chunk, CompressedChunk, WantChunks
-from meshpacs.mesh.transfer import bulk_server
-from meshpacs.mesh.transfer.bulk_client import BulkClient
 from meshpacs.mesh.transport.link import Link
 from tests.compression.pixels import pixels
-from tests.mesh.transfer.fetch_nodes import FetchNode, fetch_nodes, instance
-from tests.mesh.transfer.memory_link import SampleSource, pipe
+from tests.mesh.fetching.fetch_nodes import FetchNode, fetch_nodes, instance
+from tests.mesh.fetching.memory_link import SampleSource, pipe
 
 ALL = (*ZSTD_CODECS, Codec.JPEG_LS)
 SLOW, GIGABIT = 250_000, 118_000_000
@@ -136,7 +136,7 @@ async def test_a_bad_compressed_chunk_counts_against_its_sender_and_is_asked_els
         anna.take(image(1), image(2))
         await bert.fetch()
         use(Hostile(), anna)
-        monkeypatch.setattr("meshpacs.mesh.transfer.fetch.WINDOW_BYTES", 1)  # a chunk from each
+        monkeypatch.setattr("meshpacs.mesh.fetching.fetch.WINDOW_BYTES", 1)  # a chunk from each
         done = await carl.fetch()
         assert done.from_members == {bert.node: 2}
         assert {node for node, _ in carl.blamed} == {anna.node}

@@ -10,11 +10,11 @@ from pathlib import Path
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.index.writer import StoreResult
-from meshpacs.archive.ingest.instance_writer import AnnouncedInstance
+from meshpacs.archive.writers.instance_writer import AnnouncedInstance
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import Content
 from meshpacs.dataset.attributes import attribute_by_keyword
 from meshpacs.dataset.part10 import make_file_meta
-from meshpacs.ids import Digest
-from meshpacs.instances import Content
 from meshpacs.transcoding.element_writer import rewrite
 
 CT = "1.2.840.10008.5.1.4.1.1.2"

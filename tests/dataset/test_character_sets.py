@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meshpacs.common.limits import MAX_ATTRIBUTE_BYTES
 from meshpacs.dataset.attributes import PATIENT_NAME, Record
 from meshpacs.dataset.character_sets import (
     CODECS,
@@ -18,7 +19,6 @@ from meshpacs.dataset.character_sets import (
     encode_text,
 )
 from meshpacs.dataset.encoding import write_data_set
-from meshpacs.limits import MAX_ATTRIBUTE_BYTES
 from tests.dataset.small_files import corpus
 
 JAPANESE = ("", "ISO 2022 IR 87")

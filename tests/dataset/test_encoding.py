@@ -2,10 +2,10 @@
 
 import pytest
 
+from meshpacs.common.limits import MAX_VALUE_CHARACTERS
 from meshpacs.dataset.attributes import Value
 from meshpacs.dataset.character_sets import charset
 from meshpacs.dataset.encoding import texts, write_element
-from meshpacs.limits import MAX_VALUE_CHARACTERS
 
 LATIN = charset(("ISO_IR 100",), "latin_1")
 

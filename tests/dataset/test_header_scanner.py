@@ -16,19 +16,19 @@ from pydicom.filebase import DicomBytesIO
 from pydicom.filewriter import write_dataset
 
 from meshpacs.archive.index.instance_header import WANTED, header_of, scan
-from meshpacs.dataset.attributes import SOP_INSTANCE_UID, Record, Value
-from meshpacs.dataset.byte_stream import FileWindow
-from meshpacs.dataset.encoding import PADDING
-from meshpacs.dataset.header_scanner import Scanner, Wanted
-from meshpacs.dataset.part10 import read_file_meta
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import (
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import (
     MAX_ATTRIBUTE_BYTES,
     MAX_HEADER_BYTES,
     MAX_SEQUENCE_DEPTH,
     MAX_VALUE_CHARACTERS,
     MAX_VALUES_PER_KEY,
 )
+from meshpacs.dataset.attributes import SOP_INSTANCE_UID, Record, Value
+from meshpacs.dataset.byte_stream import FileWindow
+from meshpacs.dataset.encoding import PADDING
+from meshpacs.dataset.header_scanner import Scanner, Wanted
+from meshpacs.dataset.part10 import read_file_meta
 from tests.dataset.small_files import (
     BIG,
     DEFLATED,

@@ -2,9 +2,9 @@
 
 import pytest
 
+from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import EXPLICIT_BIG, EXPLICIT_LITTLE, IMPLICIT_LITTLE
-from meshpacs.errors import Reason, Refused
 
 FILE = bytes(128) + b"DICM"
 

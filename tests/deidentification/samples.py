@@ -6,10 +6,10 @@ import pydicom
 from pydicom import uid
 from pydicom.dataset import Dataset, FileMetaDataset
 
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.deidentification.instance import clean, inspect
 from meshpacs.deidentification.jobs import Cleaning, Inspection
-from meshpacs.patient_id import PatientId
 from meshpacs.transcoding.transfer_syntax import check_size
 
 KEY = bytes(range(32))

@@ -12,12 +12,12 @@ import pytest
 from pydicom import uid
 from pydicom.data import get_testdata_file
 
+from meshpacs.common.errors import Refused
+from meshpacs.common.patient_id import PatientId
 from meshpacs.deidentification.free_text import WordFilter
 from meshpacs.deidentification.jobs import Why
 from meshpacs.deidentification.ocr import masks_for
 from meshpacs.deidentification.pseudonyms import Pseudonyms
-from meshpacs.errors import Refused
-from meshpacs.patient_id import PatientId
 from tests.deidentification.samples import (
     KEY,
     PATIENT,

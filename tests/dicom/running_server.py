@@ -11,7 +11,7 @@ from typing import ClassVar
 import pytest
 import trio
 
-from meshpacs.addresses import parse_address
+from meshpacs.common.addresses import parse_address
 from meshpacs.dataset.uids import (
     EXPLICIT_LITTLE,
     IMPLICIT_LITTLE,

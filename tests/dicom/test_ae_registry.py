@@ -10,6 +10,7 @@ import structlog.testing
 import trio
 import trio.testing
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.uids import Service
 from meshpacs.dicom import access_control, ae_registry
 from meshpacs.dicom.access_control import AccessControl
@@ -29,7 +30,6 @@ from meshpacs.dicom.protocol.pdu import (
     ProposedContext,
     UserInformation,
 )
-from meshpacs.errors import LocalFault
 from tests.dicom.running_server import FakeAeRegistry
 
 CT = RemoteAe("CT1", "192.0.2.7", services=("echo", "store"))

@@ -8,6 +8,7 @@ import structlog
 import trio
 import trio.testing
 
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom import server as server_module
 from meshpacs.dicom.ae_registry import RemoteAe
@@ -39,7 +40,6 @@ from meshpacs.dicom.protocol.pdu import (
 from meshpacs.dicom.protocol.pdu_reader import PduReader
 from meshpacs.dicom.scp.accepted_association import NO_ROOM, NOT_STORED
 from meshpacs.dicom.scu.requestor import AssociationProposal, Requestor, open_association
-from meshpacs.errors import LocalFault, Unavailable
 from tests.dicom.running_server import (
     CT,
     MR,
@@ -277,7 +277,7 @@ async def test_this_host_itself_may_use_all_associations(
 async def test_a_connection_without_an_association_is_closed_for_a_newer_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("meshpacs.connection_limits.MAX_UNIDENTIFIED_DICOM_CALLERS", 2)
+    monkeypatch.setattr("meshpacs.common.connection_limits.MAX_UNIDENTIFIED_DICOM_CALLERS", 2)
     async with (
         running_server(FakeNodeService()) as server,
         server.associate() as known,

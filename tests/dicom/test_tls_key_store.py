@@ -14,6 +14,7 @@ import trio
 import trio.testing
 from cryptography.hazmat.primitives import serialization
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dicom import tls_key_store as tls_credentials
 from meshpacs.dicom import x509_certificates as certificates
 from meshpacs.dicom.ae_registry import RemoteAe
@@ -35,7 +36,6 @@ from meshpacs.dicom.x509_certificates import (
     read_certificates,
     subject_of,
 )
-from meshpacs.errors import LocalFault
 from meshpacs.node.core.home import Home
 from tests.dicom.tls_files import TlsFiles, credentials_of, make_tls_files
 

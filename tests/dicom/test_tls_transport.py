@@ -17,6 +17,7 @@ import structlog.testing
 import trio
 import trio.testing
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.protocol.pdu import AssociateRequest, ProposedContext, UserInformation, encode
 from meshpacs.dicom.scu import requestor as requestor_module
@@ -29,7 +30,6 @@ from meshpacs.dicom.scu.requestor import (
 )
 from meshpacs.dicom.tls_key_store import CIPHERS, CredentialsWatcher, trusted_file
 from meshpacs.dicom.tls_transport import CHUNK_BYTES, MAX_UNSENT_BYTES, TlsTransport
-from meshpacs.errors import Unavailable
 from meshpacs.node.core.home import Home
 from tests.dicom.running_server import (
     PLAIN,
@@ -40,7 +40,7 @@ from tests.dicom.running_server import (
 )
 from tests.dicom.test_server import echo, store
 from tests.dicom.tls_files import HOST, KeyFiles, TlsFiles, credentials_of, make_tls_files
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.fake_node_service import FakeNodeService
 from tests.waiting import until
 

@@ -7,7 +7,7 @@ import sys
 
 import atheris
 
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 
 with atheris.instrument_imports(include=["meshpacs"]):
     from tests.fuzz.targets import READERS

@@ -18,13 +18,13 @@ from random import Random
 from tempfile import mkdtemp
 
 from meshpacs.archive.archive import INDEX_FILE, Archive
-from meshpacs.archive.importing.file_import import Import
-from meshpacs.archive.importing.views import ImportStatus
+from meshpacs.archive.file_import.importer import Import
+from meshpacs.archive.file_import.views import ImportStatus
+from meshpacs.common.errors import Refused
 from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.encoding import LONG_VRS, SHORT_VRS
 from meshpacs.dataset.part10 import make_file_meta, read_file_meta
 from meshpacs.dataset.uids import DEFLATED, EXPLICIT_BIG, EXPLICIT_LITTLE
-from meshpacs.errors import Refused
 from meshpacs.query.query import Query
 from tests.fuzz.mutations import scramble
 from tests.fuzz.samples import ENTRY, SampleNode, element

@@ -6,8 +6,8 @@ from typing import assert_never
 
 import msgpack
 
-from meshpacs.errors import MeshError, PeerFault
-from meshpacs.ids import MILLISECOND, SECOND, Micros, NodeId
+from meshpacs.common.errors import MeshError, PeerFault
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros, NodeId
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.membership.founder_chains import ENTRY_CONTEXT
 from meshpacs.mesh.membership.gossip import RosterGossip

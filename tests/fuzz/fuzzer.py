@@ -32,7 +32,7 @@ from typing import Any
 import structlog
 import trio
 
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome
 from tests.fuzz.dicom_files import DicomFiles
 from tests.fuzz.engine_target import EngineTarget

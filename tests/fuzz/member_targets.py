@@ -10,8 +10,11 @@ from random import Random
 import trio
 import trio.testing
 
-from meshpacs.errors import MeshError, PeerFault
-from meshpacs.limits import MAX_CONTROL_FRAME_BYTES, MAX_FRAME_BYTES
+from meshpacs.common.errors import MeshError, PeerFault
+from meshpacs.common.limits import MAX_CONTROL_FRAME_BYTES, MAX_FRAME_BYTES
+from meshpacs.mesh.fetching.bulk_client import BulkClient
+from meshpacs.mesh.fetching.bulk_server import BulkServer
+from meshpacs.mesh.fetching.fetch_plan import FetchPlan
 from meshpacs.mesh.membership.authentication import (
     JOIN_OPENING,
     MEMBER_OPENING,
@@ -38,9 +41,6 @@ from meshpacs.mesh.protocol.messages import (
     WantManifests,
     Welcome,
 )
-from meshpacs.mesh.transfer.bulk_client import BulkClient
-from meshpacs.mesh.transfer.bulk_server import BulkServer
-from meshpacs.mesh.transfer.fetch_plan import FetchPlan
 from meshpacs.mesh.transport.encrypted_stream import EncryptedStream
 from meshpacs.mesh.transport.handshake import answer, joiner_handshake, member_handshake
 from meshpacs.mesh.transport.join import admit_joiner, answer_join_request, request_to_join
@@ -64,7 +64,7 @@ from tests.fuzz.samples import (
     signed_manifest,
 )
 from tests.fuzz.targets import Target
-from tests.mesh.transfer.fetch_nodes import member_sources
+from tests.mesh.fetching.fetch_nodes import member_sources
 
 Side = Callable[[trio.abc.Stream], Awaitable[object]]
 
@@ -488,7 +488,7 @@ class TransferResponses(LinkTarget):
         return responses
 
     async def run(self) -> None:
-        """Fetch one instance, with the steps of `mesh/transfer/fetch.py`."""
+        """Fetch one instance, with the steps of `mesh/fetching/fetch.py`."""
         self.input = b"".join(map(frame, self._responses()))
         member = self.mesh.member.node
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgpack
 
-from meshpacs.limits import MAX_FRAME_BYTES
+from meshpacs.common.limits import MAX_FRAME_BYTES
 
 LENGTHS = (0, 1, 2, 3, 7, 8, 15, 16, 17, 127, 128, 255, 256, 4095, 65_535, 65_536, 2**24)
 NUMBERS = (

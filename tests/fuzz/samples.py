@@ -9,14 +9,24 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from meshpacs.addresses import IceServer
 from meshpacs.archive.archive import Archive
-from meshpacs.archive.ingest.instance_writer import AnnouncedInstance
+from meshpacs.archive.writers.instance_writer import AnnouncedInstance
+from meshpacs.common.addresses import IceServer
+from meshpacs.common.ids import SECOND, Digest, MeshId, NodeId, QueryId
+from meshpacs.common.instances import InstanceEntry, StudyState, content_root, leaf
+from meshpacs.common.members import Role
 from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.encoding import LONG_VRS
-from meshpacs.ids import SECOND, Digest, MeshId, NodeId, QueryId
-from meshpacs.instances import InstanceEntry, StudyState, content_root, leaf
-from meshpacs.members import Role
+from meshpacs.mesh.fetching.manifest import (
+    MANIFEST_CONTEXT,
+    SignedManifest,
+    draft,
+    read_body,
+    read_signed,
+    write_body,
+    write_signed,
+)
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.membership.authentication import (
     JOIN_CONTEXT,
     Authenticator,
@@ -43,14 +53,6 @@ from meshpacs.mesh.membership.invite import Invite, make_invite, read_invite, wr
 from meshpacs.mesh.membership.keys import FounderKey, Identity, SignedBody, read_chain, sign
 from meshpacs.mesh.membership.node_record import HOURS_BYTES, read_record, write_record
 from meshpacs.mesh.membership.roster import Roster
-from meshpacs.mesh.notes.note_sync import NoteBook, answer
-from meshpacs.mesh.notes.study_notes import (
-    Act,
-    SignedNote,
-    StudyNote,
-    read_note,
-    write_note,
-)
 from meshpacs.mesh.protocol.answers import Answer, AskBody, Done, Piece, Rows
 from meshpacs.mesh.protocol.answers import read as read_piece
 from meshpacs.mesh.protocol.codec import encode, pack, unpack
@@ -97,6 +99,7 @@ from meshpacs.mesh.protocol.messages import (
     Hello,
     HiddenPart,
     Knock,
+    LeasedStudy,
     Leaves,
     LinkPurpose,
     Manifests,
@@ -115,7 +118,6 @@ from meshpacs.mesh.protocol.messages import (
     Popular,
     PopularStudy,
     Prefetch,
-    PromisedStudy,
     Promises,
     Proofs,
     ProveCopies,
@@ -146,16 +148,14 @@ from meshpacs.mesh.protocol.messages import (
     WantRows,
     Welcome,
 )
-from meshpacs.mesh.transfer.manifest import (
-    MANIFEST_CONTEXT,
-    SignedManifest,
-    draft,
-    read_body,
-    read_signed,
-    write_body,
-    write_signed,
+from meshpacs.mesh.signed_notes.note_sync import NoteTable, answer
+from meshpacs.mesh.signed_notes.study_notes import (
+    Act,
+    SignedNote,
+    StudyNote,
+    read_note,
+    write_note,
 )
-from meshpacs.mesh.transfer.manifest_store import ManifestStore
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult
 from meshpacs.query.query import Query, Row, Rules
 
@@ -296,13 +296,13 @@ class NotesInMemory:
         roster = mesh.roster()
         self._mesh, self._founders = mesh.mesh, roster.state.founders
         self._crypto = RosterCrypto(mesh.node, roster)
-        self._book = NoteBook(sqlite3.connect(":memory:"))
+        self._table = NoteTable(sqlite3.connect(":memory:"))
 
     def read(self, packed: bytes) -> SignedNote | None:
         return read_note(packed, self._mesh, self._founders, self._crypto.ever_signed)
 
     async def answer(self, message: Message) -> Message:
-        return answer(self._book, self.read, message, NOW_S)[0]
+        return answer(self._table, self.read, message, NOW_S)[0]
 
     async def catch_up(self) -> None:
         pass
@@ -450,7 +450,7 @@ def messages(mesh: SampleMesh) -> list[Message]:
     """At least one message of each type."""
     items, member = mesh.items, mesh.member.node
     body = pack(ask_body(mesh, QUERIES[0]))
-    promised = PromisedStudy(STUDY, member, ROOT, 1, len(CONTENT))
+    promised = LeasedStudy(STUDY, member, ROOT, 1, len(CONTENT))
     return [
         Hello(int(LinkPurpose.CONTROL), 5, "1.0"),
         Ask(1, 0, 1, 5_000, body, bytes(64)),

@@ -13,12 +13,12 @@ from itertools import count
 from random import Random
 
 from meshpacs.archive.index.instance_header import scan
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import Digest, NodeId
 from meshpacs.dataset.character_sets import charset
 from meshpacs.dataset.encoding import texts
 from meshpacs.dataset.part10 import make_file_meta, read_file_meta
 from meshpacs.dataset.uids import DEFLATED, EXPLICIT_BIG, EXPLICIT_LITTLE, IMPLICIT_LITTLE
-from meshpacs.errors import MeshError
-from meshpacs.ids import Digest, NodeId
 from meshpacs.mesh.membership.authentication import MEMBER_OPENING, Authenticator, prologue
 from meshpacs.mesh.membership.founder_chains import ENTRY_CONTEXT
 from meshpacs.mesh.membership.grants import ADMIT_CONTEXT

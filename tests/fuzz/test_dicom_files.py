@@ -26,7 +26,7 @@ def test_an_import_that_ends_early_is_a_finding(node, monkeypatch):
     def broken(*_, **__):
         raise LookupError("planted")
 
-    monkeypatch.setattr("meshpacs.archive.ingest.instance_writer.scan", broken)
+    monkeypatch.setattr("meshpacs.archive.writers.instance_writer.scan", broken)
     report = Report()
     run_block(node, "files", SEED, 0, 20, report)
     assert "LookupError" in report.findings[0].what

@@ -6,7 +6,7 @@ import sys
 import pytest
 import trio
 
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from tests.campaigns.campaign import CampaignContext, Outcome
 from tests.fuzz import fuzzer, member_targets, targets
 from tests.fuzz.engine_target import EngineTarget

@@ -15,12 +15,12 @@ from tempfile import TemporaryDirectory
 
 import msgpack
 
-from meshpacs.archive.importing.media_reader import Media, UnreadableSource
+from meshpacs.archive.file_import.media_reader import Media, UnreadableSource
 from meshpacs.archive.index.instance_header import scan
+from meshpacs.common.errors import MeshError
+from meshpacs.common.limits import MAX_ATTRIBUTE_BYTES, MAX_CONTROL_FRAME_BYTES, MAX_FRAME_BYTES
 from meshpacs.dataset.character_sets import charset
 from meshpacs.dataset.uids import DEFLATED, EXPLICIT_LITTLE
-from meshpacs.errors import MeshError
-from meshpacs.limits import MAX_ATTRIBUTE_BYTES, MAX_CONTROL_FRAME_BYTES, MAX_FRAME_BYTES
 from meshpacs.mesh.protocol.codec import decode
 from meshpacs.mesh.transport.frames import FrameReader
 from tests.fuzz.mutations import nested_lists

@@ -11,9 +11,9 @@ from pydicom.uid import UID
 from pynetdicom import AE, evt
 from pynetdicom.pdu import P_DATA_TF
 
+from meshpacs.common.instances import InstanceReference
 from meshpacs.dataset.uids import STORAGE_COMMITMENT
 from meshpacs.dicom.protocol.storage_commitment import PUSH_MODEL_INSTANCE
-from meshpacs.instances import InstanceReference
 from tests.interop.peer import REPORT_LIMIT_S
 
 

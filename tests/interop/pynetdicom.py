@@ -13,7 +13,7 @@ from pydicom.uid import generate_uid
 from pynetdicom import AE, evt
 from pynetdicom.presentation import build_role
 
-from meshpacs import instances
+from meshpacs.common import instances
 from tests.interop.commitment_scu import Modality
 from tests.interop.peer import (
     Address,

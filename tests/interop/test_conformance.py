@@ -16,7 +16,7 @@ from pydicom.encaps import encapsulate
 from pydicom.uid import CTImageStorage, ExplicitVRLittleEndian, ImplicitVRLittleEndian
 from pynetdicom import AE, build_context, build_role, evt
 
-from meshpacs.addresses import parse_address
+from meshpacs.common.addresses import parse_address
 from meshpacs.dataset.uids import PATIENT_ROOT_FIND, STUDY_ROOT_FIND, STUDY_ROOT_GET
 from meshpacs.dicom.protocol import statuses
 from meshpacs.node.core.home import Home

@@ -6,7 +6,7 @@ import pytest
 
 from tests.cli.installed_program import ANYWHERE, meshpacs, up
 from tests.interop.orthanc_or_skip import orthanc_or_skip
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.no_coverage, pytest.mark.timeout(120)]
 

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from meshpacs.errors import Reason, Refused
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_PARSED_VALUES, MAX_SEQUENCE_DEPTH, MAX_STORED_METADATA_BYTES
 from meshpacs.json_xml.bounds import check_json
 from meshpacs.json_xml.xml_reader import read_xml
-from meshpacs.limits import MAX_PARSED_VALUES, MAX_SEQUENCE_DEPTH, MAX_STORED_METADATA_BYTES
 
 
 def nested_json(depth):

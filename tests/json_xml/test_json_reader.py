@@ -2,9 +2,9 @@
 
 import pytest
 
-from meshpacs.errors import Reason, Refused
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
 from meshpacs.json_xml.json_reader import Json, read_json
-from meshpacs.limits import MAX_SEQUENCE_DEPTH
 
 
 def nested(depth: int) -> Json:

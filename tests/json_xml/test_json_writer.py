@@ -12,10 +12,10 @@ from pydicom.data import get_testdata_file
 from pydicom.filebase import DicomBytesIO
 from pydicom.filewriter import write_dataset
 
+from meshpacs.common.errors import Refused
 from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.dataset.encoding import UNDEFINED, write_element
 from meshpacs.dataset.uids import EXPLICIT_BIG, EXPLICIT_LITTLE, IMPLICIT_LITTLE
-from meshpacs.errors import Refused
 from meshpacs.json_xml import json_writer
 from meshpacs.json_xml.json_writer import BULK_BYTES, RepeatedElements, find_bulk_value, write_json
 from meshpacs.transcoding.transfer_syntax import deflate

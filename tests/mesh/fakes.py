@@ -5,10 +5,10 @@ from dataclasses import dataclass, field
 
 import trio
 
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import Micros, NodeId, QueryId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.compression.speed import Speed
-from meshpacs.errors import MeshError
-from meshpacs.ids import Micros, NodeId, QueryId
-from meshpacs.instances import InstanceEntry
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Ping, Pong
 from meshpacs.mesh.transport.link import Count, LinkMeter

@@ -8,9 +8,9 @@ import structlog.testing
 import trio
 import trio.testing
 
+from meshpacs.common.errors import Damaged, LocalFault, Unavailable
+from meshpacs.common.ids import NodeId
 from meshpacs.dataset.attributes import Level
-from meshpacs.errors import Damaged, LocalFault, Unavailable
-from meshpacs.ids import NodeId
 from meshpacs.mesh.engine_driver import Clock, EngineDriver
 from meshpacs.mesh.pending_query import PendingQuery
 from meshpacs.mesh.protocol.effects import (

@@ -6,9 +6,9 @@ import pytest
 import trio
 import trio.testing
 
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.instances import InstanceEntry, StudyState
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
-from meshpacs.ids import Digest, NodeId
-from meshpacs.instances import InstanceEntry, StudyState
 from meshpacs.mesh import pending_query
 from meshpacs.mesh.pending_query import PendingQuery, merge_answers
 from meshpacs.query.query import CompletenessReport, MemberAnswer, Query, Row, Rules, Status

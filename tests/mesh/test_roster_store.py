@@ -13,10 +13,10 @@ import pytest
 import trio
 import trio.testing
 
-from meshpacs import disk
-from meshpacs.disk import write_durably
-from meshpacs.errors import Damaged, LocalFault
-from meshpacs.ids import NodeId
+from meshpacs.common import disk
+from meshpacs.common.disk import write_durably
+from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh import roster_store
 from meshpacs.mesh.membership.roster import Roster
 from meshpacs.mesh.protocol.messages import RosterItems

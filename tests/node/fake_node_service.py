@@ -12,12 +12,12 @@ from typing import Self
 
 import trio
 
-from meshpacs.archive.importing.views import ImportOutcome, ImportStatus, ImportSummary
-from meshpacs.errors import Damaged, LocalFault
-from meshpacs.fetch_results import FetchDone, FetchEvent, FetchProgress
-from meshpacs.ids import Micros, NodeId
-from meshpacs.instances import InstanceEntry, InstanceReference
-from meshpacs.limits import LEAF_BYTES
+from meshpacs.archive.file_import.views import ImportOutcome, ImportStatus, ImportSummary
+from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.fetch_results import FetchDone, FetchEvent, FetchProgress
+from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.instances import InstanceEntry, InstanceReference
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.member_requests import AuditRequests
 from meshpacs.node.backup.partial_restore import Backups, RestoredImages
@@ -40,7 +40,7 @@ from meshpacs.node.membership.retirement import Departures
 from meshpacs.node.membership.views import AwayView, DepartureView, MemberView
 from meshpacs.node.outgoing.data_set import Piece, data_set_of, in_memory, needs_padding
 from meshpacs.node.patients.identity import Patients
-from meshpacs.node.patients.links import PatientLinks
+from meshpacs.node.patients.linked_patients import PatientLinks
 from meshpacs.node.prefetch.prefetcher import Prefetcher
 from meshpacs.node.repair.lost_studies import OwnStudies, OwnStudiesView
 from meshpacs.node.replication.popular import PopularStudies

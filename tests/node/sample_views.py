@@ -2,10 +2,11 @@
 
 from pathlib import Path
 
+from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.ids import Digest, MeshId, NodeId, QueryId
+from meshpacs.common.members import Role
+from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.attributes import Record
-from meshpacs.fetch_results import FetchDone
-from meshpacs.ids import Digest, MeshId, NodeId, QueryId
-from meshpacs.members import Role
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.audit.views import (
     AccessCheckView,
@@ -45,7 +46,6 @@ from meshpacs.node.study_state.views import (
     ReceiptView,
     StudyStateView,
 )
-from meshpacs.problems import Health, Problem
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import CompletenessReport, MemberAnswer, Status
 

@@ -7,8 +7,8 @@ import pytest
 import trio
 import trio.testing
 
-from meshpacs.errors import PeerFault, Unavailable
-from meshpacs.limits import MAX_DELIVERY_INSTANCES, MAX_FAILED_PER_MESSAGE
+from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.limits import MAX_DELIVERY_INSTANCES, MAX_FAILED_PER_MESSAGE
 from meshpacs.mesh.protocol.messages import (
     Deliver,
     Delivered,
@@ -30,7 +30,7 @@ from meshpacs.node.delivery import (
 )
 from meshpacs.node.outgoing.gate import LocalUser, sending_to
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
-from tests.mesh.transfer.memory_link import End, pipe
+from tests.mesh.fetching.memory_link import End, pipe
 from tests.node.whole_nodes import local_mesh, study
 
 ORDER = DeliveryOrder("CT1", ("1.2",), originator="VIEWER", originator_id=7)

@@ -4,12 +4,12 @@ import inspect
 
 import pytest
 
-from meshpacs.archive.importing.file_import import RunningImport
+from meshpacs.archive.file_import.importer import RunningImport
+from meshpacs.mesh.fetching.fetch_manager import FetchHandle
 from meshpacs.mesh.pending_query import PendingQuery
-from meshpacs.mesh.transfer.fetch_manager import FetchHandle
 from meshpacs.node.incoming.receiver import InstanceReceiver
+from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.node.outgoing.retrievals import Retrievals
-from meshpacs.node.outgoing.retrieve import RetrievedInstances
 from meshpacs.node.search.finder import Finder
 from meshpacs.node.search.match_pages import MatchPages
 from meshpacs.node.service import NodeService

@@ -8,17 +8,17 @@ import pytest
 import trio
 import trio.testing
 
-from meshpacs.archive.importing.views import ImportStatus
+from meshpacs.archive.file_import.views import ImportStatus
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.members import Role
+from meshpacs.common.problems import Health
 from meshpacs.dataset.attributes import Level
-from meshpacs.errors import LocalFault, Unavailable
-from meshpacs.fetch_results import FetchDone
-from meshpacs.members import Role
 from meshpacs.mesh.protocol.messages import LinkPurpose, Ping
 from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.health.views import PeerState, QueryCopyView
 from meshpacs.node.startup import open_node
-from meshpacs.problems import Health
 from meshpacs.query.merge import Progress
 from meshpacs.query.query import Everyone, Query, Status
 from tests.mesh.transport.running_listener import FalseClaim, proxy

@@ -8,10 +8,10 @@ import trio
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.executor import ArchiveExecutor
-from meshpacs.disk import DiskReserveReached
-from meshpacs.errors import Unavailable
-from meshpacs.ids import SECOND
-from meshpacs.instances import InstanceReference
+from meshpacs.common.disk import DiskReserveReached
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.ids import SECOND
+from meshpacs.common.instances import InstanceReference
 from meshpacs.node import storage_commitment as module
 from meshpacs.node.storage_commitment import (
     GIVE_UP_US,
@@ -24,7 +24,7 @@ from meshpacs.node.storage_commitment import (
     RequestNotAccepted,
     retry_at,
 )
-from tests.mesh.transfer.fetch_nodes import CT, STUDY, instance
+from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
 
 
 def test_waits_between_attempts_grow_from_a_minute_to_an_hour_for_a_day():

@@ -9,9 +9,9 @@ from typing import Any
 import trio
 import trio.testing
 
-from meshpacs.archive.importing.views import ImportSummary
+from meshpacs.archive.file_import.views import ImportSummary
+from meshpacs.common.fetch_results import FetchDone
 from meshpacs.dataset.attributes import Level
-from meshpacs.fetch_results import FetchDone
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.context import NodeContext
@@ -25,7 +25,7 @@ from meshpacs.node.startup import open_node
 from meshpacs.query.merge import QueryResult
 from meshpacs.query.query import Query
 from testbed.nodes import free_ports
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 
 ANY_PORT = ("127.0.0.1:0",)
 ALL_STUDIES = Query(Level.STUDY)

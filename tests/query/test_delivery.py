@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.limits import MAX_DELIVERY_UIDS
+from meshpacs.common.limits import MAX_DELIVERY_UIDS
 from meshpacs.query.delivery import MAX_REASONS, DeliveryOrder, SubOperationCounts, is_uid
 
 

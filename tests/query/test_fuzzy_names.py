@@ -2,8 +2,8 @@
 
 import pytest
 
+from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import PATIENT_NAME, Level
-from meshpacs.limits import MAX_VALUES_PER_KEY
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import matches
 from meshpacs.query.parser import parse_query

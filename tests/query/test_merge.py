@@ -4,9 +4,9 @@ from itertools import permutations
 
 import pytest
 
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.instances import InstanceEntry, StudyState, study_root
 from meshpacs.dataset.attributes import Level, Record, Value, attribute_by_keyword
-from meshpacs.ids import Digest, NodeId
-from meshpacs.instances import InstanceEntry, StudyState, study_root
 from meshpacs.query.merge import Match, merge, needs_holdings
 from meshpacs.query.query import Row
 

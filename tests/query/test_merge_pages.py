@@ -4,9 +4,9 @@ import random
 
 import pytest
 
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.instances import StudyState
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
-from meshpacs.ids import Digest, NodeId
-from meshpacs.instances import StudyState
 from meshpacs.query.merge import merge
 from meshpacs.query.merge_pages import PagedRows
 from meshpacs.query.query import Row

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import Level, Record
 from meshpacs.dataset.dicom_json import dicom_json, keyword_of, readable, tag_text
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_VALUES_PER_KEY
 from meshpacs.query.parser import is_key, parse_keys, parse_query
 from meshpacs.query.query import QueryPurpose, Rules
 

@@ -1,7 +1,7 @@
 """Limits of a query."""
 
+from meshpacs.common.limits import MAX_QUERY_KEYS, MAX_VALUE_CHARACTERS, MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import Level, Value
-from meshpacs.limits import MAX_QUERY_KEYS, MAX_VALUE_CHARACTERS, MAX_VALUES_PER_KEY
 from meshpacs.query.query import Query, beyond_limits
 
 

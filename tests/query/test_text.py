@@ -2,8 +2,8 @@
 
 import pytest
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import Level
-from meshpacs.errors import LocalFault
 from meshpacs.query.query import Query
 from meshpacs.query.text import (
     AllOf,

@@ -4,7 +4,7 @@ from datetime import date
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.query.typed_patient import read_birth_date, read_name, read_sex
 
 TODAY = date(2026, 12, 1)

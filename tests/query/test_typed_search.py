@@ -4,8 +4,8 @@ from datetime import date
 
 import pytest
 
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_SEARCH_CHARACTERS
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_SEARCH_CHARACTERS
 from meshpacs.query.matching import Matcher
 from meshpacs.query.query import Rules
 from meshpacs.query.typed_search import birth_dates, read_search

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.table_files import named_rows, number_rows, whole_number
 
 CLEAN = "node,up_us\n0,5\n1,70\n"

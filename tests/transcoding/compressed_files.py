@@ -11,9 +11,9 @@ from pydicom.encaps import encapsulate, encapsulate_extended
 from pydicom.filereader import read_dataset
 from pydicom.filewriter import write_dataset
 
+from meshpacs.common.errors import Refused
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import DECODABLE_SYNTAXES, SYNTAX_KEYWORDS
-from meshpacs.errors import Refused
 
 IMPLICIT = SYNTAX_KEYWORDS["ImplicitVRLittleEndian"]
 

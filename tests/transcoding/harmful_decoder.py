@@ -12,8 +12,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS
-from meshpacs.errors import Reason, Refused
 from meshpacs.transcoding.transfer_syntax import CheckSize, decode
 from meshpacs.transcoding.worker import serve
 

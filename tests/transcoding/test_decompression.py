@@ -9,6 +9,7 @@ from typing import Any
 import pydicom
 import pytest
 
+from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.uids import (
     DECODABLE_SYNTAXES,
     DEFLATED,
@@ -18,7 +19,6 @@ from meshpacs.dataset.uids import (
     SYNTAX_KEYWORDS,
     syntax_keyword,
 )
-from meshpacs.errors import Reason, Refused
 from meshpacs.transcoding import transfer_syntax as conversion
 from meshpacs.transcoding.transfer_syntax import LOSSY_JPEG, decode, installed, is_lossy
 from tests.transcoding import compressed_files

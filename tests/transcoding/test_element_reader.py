@@ -4,8 +4,8 @@ import struct
 
 import pytest
 
+from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
-from meshpacs.errors import Reason, Refused
 from meshpacs.transcoding.element_reader import ElementReader, Kind
 from tests.dataset.small_files import PIXELS, SEQUENCE_END, element, item
 

@@ -16,6 +16,7 @@ from pydicom.filereader import read_dataset, read_sequence
 from pydicom.tag import BaseTag
 
 from meshpacs.archive.archive import Archive
+from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.uids import (
     DEFLATED,
     EXPLICIT_BIG,
@@ -23,7 +24,6 @@ from meshpacs.dataset.uids import (
     IMPLICIT_LITTLE,
     UNCOMPRESSED_SYNTAXES,
 )
-from meshpacs.errors import Reason, Refused
 from meshpacs.transcoding.element_writer import rewrite
 from meshpacs.transcoding.transfer_syntax import convert
 from meshpacs.transcoding.value_digest import value_digests

@@ -12,10 +12,10 @@ from pydicom.data import get_testdata_file
 from pydicom.encaps import encapsulate, encapsulate_extended, generate_frames
 from pydicom.pixels.utils import pack_bits, unpack_bits
 
+from meshpacs.common.errors import Refused
 from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import EXPLICIT_BIG, EXPLICIT_LITTLE, RLE, SYNTAX_KEYWORDS
-from meshpacs.errors import Refused
 from meshpacs.transcoding.frames import FrameIndex
 from tests.dataset.small_files import element, item
 

@@ -11,10 +11,10 @@ from pydicom.uid import (
     ImplicitVRLittleEndian,
 )
 
+from meshpacs.common.errors import LocalFault, Refused
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, first_text
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.part10 import read_file_meta
-from meshpacs.errors import LocalFault, Refused
 from meshpacs.transcoding.patient_issuer import (
     FilePatient,
     checked_issuer,

@@ -14,6 +14,7 @@ from pydicom.filebase import DicomBytesIO
 from pydicom.filereader import read_dataset
 from pydicom.filewriter import write_file_meta_info
 
+from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import (
     DEFLATED,
@@ -22,7 +23,6 @@ from meshpacs.dataset.uids import (
     IMPLICIT_LITTLE,
     UNCOMPRESSED_SYNTAXES,
 )
-from meshpacs.errors import Reason, Refused
 from meshpacs.transcoding import transfer_syntax as conversion
 from meshpacs.transcoding.transfer_syntax import convert
 from tests.transcoding.compressed_files import unparsed

@@ -12,6 +12,9 @@ import pytest
 import trio
 import trio.testing
 
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.instances import InstanceEntry, content_root
+from meshpacs.common.limits import DECODE_TIMEOUT_S, MAX_DECODERS
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import (
     DECODABLE_SYNTAXES,
@@ -19,9 +22,6 @@ from meshpacs.dataset.uids import (
     IMPLICIT_LITTLE,
     SYNTAX_KEYWORDS,
 )
-from meshpacs.errors import LocalFault, MeshError, Unavailable
-from meshpacs.instances import InstanceEntry, content_root
-from meshpacs.limits import DECODE_TIMEOUT_S, MAX_DECODERS
 from meshpacs.transcoding import worker
 from meshpacs.transcoding import worker_pool as transcoder
 from meshpacs.transcoding.transfer_syntax import decode, installed

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.web.callers import Callers
 from meshpacs.web.tokens import TokenFile, TokenRole, add_token
 from meshpacs.web.users import UserFile

@@ -9,12 +9,12 @@ from starlette.types import ASGIApp
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
+from meshpacs.common.errors import Damaged, LocalFault, PeerFault, Unavailable
+from meshpacs.common.instances import InstanceReference
+from meshpacs.common.limits import MAX_HTTP_BODY_BYTES
+from meshpacs.common.members import Role
 from meshpacs.dataset.attributes import Level
 from meshpacs.dicom.protocol.storage_commitment import CommitmentReport
-from meshpacs.errors import Damaged, LocalFault, PeerFault, Unavailable
-from meshpacs.instances import InstanceReference
-from meshpacs.limits import MAX_HTTP_BODY_BYTES
-from meshpacs.members import Role
 from meshpacs.node.health.views import PeerView, StatusView
 from meshpacs.node.storage_commitment import CommitmentResult
 from meshpacs.query.query import Ball, Everyone, Query

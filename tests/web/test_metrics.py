@@ -4,8 +4,8 @@ import re
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.health.views import HealthView
-from meshpacs.problems import Health, Problem
 from meshpacs.web.app import web_app
 from meshpacs.web.metrics import collect
 from meshpacs.web.tokens import TokenRole

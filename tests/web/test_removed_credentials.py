@@ -2,7 +2,7 @@
 
 import shutil
 
-from meshpacs.acting_user import ActingUser, act_for
+from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.dicom.ae_registry import add_ae, remove_ae
 from meshpacs.node.core.pending_changes import pending_changes
 from meshpacs.web.removed_credentials import keep_removed
@@ -10,7 +10,7 @@ from meshpacs.web.tokens import TokenRole, add_token, read_tokens, remove_token
 from meshpacs.web.users import UserRole, add_user, read_users, remove_user
 from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh
-from tests.web.sharing.test_link_state import removals
+from tests.web.sharing.test_share_state import removals
 
 PASSWORD = "four words are enough"
 

@@ -12,9 +12,9 @@ import trio
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from meshpacs.addresses import parse_address
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.errors import LocalFault
 from meshpacs.dicom import x509_certificates as certificates
-from meshpacs.errors import LocalFault
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.server import serve_http
 from tests.node.fake_node_service import FakeNodeService

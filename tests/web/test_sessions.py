@@ -1,6 +1,6 @@
 """Sessions end after idle minutes, and wrong passwords are delayed."""
 
-from meshpacs.limits import MAX_KEPT_VALUES, MAX_SESSIONS
+from meshpacs.common.limits import MAX_KEPT_VALUES, MAX_SESSIONS
 from meshpacs.web.sessions import FREE_ATTEMPTS, IDLE_S, LONGEST_DELAY_S, Sessions, SignInDelays
 
 

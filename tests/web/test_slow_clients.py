@@ -14,10 +14,14 @@ from starlette.responses import FileResponse
 from starlette.types import Receive, Scope, Send
 from structlog.testing import capture_logs
 
-from meshpacs import limits
-from meshpacs.addresses import parse_address
+from meshpacs.common import limits
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.limits import (
+    ADMIN_TOKEN_TIMEOUT_S,
+    MAX_ADMIN_CLIENTS,
+    MAX_UNIDENTIFIED_ADMIN_CLIENTS,
+)
 from meshpacs.daemon import OPEN_FILES
-from meshpacs.limits import ADMIN_TOKEN_TIMEOUT_S, MAX_ADMIN_CLIENTS, MAX_UNIDENTIFIED_ADMIN_CLIENTS
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.admin_authentication import BODY_S
 from meshpacs.web.admin_json import cancel_on_disconnect

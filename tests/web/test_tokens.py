@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from structlog.testing import capture_logs
 
-from meshpacs.errors import Damaged, LocalFault
+from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.web.tokens import TokenFile, TokenRole, add_token, read_tokens, remove_token
 
 
@@ -78,7 +78,7 @@ def test_a_file_that_could_not_be_opened_is_read_again(tmp_path, monkeypatch):
         raise OSError(errno.EMFILE, "Too many open files")
 
     with monkeypatch.context() as patch:
-        patch.setattr("meshpacs.json_file.read_secret", fail)
+        patch.setattr("meshpacs.common.json_file.read_secret", fail)
         assert running.find(text) is None
     assert running.find(text)
 

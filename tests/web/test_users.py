@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.web.users import (
     UserFile,
     UserRole,

@@ -4,7 +4,7 @@ import gzip
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.web import viewer_package
 from meshpacs.web.viewer_package import ViewerFiles, add_viewer, remove_viewer
 from tests.web.viewer_packages import FILES, npm_package

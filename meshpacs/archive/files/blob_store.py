@@ -34,8 +34,8 @@ from typing import BinaryIO, Protocol
 from meshpacs.archive.files.disk_space import DiskSpace, SyncTimes
 from meshpacs.archive.files.image_folders import ImageFolders
 from meshpacs.archive.files.prepared_files import PreparedFiles
-from meshpacs.archive.files.verified_leaves import VerifiedLeaves
-from meshpacs.disk import (
+from meshpacs.archive.files.verified_chunks import VerifiedChunks
+from meshpacs.common.disk import (
     disk_faults,
     keep_private,
     make_folder,
@@ -46,9 +46,9 @@ from meshpacs.disk import (
     sync_folder,
     write_all,
 )
-from meshpacs.ids import Digest
-from meshpacs.limits import MIB
-from meshpacs.mounts import network_type
+from meshpacs.common.ids import Digest
+from meshpacs.common.limits import MIB
+from meshpacs.common.mounts import network_type
 
 SUBFOLDERS = tuple(f"{number:02x}" for number in range(256))
 """A blob's subfolder is the first byte of its digest."""
@@ -123,7 +123,7 @@ class BlobStore:
         self.folder = root = images.root
         self.sync_times = SyncTimes(sync)
         self.space = DiskSpace(folder, keep_free_bytes, root)
-        self.verified = VerifiedLeaves()
+        self.verified = VerifiedChunks()
         self._numbers = count()
         self.arriving = root / "arriving"
         # Windows may refuse to remove one name of a file while the other is being read.

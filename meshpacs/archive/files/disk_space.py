@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Lock
 
-from meshpacs.disk import DiskReserveReached, remove_file
-from meshpacs.limits import MIB, RESERVE_FILE_BYTES
+from meshpacs.common.disk import DiskReserveReached, remove_file
+from meshpacs.common.limits import MIB, RESERVE_FILE_BYTES
 
 START_BYTES = 4 * MIB
 """Free space that a start needs: for boot numbers, the roster and the index's log."""

@@ -26,9 +26,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from meshpacs.archive.files.image_folders import HOME_FILE, ImageFolders
-from meshpacs.disk import disk_fault, disk_faults, remove_file, write_durably
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.mounts import absent_mount, are_apart, network_fault
+from meshpacs.common.disk import disk_fault, disk_faults, remove_file, write_durably
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.mounts import absent_mount, are_apart, network_fault
 
 ID_FILE = "archive.id"
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from meshpacs.mounts import are_apart
+from meshpacs.common.mounts import are_apart
 
 BESIDE_BLOBS = ("fetched", "hidden", "received", "arriving", "staging", "damaged")
 

@@ -25,7 +25,7 @@ from itertools import count
 from pathlib import Path
 from typing import BinaryIO
 
-from meshpacs.disk import FULL, open_private, remove_file
+from meshpacs.common.disk import FULL, open_private, remove_file
 
 PREPARED = 64
 """After so many instances the index flushes. A start may have to read so many."""

@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Any, Generic, TypeVar
 
 from meshpacs.archive.index.sort_keys import add_missing_sort_keys
-from meshpacs.disk import FULL_FLUSH, IndexDamaged, disk_fault
-from meshpacs.errors import LocalFault, MeshError
+from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault
+from meshpacs.common.errors import LocalFault, MeshError
 
 T = TypeVar("T")
 

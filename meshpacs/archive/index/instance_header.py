@@ -8,6 +8,8 @@ from typing import cast
 
 import msgpack
 
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_SCANNED_BYTES
 from meshpacs.dataset.attributes import (
     ATTRIBUTES,
     SERIES_INSTANCE_UID,
@@ -23,8 +25,6 @@ from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read
 from meshpacs.dataset.header_scanner import Scanner, Wanted
 from meshpacs.dataset.part10 import check_uid
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import MAX_SCANNED_BYTES
 
 SOP_CLASS_UID = 0x0008_0016
 MODALITY = 0x0008_0060

@@ -12,6 +12,8 @@ from functools import lru_cache
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.stored_corrections import unpack_correction
 from meshpacs.archive.index.writer import NOT_COMPARABLE
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -20,8 +22,6 @@ from meshpacs.dataset.attributes import (
     first_text,
 )
 from meshpacs.dataset.person_names import fold_name
-from meshpacs.ids import Digest, NodeId
-from meshpacs.patient_id import PatientId
 
 AT_ONCE = 500
 """Patient IDs in one statement: SQLite allows at least 999 parameters."""

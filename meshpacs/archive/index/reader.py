@@ -13,9 +13,9 @@ from datetime import date
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import header_of, unpack
+from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.instances import Content, InstanceEntry, StudyState, study_root
 from meshpacs.dataset.attributes import Record
-from meshpacs.ids import Digest, Micros
-from meshpacs.instances import Content, InstanceEntry, StudyState, study_root
 
 STATES_KEPT = 65_536
 """Study states in the cache; one takes about 300 bytes."""

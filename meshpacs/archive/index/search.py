@@ -23,6 +23,10 @@ from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.reader import StudyStateCache
 from meshpacs.archive.index.sort_keys import sorted_studies
 from meshpacs.archive.index.writer import SEPARATOR
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import StudyState
+from meshpacs.common.limits import MAX_ROWS_PER_HOLDER, MAX_VALUES_PER_KEY, ROWS_PER_PAGE
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -35,10 +39,6 @@ from meshpacs.dataset.attributes import (
     levels_to,
     tag_of,
 )
-from meshpacs.errors import LocalFault
-from meshpacs.ids import NodeId
-from meshpacs.instances import StudyState
-from meshpacs.limits import MAX_ROWS_PER_HOLDER, MAX_VALUES_PER_KEY, ROWS_PER_PAGE
 from meshpacs.query.matching import Matcher, search_level, universal
 from meshpacs.query.order import COLUMNS as SORT_COLUMNS
 from meshpacs.query.order import DESCRIPTION, REFERRER, folding_matcher

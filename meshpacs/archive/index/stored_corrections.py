@@ -16,6 +16,8 @@ from functools import lru_cache
 import msgpack
 
 from meshpacs.archive.index.instance_header import WANTED, Header, header_of, scan
+from meshpacs.common.errors import Refused
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.dataset.attributes import (
     CHARACTER_SET,
     ISSUER_OF_PATIENT_ID,
@@ -29,8 +31,6 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.byte_stream import FileWindow, memory_reader
 from meshpacs.dataset.header_scanner import Scanner
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
-from meshpacs.errors import Refused
-from meshpacs.ids import SECOND, Micros
 from meshpacs.transcoding.corrections import (
     SERIES_TAGS,
     corrected,

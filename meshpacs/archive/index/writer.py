@@ -24,6 +24,9 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import TAGS, Header, pack, unpack
 from meshpacs.archive.index.sort_keys import write_sort_keys
 from meshpacs.archive.index.stored_corrections import corrected_header
+from meshpacs.common.disk import remove_file, replace_file
+from meshpacs.common.ids import Micros
+from meshpacs.common.instances import Content, InstanceEntry, leaf_count
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -35,9 +38,6 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.dataset.uids import KEY_OBJECT_SELECTION
-from meshpacs.disk import remove_file, replace_file
-from meshpacs.ids import Micros
-from meshpacs.instances import Content, InstanceEntry, leaf_count
 
 STUDY_DATE = 0x0008_0020
 BIRTH_DATE = 0x0010_0030

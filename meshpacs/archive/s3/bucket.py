@@ -20,9 +20,9 @@ from meshpacs.archive.s3.encryption import (
     file_size,
     segment_count,
 )
-from meshpacs.disk import BucketUnavailable
-from meshpacs.errors import LocalFault
-from meshpacs.instances import LeafDigests
+from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.instances import LeafDigests
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

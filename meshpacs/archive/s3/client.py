@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 
 from meshpacs.archive.s3.location import Location
-from meshpacs.disk import BucketUnavailable
-from meshpacs.errors import LocalFault
+from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.errors import LocalFault
 
 CONNECTIONS = 32
 

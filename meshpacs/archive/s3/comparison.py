@@ -23,9 +23,9 @@ from meshpacs.archive.s3.bucket import Bucket, ObjectLost
 from meshpacs.archive.s3.encryption import ObjectId
 from meshpacs.archive.s3.threads import Workers
 from meshpacs.archive.s3.transfers import UNWANTED, note_unwanted
-from meshpacs.disk import disk_fault
-from meshpacs.errors import Refused
-from meshpacs.ids import Digest
+from meshpacs.common.disk import disk_fault
+from meshpacs.common.errors import Refused
+from meshpacs.common.ids import Digest
 
 BATCH = 128
 

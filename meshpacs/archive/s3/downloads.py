@@ -20,9 +20,9 @@ from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.s3.bucket import Bucket, ObjectLost, object_file, object_id
 from meshpacs.archive.s3.encryption import SEGMENT_BYTES, Segment, segment_count
 from meshpacs.archive.s3.threads import Workers
-from meshpacs.disk import BucketUnavailable, open_private, write_all
-from meshpacs.errors import MeshError
-from meshpacs.limits import MIB
+from meshpacs.common.disk import BucketUnavailable, open_private, write_all
+from meshpacs.common.errors import MeshError
+from meshpacs.common.limits import MIB
 
 REQUESTS = 8
 

@@ -14,9 +14,9 @@ from typing import NamedTuple, Self
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, AESSIV
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import Digest
-from meshpacs.limits import MIB
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Digest
+from meshpacs.common.limits import MIB
 
 KEY_BYTES = 32
 

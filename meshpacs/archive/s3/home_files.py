@@ -9,9 +9,9 @@ from meshpacs.archive.s3.bucket import Bucket
 from meshpacs.archive.s3.client import Credentials, S3Client
 from meshpacs.archive.s3.encryption import KEY_BYTES, BucketKey
 from meshpacs.archive.s3.location import Location
-from meshpacs.disk import disk_faults, make_folder, read_secret, write_secret
-from meshpacs.errors import LocalFault
-from meshpacs.json_file import read_json_file, write_json_file
+from meshpacs.common.disk import disk_faults, make_folder, read_secret, write_secret
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.json_file import read_json_file, write_json_file
 
 KEY_FILE = "s3/key"
 

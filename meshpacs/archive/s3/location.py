@@ -4,7 +4,7 @@ import re
 from dataclasses import dataclass
 from typing import Self
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 
 EXAMPLES = "https://s3.example.org/BUCKET, or s3://BUCKET for AWS"
 

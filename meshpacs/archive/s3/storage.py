@@ -12,16 +12,16 @@ from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.archive.index.database import S3_SCHEMA_VERSION, SCHEMA_VERSION, IndexTransaction
 from meshpacs.archive.index.reader import find_content, is_uploaded
-from meshpacs.archive.s3 import cache
+from meshpacs.archive.s3 import local_files
 from meshpacs.archive.s3.bucket import Bucket, ObjectLost, object_id
 from meshpacs.archive.s3.client import Credentials
 from meshpacs.archive.s3.comparison import compare_bucket
 from meshpacs.archive.s3.downloads import Downloads
 from meshpacs.archive.s3.home_files import BucketAddress, S3Files
 from meshpacs.archive.s3.transfers import Transfers, note_unwanted
-from meshpacs.disk import BucketUnavailable
-from meshpacs.errors import Damaged, LocalFault, MeshError, Unavailable
-from meshpacs.ids import Digest
+from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
+from meshpacs.common.ids import Digest
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,10 +274,10 @@ class S3Storage:
 
     def fill_cache(self) -> None:
         """Keep the files that were downloaded since the last call."""
-        cache.add_files(self._storage, *self._downloads.take())
+        local_files.add_files(self._storage, *self._downloads.take())
 
     def shrink_cache(self, size_bytes: int) -> None:
         """Remove so many bytes of uploaded files, if the key is safe and the bucket is there."""
         if self.files.is_key_saved() and not self.files.needs_comparison:
             self.check_bucket()
-            cache.remove_files(self._storage, size_bytes)
+            local_files.remove_files(self._storage, size_bytes)

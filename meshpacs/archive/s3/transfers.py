@@ -18,8 +18,8 @@ from meshpacs.archive.index.reader import StoredContent, find_content, is_upload
 from meshpacs.archive.s3.bucket import Bucket, FileDamaged, ObjectLost, object_id
 from meshpacs.archive.s3.encryption import ObjectId
 from meshpacs.archive.s3.threads import Workers
-from meshpacs.disk import disk_fault, disk_faults, write_all
-from meshpacs.limits import MIB
+from meshpacs.common.disk import disk_fault, disk_faults, write_all
+from meshpacs.common.limits import MIB
 
 A = TypeVar("A")
 T = TypeVar("T")

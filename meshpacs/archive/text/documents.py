@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
+from meshpacs.common.limits import MAX_DOCUMENT_CHARACTERS
 from meshpacs.dataset.attributes import NUMBER, NUMBER_VRS
-from meshpacs.limits import MAX_DOCUMENT_CHARACTERS
 from meshpacs.query.text import number_in
 
 

@@ -25,9 +25,9 @@ from meshpacs.archive.metadata import Metadata
 from meshpacs.archive.text.documents import Document, make_document, pack_document, unpack_document
 from meshpacs.archive.text.matches import OF_STUDY, SERIES_BITS, Matches, TextMatch
 from meshpacs.archive.text.tokens import NAME, TOKENIZER, numbers_of, tokens_of
+from meshpacs.common.disk import FULL_FLUSH, disk_fault, disk_faults, open_private, remove_file
+from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.dataset.words import split_words
-from meshpacs.disk import FULL_FLUSH, disk_fault, disk_faults, open_private, remove_file
-from meshpacs.errors import MeshError, Unavailable
 from meshpacs.query.query import TextIndexOff
 from meshpacs.query.text import parse_text
 

@@ -30,10 +30,10 @@ from meshpacs.archive.versions.comparison import (
 )
 from meshpacs.archive.versions.conflicts import correct_study, mark_all_settled
 from meshpacs.archive.versions.reindexing import reindex_study
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Micros
+from meshpacs.common.instances import Content
 from meshpacs.dataset.attributes import Value
-from meshpacs.errors import LocalFault
-from meshpacs.ids import Micros
-from meshpacs.instances import Content
 from meshpacs.transcoding.corrections import is_same_image
 
 COMPARE_S = 5.0

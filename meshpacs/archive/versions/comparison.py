@@ -18,14 +18,14 @@ from meshpacs.archive.index.stored_corrections import (
     find_rule,
     stored_correction,
 )
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.instances import Content
+from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, UNCOMPRESSED_SYNTAXES
-from meshpacs.errors import MeshError
-from meshpacs.ids import Digest, Micros
-from meshpacs.instances import Content
-from meshpacs.limits import MAX_CONVERTED_BYTES
 from meshpacs.transcoding.corrections import (
     RECORDS_OF_CREATION,
     is_correctable,

@@ -47,9 +47,9 @@ from meshpacs.archive.versions.comparison import (
     source_of,
 )
 from meshpacs.archive.versions.reindexing import reindex_study
-from meshpacs.errors import MeshError
-from meshpacs.ids import Digest, Micros
-from meshpacs.instances import Content
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.instances import Content
 from meshpacs.transcoding.corrections import is_same_image
 
 log = structlog.get_logger()

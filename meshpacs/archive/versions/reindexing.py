@@ -13,9 +13,9 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, header_of, pack, scan, unpack
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.archive.index.writer import add_to_series, complete_study, remove_unused_patient
+from meshpacs.common.errors import Refused
+from meshpacs.common.ids import Digest
 from meshpacs.dataset.attributes import SINCE_0_3, TIMEZONE_OFFSET, Level
-from meshpacs.errors import Refused
-from meshpacs.ids import Digest
 
 T = TypeVar("T")
 

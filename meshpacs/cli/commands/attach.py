@@ -8,8 +8,8 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.options import home_option_of_caller, json_option
 from meshpacs.cli.output import Json, person_name, print_json, safe
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.limits import MAX_ATTACHMENT_BYTES
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"attach": "Add a PDF document or a photo to a study or a patient."}}

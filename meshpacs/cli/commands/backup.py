@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs import shell
 from meshpacs.cli.client import Client
 from meshpacs.cli.options import home_option, json_option
 from meshpacs.cli.output import (
@@ -22,6 +21,7 @@ from meshpacs.cli.output import (
     safe,
     size,
 )
+from meshpacs.common import quoting
 from meshpacs.node.core.home import Home, typable
 
 if TYPE_CHECKING:
@@ -124,7 +124,7 @@ def _show_backup(done: "BackupDone", folder: Path) -> None:
             fg="red",
         )
         print_list(_missing_studies(done), err=True)
-        quoted = shell.quote(str(folder.absolute()))
+        quoted = quoting.quote(str(folder.absolute()))
         click.echo(typable(f"  `meshpacs restore {quoted} --archive` brings them back."), err=True)
 
 

@@ -10,7 +10,7 @@ from meshpacs.cli.options import home_option, json_option
 from meshpacs.cli.output import Json, count_studies, plural, print_json, progress_text, safe
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.cli.tables import Table
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home, typable
 
 COMMANDS = {

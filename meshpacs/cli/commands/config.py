@@ -11,7 +11,7 @@ from meshpacs.cli.options import home_option, json_option
 from meshpacs.cli.output import print_json
 from meshpacs.cli.run_as_service import act_for_caller
 from meshpacs.cli.tables import Table
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home, typable
 
 if TYPE_CHECKING:

@@ -51,7 +51,7 @@ def deidentify(
     """  # noqa: D301 - click's sign for lines that it must not wrap
     import trio
 
-    from meshpacs.errors import ungrouped
+    from meshpacs.common.errors import ungrouped
 
     folder = review or Path(f"{target.resolve()}.review")
     words = {"tick": tick, "untick": untick}

@@ -23,7 +23,7 @@ from meshpacs.cli.output import (
     safe,
     size,
 )
-from meshpacs.errors import Unavailable
+from meshpacs.common.errors import Unavailable
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"fetch": "Copy a study from other clinics into this archive."}}

@@ -10,7 +10,6 @@ from contextlib import closing
 
 import click
 
-from meshpacs import shell
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.commands.restrict import emergency_option, show_emergency
 from meshpacs.cli.options import LEVELS, home_option, json_option
@@ -27,6 +26,7 @@ from meshpacs.cli.output import (
     text,
 )
 from meshpacs.cli.tables import Table
+from meshpacs.common import quoting
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
@@ -206,7 +206,7 @@ def _advice(keys: Iterable[str]) -> str:
         keyword, _, name = key.partition("=")
         family = re.split(r"[\s,^]", name.strip())[0]
         if keyword.lower() == "patientname" and family and "*" not in name:
-            wider = shell.quote(f"PatientName={family}*")
+            wider = quoting.quote(f"PatientName={family}*")
             return f"Names must match whole, as FAMILY^GIVEN. Try {wider}."
     return ""
 

@@ -12,7 +12,7 @@ import click
 from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.options import home_option_of_caller, json_option
 from meshpacs.cli.output import Json, console, plural, print_json, print_list, progress_text, size
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -162,7 +162,7 @@ def _import_events(home: Home, paths: list[Path], issuer: str) -> Iterator[Itera
 
 def _send_files(home: Home, paths: list[Path], issuer: str) -> Generator[Json, None, None]:
     """Send the files' bytes to the node. Yield the events of an import that opens them itself."""
-    from meshpacs.errors import Refused
+    from meshpacs.common.errors import Refused
     from meshpacs.node.core.view_json import to_json
     from meshpacs.node.incoming.tar_import import FilePacker, Package
 

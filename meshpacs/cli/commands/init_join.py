@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshpacs.addresses import is_loopback, parse_address
 from meshpacs.cli.options import (
     Command,
     add_options,
@@ -15,9 +14,10 @@ from meshpacs.cli.options import (
     json_option,
 )
 from meshpacs.cli.output import plural, print_json, safe, size
-from meshpacs.errors import LocalFault
-from meshpacs.limits import GIB
-from meshpacs.members import Role
+from meshpacs.common.addresses import is_loopback, parse_address
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import GIB
+from meshpacs.common.members import Role
 from meshpacs.node.core.home import Home, typable
 
 if TYPE_CHECKING:

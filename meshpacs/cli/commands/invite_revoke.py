@@ -4,11 +4,11 @@ import re
 
 import click
 
-from meshpacs import shell
-from meshpacs.addresses import is_private, parse_address
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.options import home_option, json_option
 from meshpacs.cli.output import Json, clock, count_studies, print_json, print_list, safe
+from meshpacs.common import quoting
+from meshpacs.common.addresses import is_private, parse_address
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
@@ -128,7 +128,7 @@ def retire(who: str, *, yes: bool, except_restricted: bool, as_json: bool, home:
     _print_only_there(left)
     _offer_handover(left)
     click.echo("Until it is revoked, it can delete other clinics' studies: meshpacs copies remove")
-    revoke_it = f"meshpacs revoke {shell.quote(name)}"
+    revoke_it = f"meshpacs revoke {quoting.quote(name)}"
     if is_copied and left["restricted"]:
         click.echo("Other clinics have all its other studies. Keep its home or a backup of it for")
         click.echo(f"its successor to import. Then nothing is lost without it: {revoke_it}")

@@ -47,7 +47,7 @@ def label(
 
     A table is applied whole or not at all. Its empty cells change nothing.
     """  # noqa: D301
-    from meshpacs.node.datasets.labels import checked_key, parse_label
+    from meshpacs.node.research.datasets.labels import checked_key, parse_label
 
     if (table and series_uid) or (remove and not series_uid) or "=" in series_uid:
         raise click.UsageError("Give a SERIES_UID before the labels, or else --from.")
@@ -71,7 +71,7 @@ def label(
 
 
 def _read(file: Path, encoding: str) -> dict[str, dict[str, str]]:
-    from meshpacs.node.datasets.labels import read_table
+    from meshpacs.node.research.datasets.labels import read_table
 
     table = read_table(file, encoding)
     if table.ignored and "path" not in table.ignored:  # else it is an exported table

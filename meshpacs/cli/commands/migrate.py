@@ -9,7 +9,6 @@ from typing import Any
 
 import click
 
-from meshpacs import shell
 from meshpacs.cli.client import Client
 from meshpacs.cli.options import home_option_of_caller, json_option
 from meshpacs.cli.output import (
@@ -24,8 +23,9 @@ from meshpacs.cli.output import (
     safe,
     size,
 )
-from meshpacs.disk import disk_faults, remove_file, replace_file
-from meshpacs.errors import LocalFault
+from meshpacs.common import quoting
+from meshpacs.common.disk import disk_faults, remove_file, replace_file
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home, typable
 
 COMMANDS = {"Studies": {"migrate": "Copy the whole archive of another PACS, and verify it."}}
@@ -317,7 +317,7 @@ def _copy_sentences(view: Json) -> Iterator[str]:
         if view["failed"] > len(view["failures"]):
             yield "  `meshpacs migrate --report FILE` lists all."
     if view["phase"] in ("stopped", "finished") and (view["failed"] or view["waiting"]):
-        yield f"`meshpacs migrate {shell.quote(view['source'])}` copies what is missing."
+        yield f"`meshpacs migrate {quoting.quote(view['source'])}` copies what is missing."
 
 
 def _verification_sentences(verified: Json) -> Iterator[str]:

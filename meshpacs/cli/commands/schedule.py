@@ -12,7 +12,7 @@ from meshpacs.cli.options import Command, add_options, home_option, json_option
 from meshpacs.cli.output import person_name, print_json, safe
 from meshpacs.cli.run_as_service import act_for_caller
 from meshpacs.cli.tables import Table
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from meshpacs.cli.options import home_option_of_caller, json_option
 from meshpacs.cli.output import Json, print_json
 from meshpacs.cli.run_as_service import SERVICE_USER, program
 from meshpacs.cli.systemd_unit import system_unit, user_unit
-from meshpacs.errors import LocalFault, MeshError
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.core.home import SERVICE_HOME, Home
 
 COMMANDS = {"Node": {"service": "Start the node at boot."}}

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.addresses import is_loopback, parse_address
 from meshpacs.cli.client import Client
 from meshpacs.cli.options import home_option, json_option
 from meshpacs.cli.output import (
@@ -22,6 +21,7 @@ from meshpacs.cli.output import (
     text,
 )
 from meshpacs.cli.tables import Table
+from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:

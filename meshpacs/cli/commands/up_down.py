@@ -11,8 +11,8 @@ from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.node_imports import import_node
 from meshpacs.cli.options import address_options, config_fields, home_option, json_option
 from meshpacs.cli.output import print_json
-from meshpacs.errors import LocalFault, MeshError, Unavailable
-from meshpacs.ids import NodeId
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.ids import NodeId
 from meshpacs.node.core.home import Home
 
 COMMANDS = {

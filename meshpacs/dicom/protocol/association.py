@@ -9,6 +9,7 @@ primitive that is not allowed in a state is an error of this program, and fails 
 from dataclasses import dataclass
 from enum import Enum, IntEnum
 
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.dicom.protocol.pdu import (
     PROTOCOL_VERSION,
     PROTOCOL_VERSION_NOT_SUPPORTED,
@@ -21,7 +22,6 @@ from meshpacs.dicom.protocol.pdu import (
     ReleaseReply,
     ReleaseRequest,
 )
-from meshpacs.ids import SECOND, Micros
 
 ARTIM_US = 30 * SECOND
 """PS3.8 9.1.5 specifies no time; DCMTK, dcm4che and pynetdicom have 30 s."""

@@ -12,6 +12,7 @@ key. `dataset.attributes` does not have all of them, so the caller passes a `Att
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import (
     CHARACTER_SET,
     ISSUER_OF_PATIENT_ID,
@@ -29,7 +30,6 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.dicom_json import keyword_of, tag_text
 from meshpacs.dataset.encoding import MAX_SHORT_VALUE_BYTES, DataSet, vr_of, write_data_set
 from meshpacs.dicom.protocol.statuses import IdentifierMismatch
-from meshpacs.errors import LocalFault
 from meshpacs.query.matching import flat_matcher, ignored, universal
 from meshpacs.query.parser import allowed
 from meshpacs.query.query import Query, Rules, beyond_limits

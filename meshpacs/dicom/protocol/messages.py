@@ -11,10 +11,10 @@ from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass, fields
 from typing import Any, ClassVar
 
+from meshpacs.common.limits import MAX_COMMAND_BYTES, MAX_UID_CHARACTERS
 from meshpacs.dataset.encoding import padded
 from meshpacs.dicom.protocol.pdu import PdvFragment, data_pdu_header
 from meshpacs.dicom.protocol.statuses import MalformedMessage
-from meshpacs.limits import MAX_COMMAND_BYTES, MAX_UID_CHARACTERS
 
 NO_DATA_SET = 0x0101
 """Command Data Set Type without a data set; any other value means that one follows (PS3.7 E.1)."""

@@ -12,6 +12,7 @@ everything to.
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from meshpacs.common.limits import MAX_PDU_BYTES
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, IMPLICIT_LITTLE, UNCOMPRESSED_SYNTAXES
 from meshpacs.dicom.protocol.pdu import (
     AssociateAccept,
@@ -23,7 +24,6 @@ from meshpacs.dicom.protocol.pdu import (
     RoleSelection,
     UserInformation,
 )
-from meshpacs.limits import MAX_PDU_BYTES
 from meshpacs.query.query import Rules
 
 IMPLEMENTATION_VERSION = "MESHPACS"

@@ -9,6 +9,14 @@ import struct
 from collections.abc import Iterator, Sized
 from typing import TypeVar
 
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.limits import (
+    MAX_ASSOCIATE_BYTES,
+    MAX_NEGOTIATION_ITEMS,
+    MAX_PDU_BYTES,
+    MAX_PRESENTATION_CONTEXTS,
+    MAX_TRANSFER_SYNTAXES,
+)
 from meshpacs.dicom.protocol.pdu import (
     APPLICATION_CONTEXT,
     PDV_HEADER_BYTES,
@@ -32,14 +40,6 @@ from meshpacs.dicom.protocol.pdu import (
     UserInformation,
 )
 from meshpacs.dicom.protocol.statuses import MalformedPdu, PduTooLarge, UnexpectedTls, UnknownPdu
-from meshpacs.errors import PeerFault
-from meshpacs.limits import (
-    MAX_ASSOCIATE_BYTES,
-    MAX_NEGOTIATION_ITEMS,
-    MAX_PDU_BYTES,
-    MAX_PRESENTATION_CONTEXTS,
-    MAX_TRANSFER_SYNTAXES,
-)
 
 HEADER_BYTES = 6
 """Type, reserved byte and length of every PDU."""

@@ -1,7 +1,7 @@
 """Statuses of DIMSE responses, and the errors that a DICOM peer can make."""
 
+from meshpacs.common.errors import PeerFault
 from meshpacs.dataset.encoding import MalformedIdentifier
-from meshpacs.errors import PeerFault
 from meshpacs.node.incoming.views import NotStoredReason
 
 # ---------------------------------------------------------------- all services (PS3.7 annex C)

@@ -8,6 +8,12 @@ instance as committed or failed. Attributes about storage media are ignored.
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from meshpacs.common.instances import InstanceReference
+from meshpacs.common.limits import (
+    MAX_COMMITMENT_BYTES,
+    MAX_COMMITMENT_INSTANCES,
+    MAX_UID_CHARACTERS,
+)
 from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.encoding import (
     DataSetLimits,
@@ -25,8 +31,6 @@ from meshpacs.dicom.protocol.statuses import (
     NO_SUCH_EVENT_TYPE,
     NO_SUCH_INSTANCE,
 )
-from meshpacs.instances import InstanceReference
-from meshpacs.limits import MAX_COMMITMENT_BYTES, MAX_COMMITMENT_INSTANCES, MAX_UID_CHARACTERS
 
 PUSH_MODEL_INSTANCE = "1.2.840.10008.1.20.1.1"
 """The well-known SOP Instance (PS3.4 J.3.5)."""

@@ -14,6 +14,8 @@ from dataclasses import dataclass, field
 import structlog
 import trio
 
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
+from meshpacs.common.limits import MAX_IDENTIFIER_BYTES
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.encoding import OversizedIdentifier
 from meshpacs.dataset.uids import Service, service_of
@@ -28,8 +30,6 @@ from meshpacs.dicom.protocol.messages import (
 from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.pdu import Pdu, PdvFragment
 from meshpacs.dicom.tls_key_store import TlsCredentials
-from meshpacs.errors import Damaged, LocalFault, MeshError, Unavailable
-from meshpacs.limits import MAX_IDENTIFIER_BYTES
 from meshpacs.node.incoming.views import InstanceNotStored, NotStoredReason
 from meshpacs.node.service import NodeService
 from meshpacs.node.storage_commitment import RequestNotAccepted

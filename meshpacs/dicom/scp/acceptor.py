@@ -13,7 +13,8 @@ from functools import partial
 import structlog
 import trio
 
-from meshpacs.acting_user import ActingUser, act_for
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.errors import Unavailable
 from meshpacs.dataset.encoding import OversizedIdentifier
 from meshpacs.dataset.uids import (
     LITTLE_ENDIAN_SYNTAXES,
@@ -62,7 +63,6 @@ from meshpacs.dicom.scp.mpps import serve_mpps
 from meshpacs.dicom.scp.storage_commitment import serve_commitment_request, serve_event_report
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests
 from meshpacs.dicom.tls_key_store import TlsCredentials
-from meshpacs.errors import Unavailable
 from meshpacs.node.service import NodeService
 
 log = structlog.get_logger()

@@ -3,6 +3,8 @@
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -28,8 +30,6 @@ from meshpacs.dicom.protocol.statuses import (
     IdentifierMismatch,
 )
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, Operation, error_comment
-from meshpacs.errors import MeshError
-from meshpacs.ids import SECOND, NodeId
 from meshpacs.node.core.init_join import is_default_issuer
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import universal

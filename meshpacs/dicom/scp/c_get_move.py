@@ -17,8 +17,11 @@ from dataclasses import replace
 import structlog
 import trio
 
-from meshpacs import shell
-from meshpacs.addresses import is_ae_title
+from meshpacs.common import quoting
+from meshpacs.common.addresses import is_ae_title
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.encoding import MalformedIdentifier, read_data_set
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, QUERY_RETRIEVE
@@ -65,12 +68,9 @@ from meshpacs.dicom.scp.sub_operations import (
 from meshpacs.dicom.scu.c_store import SUB_OPERATION_S, Originator, context_for, send_instance
 from meshpacs.dicom.scu.requestor import AeEndpoint
 from meshpacs.dicom.tls_key_store import tls_context_for
-from meshpacs.errors import LocalFault, MeshError, Unavailable
-from meshpacs.ids import NodeId
-from meshpacs.instances import InstanceEntry
 from meshpacs.node.delivery import DeliveryInterrupted, DeliveryRefused
 from meshpacs.node.outgoing.gate import sending_to
-from meshpacs.node.outgoing.retrieve import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.query.delivery import PRIORITIES, DeliveryOrder, SubOperationCounts
 
 log = structlog.get_logger()
@@ -331,7 +331,7 @@ class _Move(_Retrieval):
                 calling=self._association.calling_title,
                 candidates=[entry.address for entry in known]
                 + [f"through {names.get(member, member.hex())}" for member in members],
-                mend=f"meshpacs dicom ae add {shell.quote(title)} HOST:PORT",
+                mend=f"meshpacs dicom ae add {quoting.quote(title)} HOST:PORT",
             )
             comment = f"{len(known) + len(members)} AEs have this title."
             raise RetrievalFailed(MOVE_DESTINATION_UNKNOWN, comment)

@@ -13,7 +13,9 @@ from weakref import WeakValueDictionary
 import structlog
 import trio
 
-from meshpacs import shell
+from meshpacs.common import quoting
+from meshpacs.common.errors import LocalFault, MeshError, PeerFault, Unavailable
+from meshpacs.common.instances import InstanceReference
 from meshpacs.dataset.uids import (
     EXPLICIT_LITTLE,
     LITTLE_ENDIAN_SYNTAXES,
@@ -41,8 +43,6 @@ from meshpacs.dicom.protocol.storage_commitment import (
 )
 from meshpacs.dicom.scu.requestor import AssociationProposal, Requestor, open_association
 from meshpacs.dicom.tls_key_store import TlsCredentials, tls_context_for
-from meshpacs.errors import LocalFault, MeshError, PeerFault, Unavailable
-from meshpacs.instances import InstanceReference
 from meshpacs.node.service import NodeService
 from meshpacs.node.storage_commitment import GIVEN_UP, CommitmentResult, CommitmentTransaction
 
@@ -328,7 +328,7 @@ class CommitmentReporter:
         title, host = transaction.title, transaction.host
         what = f"The AE registry has no port to which reports for {title} can be sent."
         address = f"[{host}]:PORT" if ":" in host else f"{host}:PORT"
-        mend = f"meshpacs dicom ae add {shell.quote(title)} {address}"
+        mend = f"meshpacs dicom ae add {quoting.quote(title)} {address}"
         if title not in self._logged_titles and len(self._logged_titles) < LOGGED_TITLES:
             self._logged_titles.add(title)
             log.warning("commitment_requestor_unknown", calling=title, what=what, mend=mend)

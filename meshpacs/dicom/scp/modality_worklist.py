@@ -4,7 +4,7 @@ Files directly in the folder are for every modality. Files in a subfolder are fo
 this node by the AE title that is the subfolder's name, as with DCMTK's wlmscpfs. Each C-FIND lists
 the folder, but reads a file only if it has changed (`worklist_files.py`). An unusable file is
 logged and left out. The entries that staff make are in a second folder (`worklist_entries.py`).
-Steps that a modality has reported as ended are left out (`node/worklist/progress.py`).
+Steps that a modality has reported as ended are left out (`node/worklist/mpps_status.py`).
 """
 
 import struct
@@ -19,6 +19,10 @@ from typing import BinaryIO, TypeVar
 import structlog
 import trio
 
+from meshpacs.common.disk import unreadable_source
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.limits import MAX_WORKLIST_STEPS
+from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.encoding import MalformedIdentifier, read_data_set
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dicom.protocol.identifiers import (
@@ -40,13 +44,9 @@ from meshpacs.dicom.scp.worklist_files import (
     read_steps,
     vr_of,
 )
-from meshpacs.disk import unreadable_source
-from meshpacs.errors import LocalFault, MeshError, Unavailable
-from meshpacs.limits import MAX_WORKLIST_STEPS
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
-from meshpacs.node.worklist.progress import Progress, State, read_progress
-from meshpacs.problems import Health, Problem
+from meshpacs.node.worklist.mpps_status import Progress, State, read_progress
 from meshpacs.query.matching import flat_matcher
 from meshpacs.query.query import Rules
 

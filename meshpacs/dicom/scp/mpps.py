@@ -13,6 +13,8 @@ from functools import partial
 import structlog
 import trio
 
+from meshpacs.common.errors import MeshError, PeerFault
+from meshpacs.common.limits import MAX_COMMITMENT_BYTES, MAX_GROUPED_STEPS
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Record, stripped_text
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID as STUDY_UID
 from meshpacs.dataset.dates import PARSERS, parse_da
@@ -24,11 +26,9 @@ from meshpacs.dicom.protocol.messages import CreateRequest, CreateResponse, SetR
 from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.storage_commitment import BOUNDS, REFERENCED_INSTANCE
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, error_comment
-from meshpacs.errors import MeshError, PeerFault
-from meshpacs.limits import MAX_COMMITMENT_BYTES, MAX_GROUPED_STEPS
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.worklist.performed_steps import NoSuchStep, StepExists, TooManySteps
-from meshpacs.node.worklist.progress import Order, PerformedStep, State
+from meshpacs.node.worklist.mpps_status import Order, PerformedStep, State
+from meshpacs.node.worklist.mpps_store import NoSuchStep, StepExists, TooManySteps
 from meshpacs.query.delivery import is_uid
 
 log = structlog.get_logger()

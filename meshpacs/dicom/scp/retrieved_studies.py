@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from meshpacs.common.errors import MeshError
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -21,7 +22,6 @@ from meshpacs.dicom.protocol.statuses import (
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, error_comment
 from meshpacs.dicom.scp.c_find import has_default_issuer, has_outside_issuer, search, with_issuer
 from meshpacs.dicom.scp.sub_operations import RetrievalFailed, not_found_yet
-from meshpacs.errors import MeshError
 from meshpacs.node.patients.person import PERSON_TAGS, are_one_person
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query, Status

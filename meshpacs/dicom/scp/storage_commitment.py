@@ -10,6 +10,8 @@ from functools import partial
 import structlog
 import trio
 
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.limits import MAX_COMMITMENT_BYTES
 from meshpacs.dataset.encoding import MalformedIdentifier, OversizedIdentifier
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, STORAGE_COMMITMENT
 from meshpacs.dicom.association_driver import COMMITMENT_DECODERS
@@ -37,8 +39,6 @@ from meshpacs.dicom.scu.storage_commitment import (
     event_report_response,
     take_report,
 )
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.limits import MAX_COMMITMENT_BYTES
 from meshpacs.node.storage_commitment import CommitmentTransaction, RequestNotAccepted
 
 log = structlog.get_logger()

@@ -5,11 +5,11 @@ from dataclasses import dataclass
 
 import trio
 
+from meshpacs.common.errors import LocalFault, Unavailable, only_fault
 from meshpacs.dicom.ae_registry import RemoteAe, read_ae_registry
 from meshpacs.dicom.scp.accepted_association import Operation
 from meshpacs.dicom.scp.sub_operations import deliver_to_ae
 from meshpacs.dicom.tls_key_store import read_credentials
-from meshpacs.errors import LocalFault, Unavailable, only_fault
 from meshpacs.node.outgoing.gate import sending_to
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts

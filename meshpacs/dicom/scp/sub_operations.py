@@ -14,6 +14,10 @@ from functools import partial
 import structlog
 import trio
 
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.fetch_results import NoHolderFound, StudyLost
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import MAX_DELIVERY_INSTANCES
 from meshpacs.dataset.uids import LITTLE_ENDIAN_SYNTAXES, VERIFICATION
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
 from meshpacs.dicom.protocol.statuses import (
@@ -28,11 +32,7 @@ from meshpacs.dicom.scp.accepted_association import Operation, destination_comme
 from meshpacs.dicom.scu.c_store import CannotSend, InstanceSender, Originator
 from meshpacs.dicom.scu.requestor import AeEndpoint, AssociationProposal, open_association, verify
 from meshpacs.dicom.tls_key_store import TlsCredentials, tls_context_for
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.fetch_results import NoHolderFound, StudyLost
-from meshpacs.instances import InstanceEntry
-from meshpacs.limits import MAX_DELIVERY_INSTANCES
-from meshpacs.node.outgoing.retrieve import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 

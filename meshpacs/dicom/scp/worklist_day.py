@@ -22,8 +22,8 @@ from meshpacs.node.patients.person import PERSON_TAGS
 from meshpacs.node.prefetch.appointments import DESCRIBING, Appointment
 from meshpacs.node.prefetch.views import PriorsView
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.performed_steps import PerformedSteps
-from meshpacs.node.worklist.progress import PerformedStep, Progress
+from meshpacs.node.worklist.mpps_status import PerformedStep, Progress
+from meshpacs.node.worklist.mpps_store import PerformedSteps
 from meshpacs.query.merge import Match
 
 ENDED = frozenset({"CANCELED", "CANCELLED", "COMPLETED", "DISCONTINUED", "DEPARTED"})

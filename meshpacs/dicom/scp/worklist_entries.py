@@ -14,7 +14,10 @@ from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 
-from meshpacs.addresses import AE_TITLE_RULE, is_ae_title
+from meshpacs.common.addresses import AE_TITLE_RULE, is_ae_title
+from meshpacs.common.disk import remove_file, write_secret
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_SCHEDULED_ENTRIES
 from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.uids import new_uid
 from meshpacs.dicom.scp.worklist_files import (
@@ -25,9 +28,6 @@ from meshpacs.dicom.scp.worklist_files import (
     read_steps,
     tag_of,
 )
-from meshpacs.disk import remove_file, write_secret
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_SCHEDULED_ENTRIES
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.node.patients.views import StudyPatient

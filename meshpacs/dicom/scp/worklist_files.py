@@ -16,6 +16,8 @@ from pathlib import Path
 from string import hexdigits
 from typing import Any
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_IDENTIFIER_DEPTH, MAX_WORKLIST_FILE_BYTES
 from meshpacs.dataset.attributes import (
     CHARACTER_SET,
     PATIENT_ID,
@@ -30,10 +32,8 @@ from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, LITTLE_ENDIAN_SYNTAXES
 from meshpacs.dicom.protocol.identifiers import SCHEDULED_STEPS
 from meshpacs.dicom.scp.worklist_values import FORMS, fitted, formed
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_IDENTIFIER_DEPTH, MAX_WORKLIST_FILE_BYTES
 from meshpacs.node.patients.person import patient_in
-from meshpacs.node.worklist.progress import Order, ScheduledStep
+from meshpacs.node.worklist.mpps_status import Order, ScheduledStep
 
 DICTIONARY_CACHE = 4_096
 """Tags that are remembered from the data dictionary. The entries of a worklist use about 100."""

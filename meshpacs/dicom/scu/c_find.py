@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import trio
 
+from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level, Record, Value, levels_to
 from meshpacs.dataset.encoding import UTF_8, read_data_set
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, LITTLE_ENDIAN_SYNTAXES, STUDY_ROOT_FIND
@@ -19,7 +20,6 @@ from meshpacs.dicom.scu.requestor import (
     Requestor,
     open_association,
 )
-from meshpacs.errors import PeerFault, Unavailable
 
 RESPONSE_S = 60.0
 """Seconds between two responses. Some archives search for long."""

@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.limits import MAX_PRESENTATION_CONTEXTS
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -56,8 +58,6 @@ from meshpacs.dicom.scu.requestor import (
     Requestor,
     open_association,
 )
-from meshpacs.errors import Unavailable
-from meshpacs.limits import MAX_PRESENTATION_CONTEXTS
 from meshpacs.node.incoming.views import InstanceNotStored
 
 if TYPE_CHECKING:

@@ -14,6 +14,9 @@ from typing import TYPE_CHECKING, TypeAlias
 
 import trio
 
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import MAX_PRESENTATION_CONTEXTS
 from meshpacs.dataset.uids import (
     DECODABLE_SYNTAXES,
     UNCOMPRESSED_SYNTAXES,
@@ -36,14 +39,11 @@ from meshpacs.dicom.scu.requestor import (
     Requestor,
     open_association,
 )
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.instances import InstanceEntry
-from meshpacs.limits import MAX_PRESENTATION_CONTEXTS
 
 if TYPE_CHECKING:
     from meshpacs.node.outgoing.data_set import Piece
+    from meshpacs.node.outgoing.instance_stream import RetrievedInstances
     from meshpacs.node.outgoing.instances_from_files import FileInstances
-    from meshpacs.node.outgoing.retrieve import RetrievedInstances
 
 
 SUB_OPERATION_S = 120.0

@@ -5,6 +5,8 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import trio
 
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.limits import MAX_MIGRATION_MATCHES
 from meshpacs.dataset.attributes import (
     SERIES_INSTANCE_UID,
     SOP_INSTANCE_UID,
@@ -29,8 +31,6 @@ from meshpacs.dicom.scu.requestor import (
     open_association,
 )
 from meshpacs.dicom.tls_key_store import TlsCredentials, tls_context_for
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.limits import MAX_MIGRATION_MATCHES
 from meshpacs.node.migration.settings import Settings
 from meshpacs.node.migration.source import Answer, Keys, Part, Sink
 

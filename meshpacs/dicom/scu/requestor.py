@@ -9,6 +9,13 @@ from dataclasses import dataclass, field
 
 import trio
 
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.limits import (
+    MAX_IDENTIFIER_BYTES,
+    MAX_PDU_BYTES,
+    MIN_PDU_BYTES,
+    TLS_HANDSHAKE_TIMEOUT_S,
+)
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, VERIFICATION
 from meshpacs.dicom.association_driver import DicomConnection
 from meshpacs.dicom.protocol.messages import (
@@ -41,13 +48,6 @@ from meshpacs.dicom.protocol.pdu import (
 from meshpacs.dicom.protocol.statuses import SUCCESS, MalformedMessage, UnexpectedTls
 from meshpacs.dicom.tcp_transport import TcpTransport, Transport
 from meshpacs.dicom.tls_transport import ALERT, HANDSHAKE, TlsTransport
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.limits import (
-    MAX_IDENTIFIER_BYTES,
-    MAX_PDU_BYTES,
-    MIN_PDU_BYTES,
-    TLS_HANDSHAKE_TIMEOUT_S,
-)
 
 CONNECT_S = 10.0
 """Seconds to connect to an AE in the same building."""

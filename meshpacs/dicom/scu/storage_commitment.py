@@ -14,6 +14,9 @@ from functools import partial
 import structlog
 import trio
 
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.instances import InstanceReference
+from meshpacs.common.limits import MAX_COMMITMENT_BYTES
 from meshpacs.dataset.encoding import MalformedIdentifier
 from meshpacs.dataset.uids import (
     EXPLICIT_LITTLE,
@@ -35,9 +38,6 @@ from meshpacs.dicom.protocol.storage_commitment import (
     write_commitment_request,
 )
 from meshpacs.dicom.scu.requestor import AssociationProposal, Requestor, open_association
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.instances import InstanceReference
-from meshpacs.limits import MAX_COMMITMENT_BYTES
 
 log = structlog.get_logger()
 

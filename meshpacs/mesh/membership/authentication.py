@@ -21,8 +21,8 @@ from itertools import count
 from nacl import bindings
 from nacl.exceptions import CryptoError
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import Digest, MeshId, NodeId, short
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import Digest, MeshId, NodeId, short
 from meshpacs.mesh.membership.grants import Grant, read_admission
 from meshpacs.mesh.membership.invite import invite_psk, mesh_psk
 from meshpacs.mesh.membership.keys import (

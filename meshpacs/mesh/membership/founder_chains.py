@@ -14,9 +14,9 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 
-from meshpacs.errors import LocalFault, PeerFault
-from meshpacs.ids import Digest, MeshId, NodeId
-from meshpacs.limits import (
+from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.ids import Digest, MeshId, NodeId
+from meshpacs.common.limits import (
     MAX_ENTRIES_PER_FOUNDER,
     MAX_FOUNDERS,
     MAX_NAME_CHARACTERS,

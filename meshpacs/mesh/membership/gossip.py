@@ -13,9 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import assert_never
 
-from meshpacs.ids import Digest, NodeId
-from meshpacs.limits import MAX_ROSTER_DIGESTS
-from meshpacs.members import Member
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.limits import MAX_ROSTER_DIGESTS
+from meshpacs.common.members import Member
 from meshpacs.mesh.membership.roster import Roster
 from meshpacs.mesh.protocol.effects import Effect, KeepRoster, Send
 from meshpacs.mesh.protocol.messages import Digests, Heads, RosterItems, RosterNews

@@ -14,9 +14,9 @@ import hashlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import Digest, MeshId, NodeId
-from meshpacs.limits import MAX_GRANTS_PER_FOUNDER, MAX_ROSTER_ITEM_BYTES
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import Digest, MeshId, NodeId
+from meshpacs.common.limits import MAX_GRANTS_PER_FOUNDER, MAX_ROSTER_ITEM_BYTES
 from meshpacs.mesh.membership.keys import (
     FounderKey,
     Identity,

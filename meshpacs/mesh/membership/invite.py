@@ -28,11 +28,11 @@ from dataclasses import dataclass, replace
 from nacl.signing import SigningKey
 from nacl.utils import random as random_bytes
 
-from meshpacs.addresses import parse_address, write_address
-from meshpacs.errors import LocalFault
-from meshpacs.ids import MeshId
-from meshpacs.limits import MAX_ADDRESSES, MAX_INVITE_CHARACTERS
-from meshpacs.members import Role
+from meshpacs.common.addresses import parse_address, write_address
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import MeshId
+from meshpacs.common.limits import MAX_ADDRESSES, MAX_INVITE_CHARACTERS
+from meshpacs.common.members import Role
 from meshpacs.mesh.membership.grants import REDEEM_CONTEXT, Grant, make_grant
 from meshpacs.mesh.membership.keys import FounderKey, SignedBody, fingerprint, sign
 from meshpacs.mesh.protocol.codec import pack

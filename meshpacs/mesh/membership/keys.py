@@ -19,9 +19,9 @@ from nacl.exceptions import BadSignatureError
 from nacl.signing import SigningKey, VerifyKey
 from nacl.utils import random as random_bytes
 
-from meshpacs.errors import Damaged, LocalFault, MeshError, PeerFault
-from meshpacs.ids import Digest, MeshId, NodeId
-from meshpacs.limits import MAX_KEY_STATEMENTS
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, PeerFault
+from meshpacs.common.ids import Digest, MeshId, NodeId
+from meshpacs.common.limits import MAX_KEY_STATEMENTS
 from meshpacs.mesh.protocol.codec import pack, unpack
 
 STATEMENT_CONTEXT = b"meshpacs/keys/1"

@@ -5,10 +5,10 @@ Of several records of one node the one with the highest rank is valid.
 
 from dataclasses import dataclass
 
-from meshpacs.addresses import is_address, is_ae_title
-from meshpacs.errors import PeerFault
-from meshpacs.ids import Digest, MeshId, NodeId
-from meshpacs.limits import (
+from meshpacs.common.addresses import is_address, is_ae_title
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import Digest, MeshId, NodeId
+from meshpacs.common.limits import (
     MAX_ADDRESS_CHARACTERS,
     MAX_ADDRESSES,
     MAX_NAME_CHARACTERS,

@@ -15,9 +15,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TypeVar
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import Digest, MeshId, NodeId
-from meshpacs.members import Member
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import Digest, MeshId, NodeId
+from meshpacs.common.members import Member
 from meshpacs.mesh.membership.founder_chains import (
     Add,
     ApproveGrant,

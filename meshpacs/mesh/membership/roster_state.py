@@ -9,8 +9,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from meshpacs.ids import Digest, NodeId, short
-from meshpacs.members import Member, Role
+from meshpacs.common.ids import Digest, NodeId, short
+from meshpacs.common.members import Member, Role
 from meshpacs.mesh.membership.founder_chains import (
     Add,
     ApproveGrant,

@@ -7,9 +7,9 @@ order (PROTOCOL 1.3, 4.5, 4.6).
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import SECOND, MeshId, Micros, NodeId
-from meshpacs.members import QUERYING_ROLES, MemberList
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import SECOND, MeshId, Micros, NodeId
+from meshpacs.common.members import QUERYING_ROLES, MemberList
 from meshpacs.mesh.protocol.answers import ASK_CONTEXT, AskBody, MessageCrypto
 from meshpacs.mesh.protocol.deduplication import ReplayFilter
 from meshpacs.mesh.protocol.settings import Settings

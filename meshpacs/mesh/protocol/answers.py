@@ -13,10 +13,10 @@ import hashlib
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import Digest, Micros, NodeId, QueryId
+from meshpacs.common.limits import LEAF_BYTES, MAX_PARTS_PER_ANSWER
 from meshpacs.compression.codecs import compress, decompress
-from meshpacs.errors import PeerFault
-from meshpacs.ids import Digest, Micros, NodeId, QueryId
-from meshpacs.limits import LEAF_BYTES, MAX_PARTS_PER_ANSWER
 from meshpacs.mesh.protocol.codec import Malformed, pack, unpack
 from meshpacs.query.query import OMITTED_IF_NONE, Query, Row, Status
 

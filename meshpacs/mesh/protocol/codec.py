@@ -20,10 +20,10 @@ from typing import Any, NewType, TypeVar, Union, cast, get_args, get_origin, get
 
 import msgpack
 
-from meshpacs import limits
+from meshpacs.common import limits
+from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.ids import Digest, MeshId, NodeId, QueryId
 from meshpacs.dataset.attributes import Record, Value
-from meshpacs.errors import LocalFault, PeerFault
-from meshpacs.ids import Digest, MeshId, NodeId, QueryId
 from meshpacs.mesh.protocol.messages import Chunk, Message
 from meshpacs.query.query import OMITTED_IF_NONE, Query, beyond_limits
 
@@ -34,7 +34,7 @@ Payload = tuple[Buffer, ...]
 """The payload of a frame, in consecutive pieces."""
 
 EXACT_BYTES: Mapping[object, int] = {NodeId: 32, MeshId: 32, Digest: 32, QueryId: 16}
-"""Lengths of the ids and digests of `meshpacs.ids`."""
+"""Lengths of the ids and digests of `meshpacs.common.ids`."""
 
 MOST_BYTES: Mapping[str, int] = {
     "body": limits.MAX_QUERY_BYTES,

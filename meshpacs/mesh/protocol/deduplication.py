@@ -4,8 +4,8 @@ from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from meshpacs.ids import NodeId, QueryId
-from meshpacs.limits import MAX_REMEMBERED_QUERIES, REPLAY_WINDOW
+from meshpacs.common.ids import NodeId, QueryId
+from meshpacs.common.limits import MAX_REMEMBERED_QUERIES, REPLAY_WINDOW
 
 CLOCK_SLACK_S = 300
 

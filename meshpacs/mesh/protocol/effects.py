@@ -6,7 +6,7 @@ long, and every message needs one.
 
 from dataclasses import dataclass
 
-from meshpacs.ids import NodeId, QueryId
+from meshpacs.common.ids import NodeId, QueryId
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.query.query import CompletenessReport, Query, Row
 

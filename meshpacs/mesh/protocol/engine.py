@@ -11,9 +11,9 @@ into a queue, and the engine empties these queues before a call returns (`_handl
 from collections.abc import Iterator, Mapping
 from typing import Protocol, TypeVar, assert_never
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import MILLISECOND, Digest, MeshId, Micros, NodeId, QueryId
-from meshpacs.members import Member, MemberList
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import MILLISECOND, Digest, MeshId, Micros, NodeId, QueryId
+from meshpacs.common.members import Member, MemberList
 from meshpacs.mesh.protocol.admission_control import AdmissionControl
 from meshpacs.mesh.protocol.answers import MessageCrypto
 from meshpacs.mesh.protocol.deduplication import SeenQueries

@@ -18,17 +18,17 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from meshpacs.ids import MILLISECOND, Micros, NodeId, QueryId
-from meshpacs.limits import MAX_UNREACHED_HINTS
+from meshpacs.common.ids import MILLISECOND, Micros, NodeId, QueryId
+from meshpacs.common.limits import MAX_UNREACHED_HINTS
 from meshpacs.mesh.protocol.answers import AskBody
 from meshpacs.mesh.protocol.effects import Effect, Send
 from meshpacs.mesh.protocol.messages import Ask, Cancel, Closed, Got, Part, Receipts
 from meshpacs.mesh.protocol.neighbours import FailureDetector, Neighbour, Neighbours
 from meshpacs.mesh.protocol.pruning import Pruning
+from meshpacs.mesh.protocol.query_traces import Pass, Trails
 from meshpacs.mesh.protocol.receipts import RECEIPT_BYTES
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.mesh.protocol.timers import Timers
-from meshpacs.mesh.protocol.trails import Pass, Trails
 
 RELAY_CREDIT_BYTES = 16 * 1024 * 1024
 """Bytes of answers that one wave returns; the origin recalls the others directly."""

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import ClassVar
 
-from meshpacs.addresses import IceServer
-from meshpacs.ids import Digest, Micros, NodeId, QueryId
-from meshpacs.limits import MAX_ROSTER_NEWS_BYTES
+from meshpacs.common.addresses import IceServer
+from meshpacs.common.ids import Digest, Micros, NodeId, QueryId
+from meshpacs.common.limits import MAX_ROSTER_NEWS_BYTES
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult
 from meshpacs.query.query import Query
 
@@ -614,7 +614,7 @@ class StopDelivering:
 
 
 @dataclass(frozen=True, slots=True)
-class PromisedStudy:
+class LeasedStudy:
     """A study in one state, of which copies are made."""
 
     study_uid: str
@@ -661,7 +661,7 @@ class OfferCopies:
     """Offers studies to be copied. The same offer can be repeated."""
 
     TYPE: ClassVar[int] = 21
-    studies: tuple[tuple[PromisedStudy, tuple[NodeId, ...]], ...]
+    studies: tuple[tuple[LeasedStudy, tuple[NodeId, ...]], ...]
     """Each with the members that hold it."""
 
 
@@ -699,7 +699,7 @@ class Promises:
 
     TYPE: ClassVar[int] = 23
     until_s: int
-    studies: tuple[tuple[PromisedStudy, tuple[NodeId, ...]], ...]
+    studies: tuple[tuple[LeasedStudy, tuple[NodeId, ...]], ...]
     """Each with the members that hold it."""
     group: int = 0
     groups: int = 0
@@ -720,7 +720,7 @@ class ReleaseCopies:
     """Asks which of these copies may be removed."""
 
     TYPE: ClassVar[int] = 24
-    studies: tuple[PromisedStudy, ...]
+    studies: tuple[LeasedStudy, ...]
     cached: bool = False
     """They have no leases, and nothing that these states lack."""
 

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from meshpacs.ids import Micros, NodeId
+from meshpacs.common.ids import Micros, NodeId
 from meshpacs.mesh.protocol.effects import Disconnect, Effect, Send
 from meshpacs.mesh.protocol.messages import Ping, Pong
 from meshpacs.mesh.protocol.settings import Settings

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Iterable, Mapping
 
-from meshpacs.ids import Micros, NodeId
-from meshpacs.members import Member, MemberList
+from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.members import Member, MemberList
 from meshpacs.mesh.protocol.effects import Dial, Disconnect, Effect
 from meshpacs.mesh.protocol.neighbours import Neighbours
 from meshpacs.mesh.protocol.prng import Draws

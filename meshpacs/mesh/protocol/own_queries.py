@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
+from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
+from meshpacs.common.ids import MILLISECOND, SECOND, MeshId, Micros, NodeId, QueryId
+from meshpacs.common.limits import MAX_OWN_QUERIES, MAX_QUERY_BYTES, MAX_RECALLS, MAX_TTL
+from meshpacs.common.members import MemberList
 from meshpacs.dataset.attributes import Level
-from meshpacs.errors import LocalFault, PeerFault, Unavailable
-from meshpacs.ids import MILLISECOND, SECOND, MeshId, Micros, NodeId, QueryId
-from meshpacs.limits import MAX_OWN_QUERIES, MAX_QUERY_BYTES, MAX_RECALLS, MAX_TTL
-from meshpacs.members import MemberList
 from meshpacs.mesh.protocol.admission_control import NOT_FORWARDED, RateLimiter, query_interval_us
 from meshpacs.mesh.protocol.answers import (
     AGAIN_CONTEXT,

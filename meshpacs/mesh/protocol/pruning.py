@@ -9,7 +9,7 @@ a cycle of parents. No result depends on the tree: who is missed is recalled.
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.answers import AskBody
 from meshpacs.mesh.protocol.effects import Effect, Send
 from meshpacs.mesh.protocol.messages import Graft

@@ -6,8 +6,8 @@ All have one size, so the nodes that forward them cannot tell who has found some
 import struct
 from dataclasses import dataclass
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import Micros, NodeId, QueryId
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import Micros, NodeId, QueryId
 from meshpacs.mesh.protocol.answers import MessageCrypto
 from meshpacs.query.query import Status
 

@@ -17,10 +17,15 @@ origin itself, or its second flood. All others get a receipt.
 from collections import OrderedDict
 from dataclasses import dataclass, field
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import MILLISECOND, Micros, NodeId, QueryId
-from meshpacs.limits import MAX_FORWARDED_QUERIES, MAX_KEPT_ANSWER_BYTES, MAX_MEMBERS, MAX_TTL
-from meshpacs.members import MemberList
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import MILLISECOND, Micros, NodeId, QueryId
+from meshpacs.common.limits import (
+    MAX_FORWARDED_QUERIES,
+    MAX_KEPT_ANSWER_BYTES,
+    MAX_MEMBERS,
+    MAX_TTL,
+)
+from meshpacs.common.members import MemberList
 from meshpacs.mesh.protocol.admission_control import AdmissionControl, Decision
 from meshpacs.mesh.protocol.answers import AGAIN_CONTEXT, AskBody, MessageCrypto, seal_answer
 from meshpacs.mesh.protocol.deduplication import SeenQueries

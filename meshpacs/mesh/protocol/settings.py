@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from meshpacs.ids import MILLISECOND, SECOND, Micros, NodeId
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros, NodeId
 
 
 @dataclass(frozen=True, slots=True)

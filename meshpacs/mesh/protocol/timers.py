@@ -4,7 +4,7 @@ import heapq
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from meshpacs.ids import Micros
+from meshpacs.common.ids import Micros
 
 K = TypeVar("K")
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
-from meshpacs.ids import NodeId
-from meshpacs.mesh.replication.copy_book import OwedStudy
+from meshpacs.common.ids import NodeId
+from meshpacs.mesh.replication.lease_table import OwedStudy
 from meshpacs.mesh.replication.placement import Candidate, choose_holder
 
 

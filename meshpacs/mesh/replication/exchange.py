@@ -1,15 +1,15 @@
 """The messages that two members exchange about copies (PROTOCOL 10).
 
 A conversation is a generator: it yields a request and is sent the answer. The node runs it over a
-link, the simulation over a simulated one. `answer` is the other side. Both change the `CopyBook`
+link, the simulation over a simulated one. `answer` is the other side. Both change the `LeaseTable`
 of their node; the caller commits before it sends anything.
 """
 
 from collections.abc import Generator, Iterable, Sequence
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import NodeId
-from meshpacs.limits import MAX_COPIES_PER_MESSAGE
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_COPIES_PER_MESSAGE
 from meshpacs.mesh.protocol.messages import (
     DifferingGroups,
     Message,
@@ -19,24 +19,26 @@ from meshpacs.mesh.protocol.messages import (
     Released,
     RenewPromises,
 )
-from meshpacs.mesh.replication.copy_book import CopyBook
+from meshpacs.mesh.replication.lease_table import LeaseTable
 
 Conversation = Generator[Message, Message, None]
 
 
-def renew_promises(book: CopyBook, to: NodeId, now_s: int) -> Conversation:
+def renew_leases(table: LeaseTable, to: NodeId, now_s: int) -> Conversation:
     """Renew for two days the leases of the copies that a member coordinates.
 
     Once a day this is said to every member that takes part, also without any lease: so others
     notice what this node has lost.
     """
-    if book.end_surplus(to, (yield from _renew(book, to, now_s))):
-        yield from _renew(book, to, now_s)  # so that it does not count them any more
+    if table.end_surplus(to, (yield from _renew(table, to, now_s))):
+        yield from _renew(table, to, now_s)  # so that it does not count them any more
 
 
-def _renew(book: CopyBook, to: NodeId, now_s: int) -> Generator[Message, Message, tuple[str, ...]]:
+def _renew(
+    table: LeaseTable, to: NodeId, now_s: int
+) -> Generator[Message, Message, tuple[str, ...]]:
     """Returns the studies whose leases are surplus."""
-    until_s, digests = book.renew(to, now_s)
+    until_s, digests = table.renew(to, now_s)
     differing = yield RenewPromises(until_s, digests)
     if not isinstance(differing, DifferingGroups):
         raise _unexpected(differing)
@@ -44,45 +46,45 @@ def _renew(book: CopyBook, to: NodeId, now_s: int) -> Generator[Message, Message
         if group >= len(digests):
             raise PeerFault("It named a group of leases that does not exist.")
         # A group is about 32 studies; the limit only matters if their keys are very uneven.
-        studies = book.promises(to, (group, len(digests)))[:MAX_COPIES_PER_MESSAGE]
-        yield from _send_leases(book, to, Promises(until_s, studies, group, len(digests)))
+        studies = table.leases(to, (group, len(digests)))[:MAX_COPIES_PER_MESSAGE]
+        yield from _send_leases(table, to, Promises(until_s, studies, group, len(digests)))
     return differing.surplus
 
 
-def report_copies(book: CopyBook, to: NodeId, study_uids: Iterable[str]) -> Conversation:
+def report_copies(table: LeaseTable, to: NodeId, study_uids: Iterable[str]) -> Conversation:
     """Tell the member that has offered studies which of them this node holds and keeps."""
-    found = [book.promise(study_uid) for study_uid in study_uids]
-    promises = [promise for promise in found if promise is not None]
-    for at in range(0, len(promises), MAX_COPIES_PER_MESSAGE):
-        some = promises[at : at + MAX_COPIES_PER_MESSAGE]
+    found = [table.lease(study_uid) for study_uid in study_uids]
+    leases = [lease for lease in found if lease is not None]
+    for at in range(0, len(leases), MAX_COPIES_PER_MESSAGE):
+        some = leases[at : at + MAX_COPIES_PER_MESSAGE]
         until_s = min(until_s for until_s, _ in some)
-        yield from _send_leases(book, to, Promises(until_s, tuple(study for _, study in some)))
+        yield from _send_leases(table, to, Promises(until_s, tuple(study for _, study in some)))
 
 
-def _send_leases(book: CopyBook, to: NodeId, promises: Promises) -> Conversation:
+def _send_leases(table: LeaseTable, to: NodeId, leases: Promises) -> Conversation:
     """Send leases, and note who else holds the studies."""
-    noted = yield promises
-    if not isinstance(noted, Noted) or len(noted.holders) != len(promises.studies):
+    noted = yield leases
+    if not isinstance(noted, Noted) or len(noted.holders) != len(leases.studies):
         raise _unexpected(noted)
-    for (study, _), holders in zip(promises.studies, noted.holders, strict=True):
-        book.set_holders(to, study.study_uid, holders)
+    for (study, _), holders in zip(leases.studies, noted.holders, strict=True):
+        table.set_holders(to, study.study_uid, holders)
 
 
 def ask_release(
-    book: CopyBook, study_uids: Sequence[str], released: list[str], now_s: int
+    table: LeaseTable, study_uids: Sequence[str], released: list[str], now_s: int
 ) -> Conversation:
     """Ask which copies may be removed, and add them to `released`. The others are needed."""
     for at in range(0, len(study_uids), MAX_COPIES_PER_MESSAGE):
         asked = study_uids[at : at + MAX_COPIES_PER_MESSAGE]
-        answer = yield ReleaseCopies(book.held(asked))
+        answer = yield ReleaseCopies(table.held(asked))
         if not isinstance(answer, Released) or not set(answer.studies) <= set(asked):
             raise _unexpected(answer)
         released += answer.studies
-        book.resume_renewing(sorted(set(asked).difference(answer.studies)), now_s)
+        table.resume_renewing(sorted(set(asked).difference(answer.studies)), now_s)
 
 
-def answer(book: CopyBook, peer: NodeId, message: Message, now_s: int) -> Message:
-    """Answer a request about leases. The caller adds the `surplus` of the `DemandBook`.
+def answer(table: LeaseTable, peer: NodeId, message: Message, now_s: int) -> Message:
+    """Answer a request about leases. The caller adds the `surplus` of the `DemandTable`.
 
     Raises:
         PeerFault: it is not such a request, or invalid.
@@ -91,16 +93,16 @@ def answer(book: CopyBook, peer: NodeId, message: Message, now_s: int) -> Messag
         case RenewPromises(until_s, digests):
             if not digests or len(digests) & len(digests) - 1:
                 raise PeerFault("The number of groups of leases is no power of two.")
-            return DifferingGroups(tuple(book.differences(peer, until_s, digests, now_s)))
+            return DifferingGroups(tuple(table.differences(peer, until_s, digests, now_s)))
         case Promises(until_s, studies, group, groups):
             if groups & groups - 1 or group >= max(groups, 1):
                 raise PeerFault("A group of leases is invalid.")
             whole = (group, groups) if groups else None
-            return Noted(book.record(peer, until_s, studies, now_s, whole))
+            return Noted(table.record(peer, until_s, studies, now_s, whole))
         case ReleaseCopies(studies, cached=True):
-            return Released(book.confirm(peer, studies, now_s))
+            return Released(table.confirm(peer, studies, now_s))
         case ReleaseCopies(studies):
-            return Released(book.release(peer, studies, now_s))
+            return Released(table.release(peer, studies, now_s))
         case _:
             raise PeerFault(f"A {type(message).__name__} came on a link for copies.")
 

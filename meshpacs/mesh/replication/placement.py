@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from heapq import nlargest
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 
 NEARLY_BEST = 0.95
 """Share of the best coverage that is good enough."""
@@ -121,7 +121,7 @@ def _union(all_hours: Iterable[int]) -> int:
     return covered
 
 
-def decider(
+def coordinator_of(
     study_uid: str, origin: NodeId, holders: Collection[NodeId], gone: Collection[NodeId]
 ) -> NodeId:
     """The coordinator of a study's copies: its owner.

@@ -12,7 +12,7 @@ week; bit 0 is Monday, 00:00 UTC.
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 
 WEEK = 168
 """Hours of a week."""

@@ -13,11 +13,11 @@ import structlog
 import trio
 from nacl.utils import random as random_bytes
 
-from meshpacs.addresses import is_loopback, parse_address
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.ids import NodeId, short
-from meshpacs.limits import HANDSHAKE_TIMEOUT_S
-from meshpacs.members import Member
+from meshpacs.common.addresses import is_loopback, parse_address
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
+from meshpacs.common.members import Member
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.protocol.messages import AcceptCall, Call, CallAnswer, CallResult, LinkPurpose
 from meshpacs.mesh.transport.dialer import Dialer, RelayBusy, first_link

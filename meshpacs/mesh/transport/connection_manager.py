@@ -12,17 +12,17 @@ from typing import Protocol
 import structlog
 import trio
 
-from meshpacs.addresses import is_loopback
-from meshpacs.compression.speed import FASTEST_BYTES_S, Speed
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import Micros, NodeId, short
-from meshpacs.limits import (
+from meshpacs.common.addresses import is_loopback
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import Micros, NodeId, short
+from meshpacs.common.limits import (
     MAX_FORWARDED_QUERIES,
     MAX_LINKS,
     MAX_LINKS_PER_MEMBER,
     MAX_UNREACHED_HINTS,
 )
-from meshpacs.members import Member
+from meshpacs.common.members import Member
+from meshpacs.compression.speed import FASTEST_BYTES_S, Speed
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import Closed, LinkPurpose, Message, Part

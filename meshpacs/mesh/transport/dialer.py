@@ -10,11 +10,11 @@ from functools import partial
 
 import trio
 
-from meshpacs.addresses import parse_address
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId
-from meshpacs.limits import HANDSHAKE_TIMEOUT_S
-from meshpacs.members import Member
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
+from meshpacs.common.members import Member
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.membership.invite import Invite
 from meshpacs.mesh.membership.keys import Identity

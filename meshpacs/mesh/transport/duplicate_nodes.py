@@ -14,9 +14,9 @@ from typing import Protocol
 import structlog
 import trio
 
-from meshpacs.addresses import parse_address
-from meshpacs.errors import LocalFault
-from meshpacs.ids import Micros, NodeId, short
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Ping, Pong, RunsTwice
 
 log = structlog.get_logger()

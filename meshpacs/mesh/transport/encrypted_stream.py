@@ -12,9 +12,9 @@ from threading import Lock
 
 import trio
 
+from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.limits import MAX_NOISE_RECORD_BYTES
 from meshpacs.compression.speed import Speed
-from meshpacs.errors import PeerFault, Unavailable
-from meshpacs.limits import MAX_NOISE_RECORD_BYTES
 from meshpacs.mesh.protocol.codec import Payload
 from meshpacs.mesh.transport.frames import LENGTH_BYTES, FrameReader
 from meshpacs.mesh.transport.noise import TAG_BYTES, Cipher

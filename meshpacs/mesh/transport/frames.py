@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterator
 from typing import NoReturn
 
-from meshpacs.errors import PeerFault
-from meshpacs.limits import LEAF_BYTES
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.limits import LEAF_BYTES
 
 Buffer = bytes | bytearray | memoryview
 

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 import trio
 from nacl.utils import random as random_bytes
 
-from meshpacs.errors import PeerFault, Unavailable
-from meshpacs.ids import NodeId, short
-from meshpacs.limits import (
+from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import (
     MAX_CONTROL_FRAME_BYTES,
     MAX_FRAME_BYTES,
     MAX_HANDSHAKE_BYTES,

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId, short
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
 from meshpacs.mesh.membership.authentication import HandshakeRefused
 from meshpacs.mesh.membership.grants import Grant, admit, verify_redemption
 from meshpacs.mesh.membership.invite import Invite

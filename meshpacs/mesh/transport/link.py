@@ -14,16 +14,16 @@ from typing import Protocol
 import structlog
 import trio
 
-from meshpacs.compression.speed import Speed
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId, short
-from meshpacs.limits import (
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import (
     HANDSHAKE_TIMEOUT_S,
     KIB,
     MAX_OUTBOX_BYTES,
     MAX_OUTBOX_MESSAGES,
     RESERVED_OUTBOX_MESSAGES,
 )
+from meshpacs.compression.speed import Speed
 from meshpacs.mesh.protocol.codec import Payload, UnknownType, decode, encode, encode_in_place
 from meshpacs.mesh.protocol.messages import (
     FIRST_IGNORABLE_TYPE,

@@ -7,10 +7,10 @@ from functools import partial
 import structlog
 import trio
 
-from meshpacs.addresses import parse_address, write_address
-from meshpacs.connection_limits import ConnectionLimiter, peer_address
-from meshpacs.errors import LocalFault, MeshError, Unavailable
-from meshpacs.limits import HANDSHAKE_TIMEOUT_S, MAX_HANDSHAKES, MAX_UNIDENTIFIED_PEERS
+from meshpacs.common.addresses import parse_address, write_address
+from meshpacs.common.connection_limits import ConnectionLimiter, peer_address
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S, MAX_HANDSHAKES, MAX_UNIDENTIFIED_PEERS
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.transport.handshake import answer
 from meshpacs.mesh.transport.link import Link

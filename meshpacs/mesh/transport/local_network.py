@@ -16,8 +16,8 @@ from math import inf
 import structlog
 import trio
 
-from meshpacs.addresses import write_address
-from meshpacs.ids import MeshId, NodeId
+from meshpacs.common.addresses import write_address
+from meshpacs.common.ids import MeshId, NodeId
 from meshpacs.mesh.transport import mdns
 
 log = structlog.get_logger()

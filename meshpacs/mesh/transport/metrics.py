@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import get_args
 
-from meshpacs.ids import Micros, NodeId
-from meshpacs.limits import MAX_MEMBERS
+from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.limits import MAX_MEMBERS
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message
 from meshpacs.mesh.transport.frames import LENGTH_BYTES
 from meshpacs.mesh.transport.link import Link

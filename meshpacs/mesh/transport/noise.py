@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from nacl import bindings
 from nacl.exceptions import RuntimeError as SodiumError
 
-from meshpacs.errors import LocalFault, PeerFault
+from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.mesh.membership.keys import KeyPair
 
 Buffer = bytes | bytearray | memoryview

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field, replace
 import structlog
 import trio
 
-from meshpacs.addresses import is_loopback, parse_address, write_address
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId, short
-from meshpacs.members import Member
+from meshpacs.common.addresses import is_loopback, parse_address, write_address
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.members import Member
 from meshpacs.mesh.protocol.messages import (
     AcceptCall,
     AwaitCalls,

@@ -10,14 +10,14 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 
-from meshpacs.acting_user import acting_user
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dataset.dicom_json import dicom_json
-from meshpacs.errors import LocalFault, Unavailable
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import tag_of, text_in
-from meshpacs.limits import MAX_ATTACHMENT_BYTES
-from meshpacs.mesh.transfer.manifest_store import ManifestStore
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.attachments.instances import (
     PATIENT,
     STUDY,

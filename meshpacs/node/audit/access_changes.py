@@ -10,15 +10,15 @@ from collections.abc import Awaitable, Callable
 import structlog
 import trio
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import Digest
-from meshpacs.mesh.notes.study_notes import Act
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Digest
+from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import WRITE_S, AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.pending_changes import FILE, forget_changes, pending_changes
 from meshpacs.node.core.periodic import repeat
-from meshpacs.node.notes.exchange import NoteExchange
+from meshpacs.node.signed_notes.exchange import NoteExchange
 
 log = structlog.get_logger()
 
@@ -66,7 +66,7 @@ class AccessChanges:
 
     def is_removed(self, credential: str) -> bool:
         """Whether this node has signed its removal. For any thread."""
-        found = self._store.book.notes.about(self._digest(credential), Act.REMOVE)
+        found = self._store.table.notes.about(self._digest(credential), Act.REMOVE)
         return any(each.note.by == self._node for each in found)
 
     def on_removals(self, apply: Callable[[], Awaitable[None]]) -> None:

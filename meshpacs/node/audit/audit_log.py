@@ -22,9 +22,13 @@ import msgspec
 import structlog
 import trio
 
-from meshpacs.acting_user import ActingUser, acting_user
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.executor import ArchiveExecutor
+from meshpacs.common.acting_user import ActingUser, acting_user
+from meshpacs.common.disk import make_folder, sync_file, sync_folder, write_all
+from meshpacs.common.errors import Damaged, MeshError
+from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -33,18 +37,14 @@ from meshpacs.dataset.attributes import (
     first_text,
 )
 from meshpacs.dataset.dates import DAY_US
-from meshpacs.disk import make_folder, sync_file, sync_folder, write_all
-from meshpacs.errors import Damaged, MeshError
-from meshpacs.ids import SECOND, Digest, Micros, NodeId
-from meshpacs.mesh.notes.study_notes import Act, StudyNote
+from meshpacs.mesh.signed_notes.study_notes import Act, StudyNote
 from meshpacs.node.audit.browsing import AuditFilter, Position
 from meshpacs.node.audit.messages import Entry, Event, access_view, audit_message
 from meshpacs.node.audit.views import AccessCheckView, AccessView
 from meshpacs.node.core.study_events import RemovedStudy
-from meshpacs.node.notes.store import NoteStore
 from meshpacs.node.patients.identity import may_be, parse_patient_id
 from meshpacs.node.patients.person import patient_id_in
-from meshpacs.patient_id import PatientId
+from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.query import Query
 
 log = structlog.get_logger()
@@ -216,7 +216,7 @@ class AuditLog:
 
     def _signed_digests(self) -> list[StudyNote]:
         """The digests that members know, the oldest first."""
-        found = (signed.note for signed in self._notes.book.notes.all(Act.RECORDED))
+        found = (signed.note for signed in self._notes.table.notes.all(Act.RECORDED))
         return sorted((note for note in found if note.by == self._node), key=lambda n: n.at_s)
 
     async def _sign_digest(self) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from meshpacs.ids import Micros
+from meshpacs.common.ids import Micros
 from meshpacs.node.audit.views import AccessView
 
 Position = tuple[str, int]

@@ -7,13 +7,14 @@ from dataclasses import replace
 import msgspec
 import trio
 
-from meshpacs.acting_user import ActingUser, acting_user
-from meshpacs.errors import LocalFault, PeerFault
-from meshpacs.ids import SECOND, NodeId, short
-from meshpacs.limits import MAX_NAME_CHARACTERS, MAX_WANTS_PER_REQUEST
-from meshpacs.mesh.notes.study_notes import END_OF_TIME_S
+from meshpacs.common.acting_user import ActingUser, acting_user
+from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.ids import SECOND, NodeId, short
+from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_WANTS_PER_REQUEST
+from meshpacs.common.patient_id import PatientId
+from meshpacs.mesh.fetching.bulk_server import MAX_PACKED_ROWS_BYTES
 from meshpacs.mesh.protocol.messages import FoundAccesses, WantAccesses
-from meshpacs.mesh.transfer.bulk_server import MAX_PACKED_ROWS_BYTES
+from meshpacs.mesh.signed_notes.study_notes import END_OF_TIME_S
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -21,7 +22,6 @@ from meshpacs.node.audit.views import AccessClinicView, AccessState, AccessView,
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import AT_ONCE, NoAnswer, ask_members, request
 from meshpacs.node.patients.identity import Patients, parse_patient_id
-from meshpacs.patient_id import PatientId
 from meshpacs.query.delivery import is_uid
 
 ANSWER_S = 60.0

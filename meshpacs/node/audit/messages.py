@@ -6,10 +6,10 @@ from datetime import UTC, datetime
 from enum import Enum
 from typing import Any
 
-from meshpacs.acting_user import ActingUser
-from meshpacs.ids import Micros
+from meshpacs.common.acting_user import ActingUser
+from meshpacs.common.ids import Micros
+from meshpacs.common.patient_id import PatientId
 from meshpacs.node.audit.views import AccessView
-from meshpacs.patient_id import PatientId
 
 STUDY, PATIENT, OTHER = "110180", "2", "12"
 """Types of ParticipantObjectID (PS3.15 A.5.1.2.4)."""

@@ -17,17 +17,17 @@ import msgspec
 import structlog
 import trio
 
-from meshpacs.addresses import parse_address
-from meshpacs.disk import write_secret
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.disk import write_secret
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.audit.messages import access_view
 from meshpacs.node.audit.xml_messages import xml_message
 from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
-from meshpacs.problems import Health, Problem
 
 log = structlog.get_logger()
 

@@ -12,9 +12,9 @@ from typing import Any
 from urllib.parse import quote
 from xml.etree.ElementTree import Element, SubElement, tostring
 
+from meshpacs.common.patient_id import PatientId
 from meshpacs.node.audit.messages import OTHER, PATIENT, PREFETCHED_FROM, STUDY, Event, access_view
 from meshpacs.node.audit.views import AccessView
-from meshpacs.patient_id import PatientId
 
 SOURCE, DESTINATION, DESTINATION_MEDIA, SOURCE_MEDIA = "110153", "110152", "110154", "110155"
 LOGIN, EMERGENCY, SOFTWARE, OBJECT, USER = "110122", "110127", "110131", "110135", "110137"

@@ -19,15 +19,14 @@ from typing import BinaryIO
 
 import msgspec
 
-from meshpacs import shell
 from meshpacs.archive.erased_instances import FETCHED, OWN
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.files.folder_id import ID_FILE, PLACE_FILE, REPLACED_FILE
 from meshpacs.archive.s3.bucket import Bucket, object_id
 from meshpacs.archive.s3.encryption import BucketKey
 from meshpacs.archive.s3.home_files import KEY_FILE, S3Files
-from meshpacs.dataset.dates import DAY_US
-from meshpacs.disk import (
+from meshpacs.common import quoting
+from meshpacs.common.disk import (
     disk_fault,
     keep_private,
     lock_file,
@@ -40,8 +39,10 @@ from meshpacs.disk import (
     unlock_file,
     write_durably,
 )
-from meshpacs.errors import Damaged, LocalFault, Unavailable
-from meshpacs.mounts import absent_mount
+from meshpacs.common.errors import Damaged, LocalFault, Unavailable
+from meshpacs.common.mounts import absent_mount
+from meshpacs.common.problems import Health, Problem
+from meshpacs.dataset.dates import DAY_US
 from meshpacs.node.backup.catalog import NOTES, Decisions, open_catalog
 from meshpacs.node.backup.folder import (
     HIDDEN,
@@ -65,7 +66,6 @@ from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_identity, read_stored_identity
-from meshpacs.problems import Health, Problem
 
 ATTEMPTS = 20
 """How often all but the images is copied while images are being deleted."""
@@ -454,5 +454,7 @@ def backup_age(context: NodeContext) -> Iterator[Problem]:
         yield Problem(
             Health.DEGRADED if old else Health.FINE,
             f"The last backup was made on {day_of(made[folder])}, in {folder}.",
-            f"Repeat `meshpacs backup {shell.quote(folder)}`, and check its timer." if old else "",
+            f"Repeat `meshpacs backup {quoting.quote(folder)}`, and check its timer."
+            if old
+            else "",
         )

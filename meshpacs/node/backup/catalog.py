@@ -15,11 +15,11 @@ from pathlib import Path
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import header_of, unpack
-from meshpacs.archive.ingest.restoring import SavedCorrection, SavedInstance
-from meshpacs.ids import SECOND, Digest, NodeId
-from meshpacs.mesh.notes.note_sync import NoteBook
-from meshpacs.mesh.notes.study_notes import Act, Erasure, StudyNotes, notes_key, study_digest
-from meshpacs.mesh.transfer.manifest import read_body, read_signed
+from meshpacs.archive.writers.restoring import SavedCorrection, SavedInstance
+from meshpacs.common.ids import SECOND, Digest, NodeId
+from meshpacs.mesh.fetching.manifest import read_body, read_signed
+from meshpacs.mesh.signed_notes.note_sync import NoteTable
+from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, StudyNotes, notes_key, study_digest
 from meshpacs.node.backup.folder import INDEX, BackupFolder, BackupRecord, open_index
 from meshpacs.node.core.init_join import StoredIdentity
 
@@ -103,12 +103,12 @@ class Decisions:
             if path is not None:
                 with closing(open_index(path)) as stored:
                     stored.backup(con)
-            book: NoteBook = NoteBook(
+            table: NoteTable = NoteTable(
                 con,
-                lambda note: node in book.notes.line_of(note.by),
+                lambda note: node in table.notes.line_of(note.by),
                 identity.roster.state.has_left,
             )
-            return cls(book.notes, identity)
+            return cls(table.notes, identity)
 
     @property
     def node(self) -> NodeId:

@@ -33,8 +33,7 @@ from meshpacs.archive.files.blob_store import (
 )
 from meshpacs.archive.index.database import S3_SCHEMA_VERSION
 from meshpacs.archive.index.reader import is_uploaded
-from meshpacs.dataset.part10 import read_file_meta
-from meshpacs.disk import (
+from meshpacs.common.disk import (
     disk_fault,
     open_private,
     remove_file,
@@ -45,10 +44,11 @@ from meshpacs.disk import (
     write_all,
     write_durably,
 )
-from meshpacs.errors import Damaged, LocalFault, Refused, Unavailable
-from meshpacs.ids import Digest
-from meshpacs.instances import LeafDigests
-from meshpacs.limits import MAX_FILE_META_BYTES
+from meshpacs.common.errors import Damaged, LocalFault, Refused, Unavailable
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import LeafDigests
+from meshpacs.common.limits import MAX_FILE_META_BYTES
+from meshpacs.dataset.part10 import read_file_meta
 
 FORMAT = 1
 

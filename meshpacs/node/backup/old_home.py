@@ -8,19 +8,19 @@ from pathlib import Path
 from threading import Lock
 from typing import Any, NamedTuple
 
-from meshpacs.archive.importing.other_archives import BACKUP_RECORD
+from meshpacs.archive.file_import.other_archives import BACKUP_RECORD
 from meshpacs.archive.index.instance_header import unpack
-from meshpacs.archive.ingest.restoring import SavedCorrection
 from meshpacs.archive.s3.home_files import KEY_FILE
-from meshpacs.disk import sqlite_uri
-from meshpacs.errors import Damaged, LocalFault, MeshError
-from meshpacs.ids import Digest, Micros, NodeId
+from meshpacs.archive.writers.restoring import SavedCorrection
+from meshpacs.common.disk import sqlite_uri
+from meshpacs.common.errors import Damaged, LocalFault, MeshError
+from meshpacs.common.ids import Digest, Micros, NodeId
+from meshpacs.common.patient_id import PatientId
 from meshpacs.node.backup.folder import INDEX, BackupFolder, open_index
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_identity
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.restrictions.table import RestrictionTable
-from meshpacs.patient_id import PatientId
 
 UNKNOWN = NodeId(bytes(32))
 """The node of a home whose key cannot be read."""

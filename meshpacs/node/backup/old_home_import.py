@@ -11,21 +11,21 @@ from pathlib import Path
 
 import trio
 
-from meshpacs.archive.importing.file_import import Handling
-from meshpacs.archive.importing.other_archives import ArchiveFile, ArchiveFiles
-from meshpacs.archive.unreleased_file import UnreleasedFile
-from meshpacs.errors import LocalFault, PeerFault, Reason, Refused, Unavailable
-from meshpacs.ids import SECOND, Digest, NodeId
-from meshpacs.limits import MAX_NOTES_PER_MESSAGE
-from meshpacs.mesh.notes.study_notes import Act, Erasure, SignedNote, origin_of
+from meshpacs.archive.file_import.importer import Handling
+from meshpacs.archive.file_import.other_archives import ArchiveFile, ArchiveFiles
+from meshpacs.archive.unreleased_list import UnreleasedList
+from meshpacs.common.errors import LocalFault, PeerFault, Reason, Refused, Unavailable
+from meshpacs.common.ids import SECOND, Digest, NodeId
+from meshpacs.common.limits import MAX_NOTES_PER_MESSAGE
+from meshpacs.common.patient_id import PatientId
+from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.protocol.messages import ExchangeNotes
-from meshpacs.mesh.transfer.fetch_services import FetchServices
+from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, SignedNote, origin_of
 from meshpacs.node.backup.old_home import UNKNOWN, OldHome, OldImage
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.notes.exchange import NoteExchange
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
-from meshpacs.patient_id import PatientId
+from meshpacs.node.signed_notes.exchange import NoteExchange
 
 STUDIES_AT_ONCE = 100_000
 """Studies whose correction is remembered. The order of files is that of their digests."""
@@ -79,7 +79,7 @@ class OldHomeImport:
         if file.kind in ("damaged", "staging", "arriving"):
             raise _left_out("It is damaged or unfinished.")
         if (blobs := path.parent.parent) not in self._seen_blobs:
-            self._inside.update(UnreleasedFile(blobs))
+            self._inside.update(UnreleasedList(blobs))
             self._seen_blobs.add(blobs)
         if file.home is None:
             return Handling(check=partial(self._check, None, None))
@@ -129,7 +129,7 @@ class OldHomeImport:
 
     def _is_withheld(self, home: OldHome | None, uid: str) -> bool:
         """Whether the old node's successor is another clinic, and has restricted a study."""
-        notes = self._store.book.notes
+        notes = self._store.table.notes
         successors = () if home is None else notes.line_of(home.node)[1:]
         return any(
             each.note.act == Act.RESTRICT and each.note.by in successors
@@ -139,7 +139,7 @@ class OldHomeImport:
     def _is_erased(
         self, home: OldHome | None, image: OldImage | None, uid: str, sop_uid: str, root: Digest
     ) -> bool:
-        store, notes = self._store, self._store.book.notes
+        store, notes = self._store, self._store.table.notes
         own = image is not None and image.own
         erasures = notes.erasures(store.digest(uid))
         for origin in {origin_of(each.note) for each in erasures}:
@@ -178,7 +178,7 @@ class OldHomeImport:
         """Store a study's manifests and correction. Returns whether it has a correction."""
         self._listed(home, uid)
         archive, store = self._context.archive, self._store
-        has_notes = bool(store.book.notes.about(store.digest(uid), Act.CORRECT))
+        has_notes = bool(store.table.notes.about(store.digest(uid), Act.CORRECT))
         saved = None if home is None else home.correction(uid)
         if saved is not None and not (saved.published == 1 and has_notes):
             archive.restore_correction(uid, saved._replace(published=0))
@@ -190,7 +190,7 @@ class OldHomeImport:
         """Whether this is the old node or a predecessor; if that is unknown, any that has left."""
         if home is not None and home.node == UNKNOWN:
             return self._store.has_left(NodeId(origin))
-        return home is not None and home.node in self._store.book.notes.line_of(origin)
+        return home is not None and home.node in self._store.table.notes.line_of(origin)
 
     # ------------------------------------------------------------ decisions
 
@@ -219,7 +219,7 @@ class OldHomeImport:
         """Get the notes that were signed since the old node has stopped."""
         await self._exchange.catch_up()
         others = [node for node in self._context.other_archives() if node != old]
-        has_heard = self._exchange.is_current or any(map(self._store.book.compared_s, others))
+        has_heard = self._exchange.is_current or any(map(self._store.table.compared_s, others))
         if others and not has_heard:
             raise Unavailable(
                 "This node has not yet heard from another clinic which studies are erased.",
@@ -236,7 +236,7 @@ class OldHomeImport:
 
     def _restricted(self, home: OldHome) -> set[PatientId]:
         """The patients that the old node has restricted, as they must be named here."""
-        store, notes = self._store, self._store.book.notes
+        store, notes = self._store, self._store.table.notes
         patients = set(home.restricted_patients())
         for uid in home.study_uids() if notes.all(Act.RESTRICT) else ():
             restrictions = notes.restrictions(store.digest(uid))
@@ -265,11 +265,11 @@ class OldHomeImport:
         store, node, names = self._store, self._context.node, self._context.chosen_names()
         numbers = {each.number for each in restricted}
         return (
-            node in store.book.notes.line_of(home.node)
+            node in store.table.notes.line_of(home.node)
             and names.get(home.node) != names.get(node)
             and self._issuer not in ("", self._context.roster.issuers.get(home.node))
             and all(
-                store.book.notes.restrictions(store.digest(uid))
+                store.table.notes.restrictions(store.digest(uid))
                 for uid in home.study_uids()
                 if any(each.number in numbers for each in home.patients(uid))
             )
@@ -278,7 +278,7 @@ class OldHomeImport:
     async def _sign_corrections(self, home: OldHome) -> None:
         """Sign the old node's corrections again: without a handover they would not count here."""
         store, node = self._store, self._context.node
-        notes = store.book.notes
+        notes = store.table.notes
 
         def is_replaced(signed: SignedNote) -> bool:
             return any(

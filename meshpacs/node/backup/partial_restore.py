@@ -18,11 +18,12 @@ import trio
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.erased_instances import FETCHED, OWN
 from meshpacs.archive.files.folder_id import REPLACED_FILE
-from meshpacs.disk import disk_fault, make_folder, remove_file, replace_file, sync_folder
-from meshpacs.errors import Damaged, LocalFault, Unavailable
-from meshpacs.ids import Micros, NodeId
-from meshpacs.mesh.notes.study_notes import Act
-from meshpacs.mesh.transfer.fetch_services import FetchServices
+from meshpacs.common.disk import disk_fault, make_folder, remove_file, replace_file, sync_folder
+from meshpacs.common.errors import Damaged, LocalFault, Unavailable
+from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.problems import Health, Problem
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.backup.backup import only_backup
@@ -36,9 +37,8 @@ from meshpacs.node.backup.catalog import (
 )
 from meshpacs.node.backup.folder import BackupFolder, copy_file, is_image_intact, make_durable
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.erasure.erased_copies import ErasedCopies
-from meshpacs.node.notes.exchange import NoteExchange
-from meshpacs.problems import Health, Problem
+from meshpacs.node.erasure.apply_erasures import ErasedCopies
+from meshpacs.node.signed_notes.exchange import NoteExchange
 
 log = structlog.get_logger()
 
@@ -237,17 +237,17 @@ class Backups:
         self, restore: StudyRestore, study: SavedStudy, *, named: bool
     ) -> None:
         digest, store = self._exchange.store.digest(study.uid), self._exchange.store
-        erasures, hidden = store.book.notes.erasures(digest), restore.result.hidden
+        erasures, hidden = store.table.notes.erasures(digest), restore.result.hidden
         if await self._context.executor.write(partial(restore.run, study, named=named)):
             self._audit.note(Event.CHANGED, study.uid, detail="restored from a backup")
             await self._context.events.restored.tell(study.uid)
         if restore.result.hidden != hidden:
             await store.name_study(study.uid)
-        if store.book.notes.erasures(digest) != erasures:  # one has come meanwhile
+        if store.table.notes.erasures(digest) != erasures:  # one has come meanwhile
             await self._erased.apply()
 
     def _decisions(self) -> Decisions:
-        return Decisions(self._exchange.store.book.notes, self._context.stored_identity)
+        return Decisions(self._exchange.store.table.notes, self._context.stored_identity)
 
     def _open(self, stack: ExitStack, restore: StudyRestore) -> Catalog:
         backup = restore.backup

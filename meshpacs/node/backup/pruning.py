@@ -20,13 +20,13 @@ import msgspec
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import Header, scan
-from meshpacs.archive.ingest.restoring import SavedInstance
+from meshpacs.archive.writers.restoring import SavedInstance
+from meshpacs.common.disk import open_private
+from meshpacs.common.errors import Refused
+from meshpacs.common.ids import SECOND
+from meshpacs.common.limits import MAX_FILE_META_BYTES
 from meshpacs.dataset.part10 import read_file_meta
-from meshpacs.disk import open_private
-from meshpacs.errors import Refused
-from meshpacs.ids import SECOND
-from meshpacs.limits import MAX_FILE_META_BYTES
-from meshpacs.mesh.notes.study_notes import STOPPABLE_S, Act, ErasureState
+from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, ErasureState
 from meshpacs.node.backup.catalog import (
     SCHEMA,
     Catalog,

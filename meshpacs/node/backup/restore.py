@@ -9,12 +9,12 @@ from itertools import chain
 from pathlib import Path
 from sqlite3 import Connection
 
-from meshpacs import shell
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.files.folder_id import FolderId
 from meshpacs.archive.s3.home_files import KEY_FILE, S3Files
-from meshpacs.disk import (
+from meshpacs.common import quoting
+from meshpacs.common.disk import (
     DiskFull,
     disk_faults,
     make_folder,
@@ -23,9 +23,9 @@ from meshpacs.disk import (
     sync_folder,
     write_durably,
 )
-from meshpacs.errors import Damaged, LocalFault
-from meshpacs.limits import MIB
-from meshpacs.mounts import absent_mount
+from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.limits import MIB
+from meshpacs.common.mounts import absent_mount
 from meshpacs.node.backup.backup import Show, note_made
 from meshpacs.node.backup.catalog import open_catalog
 from meshpacs.node.backup.folder import (
@@ -165,7 +165,7 @@ def _place(home: Home, saved: str, chosen: str | None) -> FolderId:
     if chosen is None and place.is_marked:
         raise LocalFault(
             f"{folder} has the images of a node, which may still use them.",
-            f"If that node never runs again, add `--images {shell.quote(folder)}`. {other}",
+            f"If that node never runs again, add `--images {quoting.quote(folder)}`. {other}",
         )
     if not is_mounted or (chosen is None and not place.is_own_disk):
         raise LocalFault(

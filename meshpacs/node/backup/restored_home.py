@@ -8,12 +8,12 @@ from collections.abc import Awaitable, Callable, Collection, Iterator
 
 import trio
 
-from meshpacs.disk import disk_faults
+from meshpacs.common.disk import disk_faults
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import logged
-from meshpacs.node.notes.exchange import NoteExchange
 from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, Gate, OtherMember, Recipient
-from meshpacs.problems import Health, Problem
+from meshpacs.node.signed_notes.exchange import NoteExchange
 
 LOOK_S = 0.2
 """Seconds between two looks whether the notes have come."""

@@ -14,15 +14,15 @@ from pathlib import Path
 import structlog
 import trio
 
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.backup.backup import BackupDone, back_up, backups_made
 from meshpacs.node.backup.folder import BackupFolder
 from meshpacs.node.core.checks import counted
 from meshpacs.node.core.config import WEEKDAYS, Config
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
-from meshpacs.problems import Health, Problem
 
 log = structlog.get_logger()
 

@@ -2,7 +2,7 @@
 
 import time
 
-from meshpacs.ids import Micros
+from meshpacs.common.ids import Micros
 
 CHECK_S = 2.0
 """Seconds that a health check may wait for the disk; all together less than a command waits."""

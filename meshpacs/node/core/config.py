@@ -8,7 +8,12 @@ from typing import Literal
 from urllib.parse import SplitResult, quote, urlsplit
 
 from meshpacs.archive.context import CorrectionPolicy
-from meshpacs.limits import KEEP_FREE_BYTES, MIN_KEEP_FREE_BYTES, PREFETCH_DAYS, PREFETCH_PRIORS
+from meshpacs.common.limits import (
+    KEEP_FREE_BYTES,
+    MIN_KEEP_FREE_BYTES,
+    PREFETCH_DAYS,
+    PREFETCH_PRIORS,
+)
 
 MESH_LISTEN = "127.0.0.1:7117"
 """This host only, until it is configured. IANA has not assigned port 7117."""

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from meshpacs.disk import disk_faults, locked, write_durably
-from meshpacs.errors import LocalFault
+from meshpacs.common.disk import disk_faults, locked, write_durably
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs.node.core.config import SETTINGS, Config, Value, see_example, shown_value
 from meshpacs.node.core.config_file import (
     field_of,
@@ -18,7 +19,6 @@ from meshpacs.node.core.config_file import (
     toml_value,
 )
 from meshpacs.node.core.pending_changes import record_change
-from meshpacs.text_files import parse_toml, read_text
 
 Prepare = Callable[[Config], None]
 """Gets the valid new configuration before it is written, and may refuse it with a `MeshError`."""

@@ -7,10 +7,16 @@ from math import inf
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from meshpacs.addresses import AE_TITLE_RULE, is_ae_title, is_loopback, is_wildcard, parse_address
 from meshpacs.archive.s3.location import Location
-from meshpacs.errors import LocalFault
-from meshpacs.limits import (
+from meshpacs.common.addresses import (
+    AE_TITLE_RULE,
+    is_ae_title,
+    is_loopback,
+    is_wildcard,
+    parse_address,
+)
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import (
     MAX_ADDRESSES,
     MAX_LINKS,
     MAX_MEMBERS,

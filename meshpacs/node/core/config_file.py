@@ -12,8 +12,9 @@ from typing import Any, get_args
 import msgspec
 
 from meshpacs.archive.context import CorrectionPolicy
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.ids import Micros
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.ids import Micros
+from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.node.core.config import (
     COPIES_LEAST,
     COPIES_MOST,
@@ -27,7 +28,6 @@ from meshpacs.node.core.config import (
     see_example,
 )
 from meshpacs.node.core.config_checks import check_config
-from meshpacs.text_files import in_toml_terms, parse_toml, read_text
 
 TABLES = {setting.table for setting in SETTINGS.values()} - {""}
 FIELDS = {setting.key: field for field, setting in SETTINGS.items()}

@@ -8,9 +8,9 @@ import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.executor import ArchiveExecutor
-from meshpacs.ids import NodeId, short
-from meshpacs.limits import MAX_ALLOWED_HOLDERS
-from meshpacs.members import Role
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import MAX_ALLOWED_HOLDERS
+from meshpacs.common.members import Role
 from meshpacs.mesh.engine_driver import Clock, EngineDriver
 from meshpacs.mesh.membership.roster import Roster
 from meshpacs.mesh.roster_store import RosterStore

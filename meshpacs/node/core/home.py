@@ -60,9 +60,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from meshpacs import __version__, shell
+from meshpacs import __version__
 from meshpacs.archive.files.folder_id import FolderId
-from meshpacs.disk import (
+from meshpacs.common import quoting
+from meshpacs.common.disk import (
     disk_faults,
     keep_private,
     lock_file,
@@ -74,8 +75,8 @@ from meshpacs.disk import (
     write_durably,
     write_secret,
 )
-from meshpacs.errors import Damaged, LocalFault
-from meshpacs.mounts import network_fault
+from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.mounts import network_fault
 from meshpacs.windows.service_home import installed_home
 
 HOME_FORMAT = 1
@@ -120,7 +121,7 @@ _COMMAND = re.compile(r"(?<=`)meshpacs [a-z][^`]*(?=`)|^meshpacs [a-z][^`]*$")
 
 def select(folder: Path | None) -> None:
     """Remember the folder that was given with `--home`; None if there was none."""
-    _selected[:] = [] if folder is None else [f"--home {shell.quote(str(folder))}"]
+    _selected[:] = [] if folder is None else [f"--home {quoting.quote(str(folder))}"]
 
 
 def typable(text: str) -> str:

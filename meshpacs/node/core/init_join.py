@@ -13,12 +13,12 @@ from typing import Any
 import trio
 
 from meshpacs import __version__
-from meshpacs.addresses import is_private, parse_address
-from meshpacs.disk import read_secret, remove_file, write_durably, write_secret
-from meshpacs.errors import Damaged, LocalFault, Unavailable
-from meshpacs.ids import MeshId, NodeId, short
-from meshpacs.limits import GIB
-from meshpacs.members import Role
+from meshpacs.common.addresses import is_private, parse_address
+from meshpacs.common.disk import read_secret, remove_file, write_durably, write_secret
+from meshpacs.common.errors import Damaged, LocalFault, Unavailable
+from meshpacs.common.ids import MeshId, NodeId, short
+from meshpacs.common.limits import GIB
+from meshpacs.common.members import Role
 from meshpacs.mesh.membership import founder_chains
 from meshpacs.mesh.membership.invite import Invite, read_invite
 from meshpacs.mesh.membership.keys import FounderKey, Identity

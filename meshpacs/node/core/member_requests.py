@@ -8,11 +8,11 @@ from typing import Any, TypeVar
 import structlog
 import trio
 
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId, short
-from meshpacs.limits import MAX_BULK_LINKS_PER_MEMBER
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import MAX_BULK_LINKS_PER_MEMBER
+from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Unsupported
-from meshpacs.mesh.transfer.bulk_server import COPY_STALL_S
 from meshpacs.mesh.transport.connection_manager import ConnectionManager
 from meshpacs.mesh.transport.link import Link
 

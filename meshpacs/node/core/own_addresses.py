@@ -8,8 +8,14 @@ from dataclasses import dataclass
 
 import trio
 
-from meshpacs.addresses import is_loopback, is_private, is_wildcard, parse_address, write_address
-from meshpacs.limits import MAX_ADDRESSES
+from meshpacs.common.addresses import (
+    is_loopback,
+    is_private,
+    is_wildcard,
+    parse_address,
+    write_address,
+)
+from meshpacs.common.limits import MAX_ADDRESSES
 
 PROBES = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
 """Documentation addresses (RFC 5737, RFC 3849). Connecting a datagram socket to one sends nothing,

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import msgspec
 
-from meshpacs.acting_user import ActingUser, acting_user
-from meshpacs.disk import disk_faults, locked, remove_file
-from meshpacs.ids import Micros
-from meshpacs.json_file import read_json_file, write_json_file
+from meshpacs.common.acting_user import ActingUser, acting_user
+from meshpacs.common.disk import disk_faults, locked, remove_file
+from meshpacs.common.ids import Micros
+from meshpacs.common.json_file import read_json_file, write_json_file
 
 FILE = "pending-changes.json"
 

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import structlog
 import trio
 
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 
 log = structlog.get_logger()
 

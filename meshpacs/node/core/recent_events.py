@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
-from meshpacs.acting_user import acting_user
-from meshpacs.ids import Micros
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.ids import Micros
 
 SHOWN = frozenset(
     {

@@ -12,7 +12,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.view_json import Json
 
 N_contra = TypeVar("N_contra", contravariant=True)

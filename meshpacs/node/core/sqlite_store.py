@@ -13,8 +13,8 @@ from typing import TypeVar
 import structlog
 import trio
 
-from meshpacs.disk import FULL_FLUSH, IndexDamaged, disk_fault, replace_file, sync_folder
-from meshpacs.errors import Unavailable
+from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault, replace_file, sync_folder
+from meshpacs.common.errors import Unavailable
 
 log = structlog.get_logger()
 

@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from meshpacs.ids import NodeId
-from meshpacs.patient_id import PatientId
+from meshpacs.common.ids import NodeId
+from meshpacs.common.patient_id import PatientId
 
 T = TypeVar("T")
 

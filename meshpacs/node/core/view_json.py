@@ -11,8 +11,8 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
-from meshpacs.ids import NodeId
-from meshpacs.problems import Health
+from meshpacs.common.ids import NodeId
+from meshpacs.common.problems import Health
 
 Json = dict[str, Any]
 

@@ -14,17 +14,17 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from meshpacs.archive.ingest.instance_writer import AnnouncedInstance
+from meshpacs.archive.writers.instance_writer import AnnouncedInstance
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record
 from meshpacs.dataset.character_sets import default_codec
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND, Micros
-from meshpacs.instances import InstanceEntry
-from meshpacs.json_file import read_json_file, write_json_file
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.corrections.demographics import StudyPart, are_two, describe_patient
+from meshpacs.node.corrections.patient_corrections import StudyPart, are_two, describe_patient
 from meshpacs.node.corrections.views import MoveView
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.outgoing.gate import Gate, LocalUser, OpenStudy

@@ -3,8 +3,12 @@
 from typing import Literal, Protocol
 
 from meshpacs.node.core.routes import Body, Parameters, Routes
-from meshpacs.node.corrections.demographics import PatientCorrections, StudyPart, typed_values
 from meshpacs.node.corrections.moves import SeriesMoves
+from meshpacs.node.corrections.patient_corrections import (
+    PatientCorrections,
+    StudyPart,
+    typed_values,
+)
 from meshpacs.node.corrections.study_corrections import Corrections
 
 

@@ -15,17 +15,17 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.index.reader import StoredConflict
 from meshpacs.archive.index.stored_corrections import MOST_RULES, Rule, read_rule, write_rule
 from meshpacs.archive.versions.active_version import Difference, StudyVersions
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.ids import Digest, NodeId
 from meshpacs.dataset.attributes import Value, attribute_by_tag
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.ids import Digest, NodeId
-from meshpacs.mesh.notes.study_notes import SIGNER_BYTES, Act, SignedNote
+from meshpacs.mesh.signed_notes.study_notes import SIGNER_BYTES, Act, SignedNote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import StudyChanges
 from meshpacs.node.corrections.views import ConflictView, DifferenceView, VersionsView
 from meshpacs.node.erasure.legal_holds import LegalHolds
-from meshpacs.node.notes.exchange import NoteExchange
-from meshpacs.node.notes.store import NoteStore
 from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.node.signed_notes.store import NoteStore
 
 log = structlog.get_logger()
 
@@ -87,7 +87,7 @@ class Corrections:
     async def _apply_to(self, study_uids: set[str]) -> None:
         archive, executor, store = self._context.archive, self._context.executor, self._store
         for study_uid in sorted(study_uids):
-            if store.book.notes.about(store.digest(study_uid), Act.CORRECT):
+            if store.table.notes.about(store.digest(study_uid), Act.CORRECT):
                 await executor.write(partial(self._use_notes_about, study_uid))
         if waiting := tuple(self._without_manifests):
             for study_uid in await executor.read(lambda: list(filter(archive.manifests, waiting))):
@@ -147,7 +147,7 @@ class Corrections:
     def _use_notes(self) -> None:
         """Use the notes about all studies in the archive. Runs in a worker thread."""
         archive, store = self._context.archive, self._store
-        corrected = {signed.note.about for signed in store.book.notes.all(Act.CORRECT)}
+        corrected = {signed.note.about for signed in store.table.notes.all(Act.CORRECT)}
         for study_uid in archive.study_uids() if corrected else ():
             if store.digest(study_uid) in corrected:
                 self._use_notes_about(study_uid)
@@ -227,7 +227,7 @@ def use_notes(
 
     Those of their predecessors count, too: a successor may have imported the files anew.
     """
-    notes, digest = store.book.notes, store.digest(study_uid)
+    notes, digest = store.table.notes, store.digest(study_uid)
     if not notes.about(digest, Act.CORRECT):
         return
     owners = {owner_of(each) for each in (node, *origins)}
@@ -251,7 +251,7 @@ def _rules(
     store: NoteStore, study_uid: str, owners: Collection[NodeId]
 ) -> list[tuple[SignedNote, Rule]]:
     """A study's corrections that were not ended, also by one of its owners, with their rules."""
-    found, notes = [], store.book.notes
+    found, notes = [], store.table.notes
     for signed in notes.about(store.digest(study_uid), Act.CORRECT):
         content = store.unseal(study_uid, signed.note.sealed)
         rule = None if content is None else read_rule(content)

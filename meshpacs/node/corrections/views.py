@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from meshpacs.ids import Digest, Micros
+from meshpacs.common.ids import Digest, Micros
 
 
 @dataclass(frozen=True, slots=True)

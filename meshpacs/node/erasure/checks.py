@@ -2,13 +2,13 @@
 
 from collections.abc import Collection, Iterator, Sequence
 
+from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.dates import DAY_US
-from meshpacs.ids import SECOND, Micros, NodeId
-from meshpacs.mesh.notes.study_notes import STOPPABLE_S
+from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S
 from meshpacs.node.core.checks import counted, day_of
 from meshpacs.node.erasure.views import ErasureView
 from meshpacs.node.study_state.views import ReceiptState
-from meshpacs.problems import Health, Problem
 
 
 def erasure_problems(

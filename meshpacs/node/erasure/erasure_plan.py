@@ -3,6 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,
@@ -12,13 +15,10 @@ from meshpacs.dataset.attributes import (
     first_text,
     tag_of,
 )
-from meshpacs.errors import LocalFault
-from meshpacs.ids import NodeId
-from meshpacs.instances import InstanceEntry
-from meshpacs.mesh.notes.study_notes import part_name
-from meshpacs.mesh.transfer.manifest import Manifest
-from meshpacs.mesh.transfer.manifest_store import contents_of
-from meshpacs.mesh.transfer.selection import Selection
+from meshpacs.mesh.fetching.manifest import Manifest
+from meshpacs.mesh.fetching.manifest_store import contents_of
+from meshpacs.mesh.fetching.selection import Selection
+from meshpacs.mesh.signed_notes.study_notes import part_name
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.views import ErasedPatient
 from meshpacs.node.ownership.owners import Ownership

@@ -2,10 +2,10 @@
 
 from collections.abc import Collection
 
-from meshpacs.ids import Digest
-from meshpacs.mesh.notes.study_notes import ERASURES
+from meshpacs.common.ids import Digest
+from meshpacs.mesh.signed_notes.study_notes import ERASURES
 from meshpacs.node.erasure.mesh_erasure import ID_CHARACTERS, Erasures
-from meshpacs.node.notes.store import NoteStore
+from meshpacs.node.signed_notes.store import NoteStore
 
 
 class InstanceErasures:
@@ -28,12 +28,12 @@ class InstanceErasures:
         view = await self._erasures.erase(
             study_uid, reason, instances=instances, rejected=rejected, confirmed=confirmed
         )
-        found = self._store.book.notes.about(self._store.digest(study_uid), *ERASURES)
+        found = self._store.table.notes.about(self._store.digest(study_uid), *ERASURES)
         return frozenset(e.digest for e in found if e.digest.hex()[:ID_CHARACTERS] in view.ids)
 
     def in_force(self, digests: Collection[bytes]) -> list[bytes]:
         """Those of these notes that nobody has stopped."""
-        notes = self._store.book.notes
+        notes = self._store.table.notes
         found = ((digest, notes.get(Digest(digest))) for digest in sorted(digests))
         return [digest for digest, note in found if note is None or notes.ended_s(note) is None]
 

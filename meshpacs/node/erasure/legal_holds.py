@@ -4,15 +4,21 @@ from collections.abc import Collection
 
 import trio
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND, NodeId
-from meshpacs.mesh.notes.study_notes import KEEPS_HIDDEN, STOPPABLE_S, WITHDRAWALS, Act, SignedNote
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.mesh.signed_notes.study_notes import (
+    KEEPS_HIDDEN,
+    STOPPABLE_S,
+    WITHDRAWALS,
+    Act,
+    SignedNote,
+)
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.views import HoldView
-from meshpacs.node.notes.exchange import NoteExchange
 from meshpacs.node.search.finder import locate_study
+from meshpacs.node.signed_notes.exchange import NoteExchange
 
 
 class LegalHolds:
@@ -35,7 +41,7 @@ class LegalHolds:
         """
         digest, archive = self._store.digest(study_uid), self._context.archive
         here = await self._context.executor.read(lambda: archive.study_entries(study_uid))
-        if not here and not self._store.book.notes.about(digest, *WITHDRAWALS):
+        if not here and not self._store.table.notes.about(digest, *WITHDRAWALS):
             located = await locate_study(self._context, study_uid)
             if not located.holders:
                 raise LocalFault(
@@ -54,7 +60,7 @@ class LegalHolds:
         Raises:
             LocalFault: there is none, or only others can end it.
         """
-        holds = self._store.book.notes.holds(self._store.digest(study_uid))
+        holds = self._store.table.notes.holds(self._store.digest(study_uid))
         if not holds:
             raise LocalFault(f"The study {study_uid} has no legal hold.")
         ended = [hold for hold in holds if self._is_ours(hold) or self._context.is_founder]
@@ -69,16 +75,16 @@ class LegalHolds:
 
     def _is_ours(self, hold: SignedNote) -> bool:
         """Whether this clinic has placed a hold, or has inherited it more than a week ago."""
-        book = self._store.book
-        accepted = map(book.notes.acceptance, book.notes.handovers(hold.note.by))
-        return self._context.node in book.notes.line_of(hold.note.by) and (
+        table = self._store.table
+        accepted = map(table.notes.acceptance, table.notes.handovers(hold.note.by))
+        return self._context.node in table.notes.line_of(hold.note.by) and (
             hold.note.by == self._context.node
-            or all(e and book.learnt_s(e) + STOPPABLE_S <= self._store.now_s for e in accepted)
+            or all(e and table.learnt_s(e) + STOPPABLE_S <= self._store.now_s for e in accepted)
         )
 
     def is_held(self, study_uid: str) -> bool:
         """Whether a copy of the study must not be removed."""
-        return bool(self._store.book.notes.holds(self._store.digest(study_uid)))
+        return bool(self._store.table.notes.holds(self._store.digest(study_uid)))
 
     def check_not_held(self, study_uid: str) -> None:
         """Check that the study has no legal hold.
@@ -86,7 +92,7 @@ class LegalHolds:
         Raises:
             LocalFault: it has one.
         """
-        holds = self._store.book.notes.holds(self._store.digest(study_uid))
+        holds = self._store.table.notes.holds(self._store.digest(study_uid))
         if holds:
             raise self._held(study_uid, holds)
 
@@ -99,14 +105,14 @@ class LegalHolds:
 
     async def holds(self) -> tuple[HoldView, ...]:
         """All current legal holds, the newest first."""
-        notes = self._store.book.notes
+        notes = self._store.table.notes
         found = await trio.to_thread.run_sync(
             lambda: [hold for hold in notes.all(Act.HOLD) if notes.ended_s(hold) is None]
         )
         return await self._hold_views(found)
 
     async def _hold_views(self, found: Collection[SignedNote]) -> tuple[HoldView, ...]:
-        uids = await self._store.do(lambda _: self._store.book.study_uids())
+        uids = await self._store.do(lambda _: self._store.table.study_uids())
         if any(hold.note.about not in uids for hold in found):  # another clinic holds them
             archive, digest = self._context.archive, self._store.digest
             uids |= await self._context.executor.read(
@@ -121,7 +127,7 @@ class LegalHolds:
                 at_us=hold.note.at_s * SECOND,
                 erased=any(
                     each.note.act != Act.RESTRICT
-                    for each in self._store.book.notes.erasures(hold.note.about)
+                    for each in self._store.table.notes.erasures(hold.note.about)
                 ),
             )
             for hold in sorted(found, key=lambda hold: -hold.note.at_s)

@@ -10,23 +10,23 @@ from dataclasses import replace
 import structlog
 
 from meshpacs.archive.index.database import NewManifest
-from meshpacs.errors import LocalFault
-from meshpacs.ids import NodeId, short
-from meshpacs.instances import InstanceEntry
-from meshpacs.mesh.transfer.fetch_manager import FetchManager
-from meshpacs.mesh.transfer.fetch_services import FetchServices
-from meshpacs.mesh.transfer.manifest_store import contents_of
-from meshpacs.mesh.transfer.selection import Selection
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.patient_id import PatientId
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.manifest_store import contents_of
+from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_events import RemovedStudy
-from meshpacs.node.erasure.hidden_copies import HiddenCopies
 from meshpacs.node.erasure.legal_holds import LegalHolds
+from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
 from meshpacs.node.erasure.views import DeleteView
 from meshpacs.node.study_state.holdings import Holdings
 from meshpacs.node.study_state.states import StudyStates
-from meshpacs.patient_id import PatientId
 
 log = structlog.get_logger()
 
@@ -46,7 +46,7 @@ class StudyDeletion:
         holds: LegalHolds,
         states: StudyStates,
         retention: Retention,
-        hidden_copies: HiddenCopies,
+        hidden_copies: RestrictedCopies,
     ) -> None:
         self._context = context
         self._fetch_services = fetch_services

@@ -1,4 +1,4 @@
-"""`Erasures`: signs, stops and lists erasures (PROTOCOL 11); see also `erased_copies.py`."""
+"""`Erasures`: signs, stops and lists erasures (PROTOCOL 11); see also `apply_erasures.py`."""
 
 from calendar import timegm
 from collections.abc import Collection
@@ -9,10 +9,12 @@ from functools import cache, partial
 import structlog
 import trio
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND, NodeId
-from meshpacs.mesh.notes.erasure_steps import ERASE_OFFSET_S, delete_s
-from meshpacs.mesh.notes.study_notes import (
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.selection import Selection
+from meshpacs.mesh.signed_notes.erasure_steps import ERASE_OFFSET_S, delete_s
+from meshpacs.mesh.signed_notes.study_notes import (
     END_OF_TIME_S,
     MOST_PARTS,
     WITHDRAWALS,
@@ -22,16 +24,14 @@ from meshpacs.mesh.notes.study_notes import (
     erasure_scope,
     parts_of,
 )
-from meshpacs.mesh.transfer.fetch_services import FetchServices
-from meshpacs.mesh.transfer.selection import Selection
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.erasure.erased_copies import ErasedCopies
+from meshpacs.node.erasure.apply_erasures import ErasedCopies
 from meshpacs.node.erasure.erasure_plan import ErasurePlan, patients_of, plan_erasure
-from meshpacs.node.erasure.hidden_copies import HiddenCopies
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.patient_traces import PatientTraces
+from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
 from meshpacs.node.erasure.views import (
     EraseReason,
@@ -39,9 +39,9 @@ from meshpacs.node.erasure.views import (
     ErasureView,
     ExpiredErasure,
 )
-from meshpacs.node.notes.exchange import NoteExchange
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.study_state.receipts import Receipts
 
 log = structlog.get_logger()
@@ -62,7 +62,7 @@ class Erasures:
         exchange: NoteExchange,
         services: FetchServices,
         erased: ErasedCopies,
-        hidden: HiddenCopies,
+        hidden: RestrictedCopies,
         holds: LegalHolds,
         retention: Retention,
         ownership: Ownership,
@@ -193,7 +193,7 @@ class Erasures:
         return ExpiredErasure(tuple(sorted(erased)), tuple(sorted(waiting)), left)
 
     def _state(self, erasure: SignedNote) -> ErasureState:
-        return self._store.book.notes.state(erasure)
+        return self._store.table.notes.state(erasure)
 
     async def _check_clock(self) -> None:
         if not await self.erased_copies.is_clock_right(ERASE_OFFSET_S):
@@ -210,7 +210,7 @@ class Erasures:
         digest, notes = store.digest(study_uid), []
         await store.name_study(study_uid)
         # Equal times make them one erasure, so an earlier one must have another.
-        earlier = store.book.notes.about(digest, Act.WITHDRAW)
+        earlier = store.table.notes.about(digest, Act.WITHDRAW)
         at_s = store.now_s
         while any(each.note.at_s == at_s for each in earlier):
             at_s += 1
@@ -292,7 +292,7 @@ class Erasures:
 
         "expired" stands for all with that reason.
         """
-        digest, notes = self._store.digest(which), self._store.book.notes
+        digest, notes = self._store.digest(which), self._store.table.notes
         named = {
             (each.note.about, each.note.at_s)
             for each in self._withdrawals()
@@ -322,12 +322,12 @@ class Erasures:
 
     def is_restricted(self, study_uid: str) -> bool:
         """Whether another clinic has restricted the study to itself."""
-        erasures = self._store.book.notes.erasures(self._store.digest(study_uid))
+        erasures = self._store.table.notes.erasures(self._store.digest(study_uid))
         return any(erasure.note.act == Act.RESTRICT for erasure in erasures)
 
     def is_erased(self, study_uid: str) -> bool:
         """Whether the study was erased. It may have been stored again."""
-        return bool(self._store.book.notes.erasures(self._store.digest(study_uid)))
+        return bool(self._store.table.notes.erasures(self._store.digest(study_uid)))
 
     # ------------------------------------------------------------ lists
 
@@ -336,11 +336,11 @@ class Erasures:
         return await self._erasure_views(self._withdrawals())
 
     def _withdrawals(self) -> list[SignedNote]:
-        return [each for act in WITHDRAWALS for each in self._store.book.notes.all(act)]
+        return [each for act in WITHDRAWALS for each in self._store.table.notes.all(act)]
 
     async def own_restrictions(self, study_uids: Collection[str]) -> tuple[ErasureView, ...]:
         """This node's restrictions of these studies, with the receipts of all members."""
-        notes, node = self._store.book.notes, self._context.node
+        notes, node = self._store.table.notes, self._context.node
         found = [
             each
             for study_uid in study_uids
@@ -351,7 +351,7 @@ class Erasures:
 
     async def open_erasures(self) -> tuple[ErasureView, ...]:
         """Erasures of this node, and others that wait for a founder or could not be done here."""
-        node, notes = self._context.node, self._store.book.notes
+        node, notes = self._context.node, self._store.table.notes
 
         def is_open(erasure: SignedNote) -> bool:
             receipt = notes.receipt(erasure, node)
@@ -368,12 +368,12 @@ class Erasures:
         return await self._erasure_views(found)
 
     async def _erasure_views(self, found: Collection[SignedNote]) -> tuple[ErasureView, ...]:
-        uids = await self._store.do(lambda _: self._store.book.study_uids())
+        uids = await self._store.do(lambda _: self._store.table.study_uids())
         name_of, receipts = cache(self._context.name_of), Receipts(self._context, self._exchange)
         holders = [each.node for each in self._context.roster.members().values() if each.answers]
 
         def view(erasure: SignedNote) -> ErasureView:
-            by, holds = NodeId(erasure.note.by), self._store.book.notes.holds(erasure.note.about)
+            by, holds = NodeId(erasure.note.by), self._store.table.notes.holds(erasure.note.about)
             return ErasureView(
                 id=erasure.digest.hex()[:ID_CHARACTERS],
                 study_uid=uids.get(erasure.note.about, ""),
@@ -381,8 +381,8 @@ class Erasures:
                 name=name_of(by),
                 reason=erasure.note.reason,
                 at_us=erasure.note.at_s * SECOND,
-                delete_us=delete_s(self._store.book, [erasure], self._store.now_s) * SECOND,
-                state=self._store.book.notes.state(erasure).value,
+                delete_us=delete_s(self._store.table, [erasure], self._store.now_s) * SECOND,
+                state=self._store.table.notes.state(erasure).value,
                 receipts=tuple(receipts.of(erasure, each) for each in holders),
                 kept_by=name_of(self._ownership.owner_of(by)) * (erasure.note.act == Act.RESTRICT),
                 instances=len(parts_of(erasure.note)),

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from datetime import date, datetime, timedelta
 
 from meshpacs.archive.index.search import START
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, tag_of
 from meshpacs.dataset.attributes import first_text as text_of
-from meshpacs.errors import LocalFault
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.views import ExpiredView
 from meshpacs.node.ownership.owners import Ownership

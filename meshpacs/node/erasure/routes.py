@@ -5,7 +5,7 @@ from typing import Protocol
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.routes import Body, Parameters, Routes, SendEvents
 from meshpacs.node.core.view_json import Json, counts_json, member_json, to_json
-from meshpacs.node.erasure.copies_removal import CopiesRemoval
+from meshpacs.node.erasure.leave_mesh import CopiesRemoval
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import StudyDeletion
 from meshpacs.node.erasure.mesh_erasure import Erasures

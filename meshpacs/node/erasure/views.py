@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from meshpacs.ids import Micros, NodeId
+from meshpacs.common.ids import Micros, NodeId
 from meshpacs.node.study_state.views import ReceiptView
 
 

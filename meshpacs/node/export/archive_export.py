@@ -18,11 +18,11 @@ import trio
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.archive.export import absent_studies_from
 from meshpacs.archive.index.search import START, Position
+from meshpacs.common.disk import DiskFull
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, first_text, tag_of
-from meshpacs.disk import DiskFull
-from meshpacs.errors import LocalFault, Unavailable
-from meshpacs.ids import NodeId
-from meshpacs.instances import InstanceEntry
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.legal_holds import LegalHolds

@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshpacs.disk import (
+from meshpacs.common.disk import (
     FULL_FLUSH,
     disk_fault,
     make_folder,
@@ -35,8 +35,8 @@ from meshpacs.disk import (
     sync_folder,
     write_durably,
 )
-from meshpacs.errors import Damaged, LocalFault
-from meshpacs.limits import MAX_PART_INSTANCES
+from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.limits import MAX_PART_INSTANCES
 from meshpacs.node.audit.browsing import csv_text
 from meshpacs.node.export.dicomdir import Record, write_dicomdir
 from meshpacs.node.export.views import Omission, OmissionKind

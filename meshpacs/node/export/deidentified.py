@@ -10,21 +10,21 @@ from functools import partial
 import msgspec
 import trio
 
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import MAX_EXPORT_PICTURES
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.deidentification.views import ReviewView
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.ids import Digest
-from meshpacs.instances import InstanceEntry
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.json_writer import write_json
 from meshpacs.json_xml.keywords import text_in
-from meshpacs.limits import MAX_EXPORT_PICTURES
 from meshpacs.node.export.dicomdir import Record, file_record, record, write_dicomdir
 from meshpacs.node.export.medium import WriteIndex, frames_of, rendering_of, spread
 from meshpacs.node.export.packing import NewFile, add_file
 from meshpacs.node.export.views import ExportedSeries, ExportedStudy, ExportView
-from meshpacs.node.reviews.reviews import Reviews
+from meshpacs.node.research.reviews.reviews import Reviews
 from meshpacs.transcoding.frames import FrameIndex
 from meshpacs.transcoding.worker_pool import Transcoder
 

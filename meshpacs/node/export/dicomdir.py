@@ -4,10 +4,10 @@ import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.encoding import ITEM, element_header, write_element
 from meshpacs.dataset.part10 import MEDIA_DIRECTORY, make_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
-from meshpacs.instances import InstanceEntry
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import attributes, encoded, tag_of, text_in
 

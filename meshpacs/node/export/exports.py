@@ -8,12 +8,13 @@ from contextlib import suppress
 
 import trio
 
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.limits import EXPORT_REVIEW_S, MAX_EXPORT_INSTANCES
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.deidentification.pseudonyms import KEY_BYTES
 from meshpacs.deidentification.views import ReviewView
-from meshpacs.errors import LocalFault, MeshError, Unavailable
-from meshpacs.fetch_results import FetchDone
-from meshpacs.limits import EXPORT_REVIEW_S, MAX_EXPORT_INSTANCES
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.export.deidentified import DeidentifiedMedium
@@ -21,8 +22,13 @@ from meshpacs.node.export.medium import Medium, SelectedStudy
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor, LocalUser, Recipient, noted_as
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.patients.identity import Patients, parse_patient_id
-from meshpacs.node.reviews.reviews import CASE_REVIEW, INTERRUPTED, Reviews, Subject, no_review
-from meshpacs.patient_id import PatientId
+from meshpacs.node.research.reviews.reviews import (
+    CASE_REVIEW,
+    INTERRUPTED,
+    Reviews,
+    Subject,
+    no_review,
+)
 from meshpacs.query.query import Query, Status
 from meshpacs.transcoding.worker_pool import Transcoder
 

@@ -19,17 +19,17 @@ from typing import Any, NamedTuple
 import msgspec
 import trio
 
+from meshpacs.common.errors import LocalFault, MeshError, Refused
+from meshpacs.common.instances import InstanceEntry, study_root
+from meshpacs.common.limits import MAX_EXPORT_CONVERTED_BYTES, MAX_EXPORT_PICTURES
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import (
     ENCAPSULATED_PDF,
     EXPLICIT_LITTLE,
     UNCOMPRESSED_SYNTAXES,
 )
-from meshpacs.errors import LocalFault, MeshError, Refused
-from meshpacs.instances import InstanceEntry, study_root
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import attributes, tag_of, text_in
-from meshpacs.limits import MAX_EXPORT_CONVERTED_BYTES, MAX_EXPORT_PICTURES
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.export.dicomdir import KEYS, Record, file_record, record, write_dicomdir
 from meshpacs.node.export.packing import NewFile, add_file

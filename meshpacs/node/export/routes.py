@@ -1,6 +1,6 @@
 """The route of the admin API that exports the clinic's own studies."""
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.export.archive_export import ArchiveExport, Node

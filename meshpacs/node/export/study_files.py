@@ -11,9 +11,9 @@ from functools import partial
 import trio
 
 from meshpacs.archive.index.stored_corrections import Correction, pack_correction
+from meshpacs.common.errors import MeshError, Reason, Refused, ungrouped
+from meshpacs.common.instances import InstanceEntry, leaf, study_root
 from meshpacs.dataset.part10 import make_file_meta
-from meshpacs.errors import MeshError, Reason, Refused, ungrouped
-from meshpacs.instances import InstanceEntry, leaf, study_root
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import tag_of
 from meshpacs.node.export.archive_folder import ArchiveFolder, Place, WrittenFile, WrittenStudy

@@ -1,1 +1,1 @@
-"""Status, health checks and alerts."""
+"""Status, health checks, alerts, the history of the mesh, and test queries."""

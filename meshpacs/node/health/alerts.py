@@ -9,14 +9,14 @@ import msgspec
 import structlog
 import trio
 
-from meshpacs.disk import write_durably
-from meshpacs.errors import LocalFault, MeshError, Unavailable
-from meshpacs.ids import SECOND
+from meshpacs.common.disk import write_durably
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.ids import SECOND
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.core.config import Config
 from meshpacs.node.health.channels import PartlyDelivered, post_webhook, send_mail
 from meshpacs.node.health.health_checks import SETTLED_US
 from meshpacs.node.health.views import HealthView
-from meshpacs.problems import Health, Problem
 
 log = structlog.get_logger()
 

@@ -17,10 +17,10 @@ from urllib.parse import SplitResult, unquote, urlsplit
 import msgspec
 
 from meshpacs import __version__
-from meshpacs.addresses import is_loopback
-from meshpacs.errors import Unavailable
+from meshpacs.common.addresses import is_loopback
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.problems import Problem
 from meshpacs.node.core.config import Config, WebhookFormat, mail_server
-from meshpacs.problems import Problem
 
 SEND_S = 30.0
 """Seconds that a mail server or webhook has to answer."""

@@ -6,11 +6,11 @@ from collections.abc import Callable
 import structlog
 import trio
 
-from meshpacs.mounts import network_fault
+from meshpacs.common.mounts import network_fault
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import logged
-from meshpacs.problems import Health, Problem
 
 log = structlog.get_logger()
 

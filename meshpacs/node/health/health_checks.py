@@ -14,9 +14,10 @@ from statistics import median
 import trio
 
 from meshpacs.archive.disk_monitor import DiskState
-from meshpacs.errors import MeshError
-from meshpacs.ids import SECOND, Micros
-from meshpacs.members import Role, version_number
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.members import Role, version_number
+from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.replication.presence import GONE_HOURS
 from meshpacs.node.audit.syslog import unsent_entries
 from meshpacs.node.backup.backup import backup_age
@@ -38,7 +39,6 @@ from meshpacs.node.replication.checks import copy_problems, unknown_members
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.node.restrictions.emergency_access import Emergencies
-from meshpacs.problems import Health, Problem
 
 OVERDUE_HOURS = 2
 """Expected hours of absence from which a member is reported: it may have been restarted."""

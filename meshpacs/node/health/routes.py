@@ -3,11 +3,13 @@
 from collections.abc import Mapping
 from typing import Protocol
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.node.core.routes import Body, Parameters, Routes
 from meshpacs.node.core.view_json import Json, member_json, to_json
 from meshpacs.node.health.alerts import Notifier
 from meshpacs.node.health.health_checks import HealthReporter
+from meshpacs.node.health.history import MeshHistory
+from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.health.views import QueryTraceView
 
@@ -16,6 +18,8 @@ class Node(Protocol):
     status: StatusReporter
     health: HealthReporter
     notifier: Notifier
+    history: MeshHistory
+    query_path: QueryPath
 
     def names(self) -> Mapping[NodeId, str]: ...
 
@@ -48,6 +52,16 @@ async def _traces(node: Node, parameters: Parameters) -> object:
     trails = await node.status.trails(parameters.get("query", ""))
     names = node.names()
     return {"trails": [trace_json(trace, names) for trace in trails]}
+
+
+@ROUTES.get("/v1/peers/history")
+async def _history(node: Node, _parameters: Parameters) -> object:
+    return await node.history.view()
+
+
+@ROUTES.post("/v1/trails/test", Body)
+async def _test(node: Node, _body: Body) -> object:
+    return await node.query_path.test()
 
 
 @ROUTES.post("/v1/notify", Body)

@@ -10,12 +10,13 @@ import trio
 from meshpacs import __version__
 from meshpacs.archive.disk_monitor import DiskMonitor, DiskState
 from meshpacs.archive.index.reader import Counts
-from meshpacs.errors import MeshError
-from meshpacs.ids import Micros, NodeId, short
-from meshpacs.members import Member, Role
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import Micros, NodeId, short
+from meshpacs.common.members import Member, Role
+from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
-from meshpacs.mesh.protocol.trails import Trail
+from meshpacs.mesh.protocol.query_traces import Trail
 from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, is_usual, unpack_hours
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.context import NodeContext
@@ -33,7 +34,6 @@ from meshpacs.node.health.views import (
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.relay_links import RelayLinks
 from meshpacs.node.storage_commitment import GIVEN_UP, CommitmentStore, CommitmentsView
-from meshpacs.problems import Health, Problem
 
 CLOCK_OFFSET_US = 60_000_000
 """Offset of a peer's clock from which `status` warns. From five minutes on queries are refused."""

@@ -5,14 +5,14 @@ from enum import StrEnum
 from pathlib import Path
 
 from meshpacs.archive.disk_monitor import DiskState
-from meshpacs.ids import Digest, MeshId, Micros, NodeId, QueryId
-from meshpacs.members import Role
+from meshpacs.common.ids import Digest, MeshId, Micros, NodeId, QueryId
+from meshpacs.common.members import Role
+from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.transport.metrics import CounterView as CounterView  # noqa: PLC0414
 from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.core.own_addresses import ListenerView
 from meshpacs.node.membership.views import ReachView
 from meshpacs.node.storage_commitment import CommitmentsView
-from meshpacs.problems import Health, Problem
 
 
 @dataclass(frozen=True, slots=True)

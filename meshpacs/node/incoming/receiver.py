@@ -12,13 +12,13 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.export import export_study
-from meshpacs.archive.importing.file_import import Handling, Import, outcome_of, summary_of
-from meshpacs.archive.importing.other_archives import TEMPORARY as TEMPORARY  # noqa: PLC0414 - for `dicom get`
-from meshpacs.archive.importing.other_archives import ArchiveFiles
-from meshpacs.archive.importing.views import ImportOutcome, ImportSummary
-from meshpacs.archive.ingest.instance_writer import Admit, AnnouncedInstance, InstanceWriter
-from meshpacs.disk import DiskFull
-from meshpacs.errors import MeshError, Reason, Refused
+from meshpacs.archive.file_import.importer import Handling, Import, outcome_of, summary_of
+from meshpacs.archive.file_import.other_archives import TEMPORARY as TEMPORARY  # noqa: PLC0414 - for `dicom get`
+from meshpacs.archive.file_import.other_archives import ArchiveFiles
+from meshpacs.archive.file_import.views import ImportOutcome, ImportSummary
+from meshpacs.archive.writers.instance_writer import Admit, AnnouncedInstance, InstanceWriter
+from meshpacs.common.disk import DiskFull
+from meshpacs.common.errors import MeshError, Reason, Refused
 from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home

@@ -3,8 +3,8 @@
 import time
 from dataclasses import dataclass, replace
 
-from meshpacs.ids import Micros
-from meshpacs.limits import MAX_RECENT_CALLERS
+from meshpacs.common.ids import Micros
+from meshpacs.common.limits import MAX_RECENT_CALLERS
 
 
 @dataclass(frozen=True, slots=True)

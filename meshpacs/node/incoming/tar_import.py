@@ -10,12 +10,12 @@ from itertools import chain
 from pathlib import Path
 from typing import Self
 
-from meshpacs.archive.importing.file_import import outcome_of, refused_file
-from meshpacs.archive.importing.media_reader import Media, MediaFile, UnreadableSource
-from meshpacs.archive.importing.other_archives import ArchiveFiles
-from meshpacs.archive.importing.views import ImportOutcome
+from meshpacs.archive.file_import.importer import outcome_of, refused_file
+from meshpacs.archive.file_import.media_reader import Media, MediaFile, UnreadableSource
+from meshpacs.archive.file_import.other_archives import ArchiveFiles
+from meshpacs.archive.file_import.views import ImportOutcome
+from meshpacs.common.errors import Refused
 from meshpacs.dataset.part10 import read_file_meta
-from meshpacs.errors import Refused
 
 BATCH_BYTES = 32 * 1024 * 1024
 """Size of one package. Its files are read before it is sent, so that none is sent in part. A

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 
 
 class NotStoredReason(StrEnum):

@@ -3,9 +3,9 @@
 import structlog
 import trio
 
-from meshpacs.disk import write_secret
-from meshpacs.errors import LocalFault
-from meshpacs.ids import short
+from meshpacs.common.disk import write_secret
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import short
 from meshpacs.mesh.membership.founder_chains import Close, Founder
 from meshpacs.mesh.membership.invite import read_invite
 from meshpacs.mesh.membership.keys import (

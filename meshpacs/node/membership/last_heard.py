@@ -5,8 +5,8 @@ import json
 import structlog
 import trio
 
-from meshpacs.disk import write_durably
-from meshpacs.ids import Micros, NodeId
+from meshpacs.common.disk import write_durably
+from meshpacs.common.ids import Micros, NodeId
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.node.core.context import NodeContext

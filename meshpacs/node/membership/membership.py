@@ -10,11 +10,11 @@ import structlog
 import trio
 
 from meshpacs import __version__
-from meshpacs.addresses import parse_address, write_address
-from meshpacs.errors import LocalFault, Unavailable
-from meshpacs.ids import Micros, NodeId, short
-from meshpacs.limits import MAX_ADDRESSES
-from meshpacs.members import Role
+from meshpacs.common.addresses import parse_address, write_address
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ids import Micros, NodeId, short
+from meshpacs.common.limits import MAX_ADDRESSES
+from meshpacs.common.members import Role
 from meshpacs.mesh.membership.founder_chains import Close, Founder, Retire, Revoke, write_entry
 from meshpacs.mesh.membership.invite import make_invite, read_invite, write_invite
 from meshpacs.mesh.membership.keys import FounderKey

@@ -16,8 +16,8 @@ from pathlib import Path
 import structlog
 import trio
 
-from meshpacs.addresses import is_private, parse_address, write_address
-from meshpacs.errors import Unavailable
+from meshpacs.common.addresses import is_private, parse_address, write_address
+from meshpacs.common.errors import Unavailable
 
 log = structlog.get_logger()
 

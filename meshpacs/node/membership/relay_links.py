@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 import structlog
 import trio
 
-from meshpacs.addresses import is_address
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId, short
-from meshpacs.limits import MAX_ADDRESS_CHARACTERS
-from meshpacs.members import Member, Role
+from meshpacs.common.addresses import is_address
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import MAX_ADDRESS_CHARACTERS
+from meshpacs.common.members import Member, Role
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.protocol.messages import (
     AwaitCalls,

@@ -9,14 +9,14 @@ from typing import Protocol
 import structlog
 import trio
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
+from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.membership.founder_chains import Retire
 from meshpacs.mesh.protocol.messages import AskUnreleased, Unreleased
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.views import DepartureView
-from meshpacs.problems import Health, Problem
 
 log = structlog.get_logger()
 

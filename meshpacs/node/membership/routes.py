@@ -2,7 +2,7 @@
 
 from typing import Protocol
 
-from meshpacs.members import Role
+from meshpacs.common.members import Role
 from meshpacs.node.core.routes import Body, Parameters, Routes
 from meshpacs.node.membership.founders import Founders
 from meshpacs.node.membership.membership import Membership

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from meshpacs.ids import Micros, NodeId
-from meshpacs.members import Role
+from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.members import Role
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import date
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     SERIES_INSTANCE_UID,
@@ -22,7 +23,6 @@ from meshpacs.dataset.attributes import (
     STUDY_INSTANCE_UID,
     Level,
 )
-from meshpacs.errors import Unavailable
 from meshpacs.mesh.replication.weekly_hours import DAY_MINUTES
 from meshpacs.node.migration.source import Answer, Keys
 from meshpacs.node.migration.views import Completeness

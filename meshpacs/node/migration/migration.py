@@ -11,10 +11,11 @@ import msgspec
 import structlog
 import trio
 
-from meshpacs.archive.ingest.instance_writer import Admit
-from meshpacs.errors import LocalFault, MeshError, Unavailable, ungrouped
-from meshpacs.ids import SECOND
-from meshpacs.json_file import read_json_file, write_json_file
+from meshpacs.archive.writers.instance_writer import Admit
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable, ungrouped
+from meshpacs.common.ids import SECOND
+from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.checks import counted
@@ -35,10 +36,9 @@ from meshpacs.node.migration.views import (
     VerificationView,
 )
 from meshpacs.node.migration.work import Progress, Work, space_left
-from meshpacs.node.notes.store import NoteStore
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
-from meshpacs.problems import Health, Problem
+from meshpacs.node.signed_notes.store import NoteStore
 
 log = structlog.get_logger()
 

@@ -6,7 +6,7 @@ It names studies and instances by their UIDs, and no patients.
 from collections.abc import AsyncIterator, Iterator
 from datetime import UTC, datetime
 
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.node.audit.browsing import csv_text
 from meshpacs.node.migration.store import MigrationStore, State
 from meshpacs.node.migration.views import Completeness, MigrationView

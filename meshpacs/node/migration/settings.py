@@ -7,9 +7,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from meshpacs.addresses import is_ae_title
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_MIGRATION_PARALLEL
+from meshpacs.common.addresses import is_ae_title
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_MIGRATION_PARALLEL
 from meshpacs.mesh.replication.speed_limits import SpeedLimit, read_limits, speed_at
 from meshpacs.mesh.replication.weekly_hours import (
     DAY_MINUTES,

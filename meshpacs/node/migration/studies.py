@@ -7,11 +7,11 @@ from functools import partial
 import trio
 
 from meshpacs.archive.index.instance_header import Header
-from meshpacs.archive.ingest.instance_writer import AnnouncedInstance
-from meshpacs.disk import BucketUnavailable
-from meshpacs.errors import Damaged, MeshError, Reason, Refused, Unavailable, ungrouped
-from meshpacs.instances import InstanceEntry
-from meshpacs.mesh.notes.study_notes import ERASURES, part_name, parts_of
+from meshpacs.archive.writers.instance_writer import AnnouncedInstance
+from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.errors import Damaged, MeshError, Reason, Refused, Unavailable, ungrouped
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.mesh.signed_notes.study_notes import ERASURES, part_name, parts_of
 from meshpacs.mesh.transport.pacer import SMALL_BYTES, TokenBucket
 from meshpacs.node.core.checks import counted
 from meshpacs.node.core.context import NodeContext
@@ -25,9 +25,9 @@ from meshpacs.node.migration.listing import (
 from meshpacs.node.migration.source import Part, Session, Source
 from meshpacs.node.migration.store import Compared, Result, State
 from meshpacs.node.migration.views import Finding
-from meshpacs.node.notes.store import NoteStore
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
+from meshpacs.node.signed_notes.store import NoteStore
 
 PART_SIZES = (100, 1)
 """Missing instances in one request, attempt by attempt. Many sources give up at a bad one."""
@@ -98,7 +98,7 @@ class Arrivals:
 
     def _erasures(self, study_uid: str) -> list[tuple[bytes, ...]]:
         """The parts that each erasure names; none if it is of the whole study."""
-        found = self._notes.book.notes.erasures(self._notes.digest(study_uid))
+        found = self._notes.table.notes.erasures(self._notes.digest(study_uid))
         return [tuple(parts_of(each.note)) for each in found if each.note.act in ERASURES]
 
     def local(self, study_uid: str) -> Local:

@@ -12,8 +12,8 @@ import structlog
 import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
+from meshpacs.common.errors import MeshError, Unavailable, ungrouped
 from meshpacs.dataset.attributes import Level
-from meshpacs.errors import MeshError, Unavailable, ungrouped
 from meshpacs.mesh.transport.pacer import TokenBucket
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.migration.listing import ListedStudy, StudyLister, check_answers

@@ -7,9 +7,9 @@ import base64
 from collections.abc import Collection, Sequence
 from typing import Any
 
+from meshpacs.common.errors import MeshError
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
-from meshpacs.errors import MeshError
-from meshpacs.instances import InstanceEntry
 from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.transcoding.frames import FrameIndex
 

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from meshpacs.instances import InstanceEntry, leaf_count
-from meshpacs.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
+from meshpacs.common.instances import InstanceEntry, leaf_count
+from meshpacs.common.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
 
 Leaf = tuple[InstanceEntry, int]
 """A stored chunk that is still to be read: its instance and its number."""

@@ -7,11 +7,11 @@ from functools import partial
 import msgspec
 
 from meshpacs.archive.executor import ArchiveExecutor
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.dataset.byte_stream import Read, memory_reader
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
-from meshpacs.errors import Reason, Refused
-from meshpacs.instances import InstanceEntry
-from meshpacs.limits import MAX_CONVERTED_BYTES
 from meshpacs.transcoding.frames import Frame, FrameIndex, Piece
 from meshpacs.transcoding.jobs import Rendering
 from meshpacs.transcoding.worker_pool import Transcoder

@@ -27,17 +27,17 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from meshpacs.acting_user import ActingUser
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.export import export_study, pack_study
 from meshpacs.archive.index.stored_corrections import Correction, without_originals
 from meshpacs.archive.metadata import SeriesMetadata
+from meshpacs.common.acting_user import ActingUser
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.ids import Digest, NodeId, short
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import MAX_NAME_CHARACTERS
 from meshpacs.dataset.byte_stream import Read
-from meshpacs.fetch_results import NoHolderFound
-from meshpacs.ids import Digest, NodeId, short
-from meshpacs.instances import InstanceEntry
-from meshpacs.limits import MAX_NAME_CHARACTERS
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.data_set import DataSet, data_set_of, in_memory, needs_padding

@@ -13,15 +13,15 @@ from typing import BinaryIO
 
 import trio
 
-from meshpacs.archive.importing.file_import import SKIPPED
-from meshpacs.archive.importing.media_reader import Media, MediaFile, UnreadableSource
+from meshpacs.archive.file_import.importer import SKIPPED
+from meshpacs.archive.file_import.media_reader import Media, MediaFile, UnreadableSource
 from meshpacs.archive.index.instance_header import Header, scan
+from meshpacs.common.disk import unreadable_source
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.instances import InstanceEntry, content_root
+from meshpacs.common.limits import LEAF_BYTES, MAX_FILE_META_BYTES
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.part10 import FileMeta, read_file_meta
-from meshpacs.disk import unreadable_source
-from meshpacs.errors import Reason, Refused
-from meshpacs.instances import InstanceEntry, content_root
-from meshpacs.limits import LEAF_BYTES, MAX_FILE_META_BYTES
 from meshpacs.node.outgoing.data_set import DataSet, data_set_of, in_memory, needs_padding
 from meshpacs.transcoding.worker_pool import Transcoder
 
@@ -46,7 +46,7 @@ class _Location:
 
 
 class FileInstances:
-    """The instances of some files. `retrieve.py` has the same methods for the mesh."""
+    """The instances of some files. `instance_stream.py` has the same methods for the mesh."""
 
     def __init__(
         self, paths: Sequence[Path], folder: Path, default_charset: str, transcoder: Transcoder

@@ -17,22 +17,22 @@ import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index.search import START, Position
-from meshpacs.disk import BucketUnavailable
-from meshpacs.errors import Damaged, LocalFault, MeshError, Unavailable
-from meshpacs.ids import Digest, NodeId
-from meshpacs.limits import LEAF_BYTES
-from meshpacs.mesh.protocol.answers import Rows
-from meshpacs.mesh.protocol.codec import pack
-from meshpacs.mesh.protocol.messages import LinkPurpose
-from meshpacs.mesh.transfer.bulk_server import (
+from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.mesh.fetching.bulk_server import (
     MAX_PACKED_ROWS_BYTES,
     BulkLink,
     FoundChunk,
     PackedPage,
     Unreadable,
 )
-from meshpacs.mesh.transfer.manifest import StudyManifests
-from meshpacs.mesh.transfer.manifest_store import ManifestStore
+from meshpacs.mesh.fetching.manifest import StudyManifests
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
+from meshpacs.mesh.protocol.answers import Rows
+from meshpacs.mesh.protocol.codec import pack
+from meshpacs.mesh.protocol.messages import LinkPurpose
 from meshpacs.mesh.transport.encrypted_stream import BufferPool
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import CopyHolder, Gate, OpenStudy, OtherMember, Withheld

@@ -10,14 +10,14 @@ import msgspec
 import trio
 
 from meshpacs.archive.metadata import SeriesMetadata, read_lines
+from meshpacs.common.errors import PeerFault, Refused
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
-from meshpacs.errors import PeerFault, Refused
-from meshpacs.fetch_results import NoHolderFound
-from meshpacs.ids import NodeId
-from meshpacs.instances import InstanceEntry
-from meshpacs.mesh.transfer.fetch_manager import FetchManager
-from meshpacs.mesh.transfer.metadata_client import request_metadata
-from meshpacs.mesh.transfer.selection import Selection
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.metadata_client import request_metadata
+from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members

@@ -8,7 +8,7 @@ import structlog
 import trio
 
 from meshpacs.archive.contents import Contents
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from meshpacs.node.core.context import NodeContext
 
 log = structlog.get_logger()

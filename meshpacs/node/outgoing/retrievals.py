@@ -9,14 +9,14 @@ from pathlib import Path
 
 import trio
 
-from meshpacs.fetch_results import FetchDone
-from meshpacs.mesh.transfer.fetch_manager import FetchHandle, FetchManager
-from meshpacs.mesh.transfer.selection import Selection
+from meshpacs.common.fetch_results import FetchDone
+from meshpacs.mesh.fetching.fetch_manager import FetchHandle, FetchManager
+from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate, OpenStudy, recipient
+from meshpacs.node.outgoing.instance_stream import HeldInstances, RetrievedInstances
 from meshpacs.node.outgoing.metadata import MetadataFinder, StudyMetadata
-from meshpacs.node.outgoing.retrieve import HeldInstances, RetrievedInstances
 from meshpacs.node.search.finder import ask_everyone
 
 VIEWED_SERIES = 256

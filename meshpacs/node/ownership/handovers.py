@@ -7,18 +7,18 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND, Digest, Micros, NodeId, short
-from meshpacs.members import Role
-from meshpacs.mesh.notes.study_notes import STOPPABLE_S, Act, SignedNote
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, Digest, Micros, NodeId, short
+from meshpacs.common.members import Role
+from meshpacs.common.problems import Health, Problem
+from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, SignedNote
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.checks import counted, day_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import repeat
 from meshpacs.node.membership.membership import SHORTEST_ID, Membership
-from meshpacs.node.notes.exchange import NoteExchange
-from meshpacs.problems import Health, Problem
+from meshpacs.node.signed_notes.exchange import NoteExchange
 
 LOOK_S = 10.0
 """Seconds between two looks for new predecessors."""
@@ -108,7 +108,7 @@ class Handovers:
         return await self._accept(offer)
 
     async def _accept(self, offer: SignedNote) -> HandoverView:
-        if self._store.book.notes.acceptance(offer) is None:
+        if self._store.table.notes.acceptance(offer) is None:
             await self._store.write(Act.ACCEPT, offer.digest)
             await self._announce(offer, "accepted")
         return self._view(offer)
@@ -150,13 +150,13 @@ class Handovers:
 
     def all(self) -> tuple[HandoverView, ...]:
         """All handovers, the newest first."""
-        offers = [each for each in self._store.book.notes.all(Act.HANDOVER) if each.by_founder]
+        offers = [each for each in self._store.table.notes.all(Act.HANDOVER) if each.by_founder]
         offers.sort(key=lambda offer: offer.note.at_s)
         return tuple(map(self._view, reversed(offers)))
 
     def _current(self, old: NodeId) -> SignedNote | None:
         """The handover of a node that applies, or else an open offer: first one to this node."""
-        notes = self._store.book.notes
+        notes = self._store.table.notes
         offers = [
             each
             for each in notes.about(Digest(old), Act.HANDOVER)
@@ -166,13 +166,13 @@ class Handovers:
         return next(notes.handovers(old), offers[0] if offers else None)
 
     def _view(self, offer: SignedNote) -> HandoverView:
-        book, context = self._store.book, self._context
+        table, context = self._store.table, self._context
         old, new = NodeId(offer.note.about), NodeId(offer.note.sealed)
-        acceptance, until_s = book.notes.acceptance(offer), 0
+        acceptance, until_s = table.notes.acceptance(offer), 0
         if acceptance is not None:
             signed_s = max(offer.note.at_s, acceptance.note.at_s)
-            until_s = min(signed_s, book.learnt_s(acceptance)) + STOPPABLE_S
-        if book.notes.is_stopped(offer) or next(book.notes.handovers(old), offer) != offer:
+            until_s = min(signed_s, table.learnt_s(acceptance)) + STOPPABLE_S
+        if table.notes.is_stopped(offer) or next(table.notes.handovers(old), offer) != offer:
             state = HandoverState.STOPPED
         elif acceptance is None:
             state = HandoverState.OFFERED
@@ -235,7 +235,7 @@ class Handovers:
 
     def successors(self) -> dict[NodeId, tuple[NodeId, ...]]:
         """The nodes that have handed their studies over, with all successors. For any thread."""
-        notes = self._store.book.notes
+        notes = self._store.table.notes
         lines = (notes.line_of(offer.note.about) for offer in notes.all(Act.HANDOVER))
         return {line[0]: line[1:] for line in lines if line[1:]}
 

@@ -4,9 +4,9 @@ from collections.abc import Collection
 
 import trio
 
-from meshpacs.ids import NodeId
-from meshpacs.mesh.transfer.bulk_client import BulkClient
-from meshpacs.mesh.transfer.manifest_store import ManifestStore, VerifiedManifests
+from meshpacs.common.ids import NodeId
+from meshpacs.mesh.fetching.bulk_client import BulkClient
+from meshpacs.mesh.fetching.manifest_store import ManifestStore, VerifiedManifests
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import ask_members

@@ -6,11 +6,11 @@ hands them over. It does not matter where their bytes are.
 
 from collections.abc import Iterator, Sequence
 
-from meshpacs.ids import NodeId
-from meshpacs.instances import InstanceEntry
-from meshpacs.mesh.transfer.manifest_store import ManifestStore
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.notes.store import NoteStore
+from meshpacs.node.signed_notes.store import NoteStore
 
 
 class Ownership:
@@ -23,11 +23,11 @@ class Ownership:
 
     def owner_of(self, origin: bytes) -> NodeId:
         """The node that owns what this one has received: itself, or its successor. Any thread."""
-        return self._notes.book.notes.line_of(origin)[-1]
+        return self._notes.table.notes.line_of(origin)[-1]
 
     def is_ours(self, origin: bytes) -> bool:
         """Whether this is this node or one of its predecessors. For any thread."""
-        return self._context.node in self._notes.book.notes.line_of(origin)
+        return self._context.node in self._notes.table.notes.line_of(origin)
 
     def has_left(self, owner: NodeId) -> bool:
         """Whether an owner is retired or revoked. For any thread."""
@@ -66,7 +66,7 @@ class Ownership:
 
     def restricting(self, study_uid: str) -> set[NodeId]:
         """The other clinics that have restricted a study: owners that send no manifest."""
-        restrictions = self._notes.book.notes.restrictions(self._notes.digest(study_uid))
+        restrictions = self._notes.table.notes.restrictions(self._notes.digest(study_uid))
         signers = (each.note.by for each in restrictions)
         return {self.owner_of(signer) for signer in signers if not self.is_ours(signer)}
 
@@ -77,7 +77,7 @@ class Ownership:
 
     def is_restriction_erased(self, origin: NodeId, study_uid: str) -> bool:
         """Whether an origin has erased a study since it last restricted it. For any thread."""
-        notes = self._notes.book.notes.restrictions(self._notes.digest(study_uid))
+        notes = self._notes.table.notes.restrictions(self._notes.digest(study_uid))
         erasure = self._notes.erased(study_uid, origin, restricted=False)
         times = (each.note.at_s for each in notes if each.note.by == origin)
         return erasure is not None and erasure.at_s > max(times, default=0)

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.quoting import quote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import default_issuer, is_default_issuer
-from meshpacs.problems import Health, Problem
-from meshpacs.shell import quote
 
 
 def missing_issuer(context: NodeContext) -> Iterator[Problem]:

@@ -11,6 +11,11 @@ from typing import Protocol
 import structlog
 import trio
 
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_KNOWN_PATIENTS
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,
@@ -21,11 +26,7 @@ from meshpacs.dataset.attributes import (
     tag_of,
 )
 from meshpacs.dataset.person_names import are_same_name, are_similar_names
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.fetch_results import NoHolderFound
-from meshpacs.ids import NodeId
-from meshpacs.limits import MAX_KNOWN_PATIENTS
-from meshpacs.node.patients.links import PatientLinks
+from meshpacs.node.patients.linked_patients import PatientLinks
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
     PERSON_TAGS,
@@ -43,7 +44,6 @@ from meshpacs.node.patients.views import (
     PatientView,
     StudyPatient,
 )
-from meshpacs.patient_id import PatientId
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME

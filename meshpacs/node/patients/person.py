@@ -16,6 +16,7 @@ possibly of this person.
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -29,7 +30,6 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.dates import parse_da
 from meshpacs.dataset.person_names import are_same_name, are_similar_names, fold_name
 from meshpacs.node.patients.views import Relation, StudyPatient
-from meshpacs.patient_id import PatientId
 from meshpacs.query.matching import matches, universal
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Query, Rules

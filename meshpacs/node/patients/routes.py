@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Literal, Protocol
 
-from meshpacs.ids import NodeId, short
+from meshpacs.common.ids import NodeId, short
 from meshpacs.node.core.routes import Body, Parameters, Routes
 from meshpacs.node.patients.identity import InUse, Patients, parse_patient_id
 from meshpacs.node.patients.timeline import find_timeline

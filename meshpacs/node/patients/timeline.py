@@ -6,6 +6,9 @@ from dataclasses import dataclass, replace
 
 import trio
 
+from meshpacs.common.errors import fault_within
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import MAX_VALUE_CHARACTERS, MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -15,9 +18,6 @@ from meshpacs.dataset.attributes import (
     stripped_text,
     tag_of,
 )
-from meshpacs.errors import fault_within
-from meshpacs.ids import NodeId, short
-from meshpacs.limits import MAX_VALUE_CHARACTERS, MAX_VALUES_PER_KEY
 from meshpacs.node.patients.identity import Patients
 from meshpacs.node.patients.person import BIRTH_DATE, Person, patient_in, study_uid_of
 from meshpacs.node.patients.views import PriorView, Relation, StudyPatient

@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
-from meshpacs.ids import Micros
-from meshpacs.patient_id import PatientId
+from meshpacs.common.ids import Micros
+from meshpacs.common.patient_id import PatientId
 
 
 @dataclass(frozen=True, slots=True)

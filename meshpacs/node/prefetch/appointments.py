@@ -5,9 +5,9 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, stripped_text, tag_of
-from meshpacs.ids import NodeId
-from meshpacs.limits import MAX_VALUES_PER_KEY
 from meshpacs.mesh.replication.priors import Prior, choose_priors, regions_in
 from meshpacs.node.patients.identity import Patients
 from meshpacs.node.patients.person import PERSON_TAGS, Person, study_uid_of

@@ -16,16 +16,16 @@ import msgspec
 import structlog
 import trio
 
-from meshpacs.acting_user import NOBODY, ActingUser, act_for
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
-from meshpacs.errors import LocalFault, MeshError, Unavailable
-from meshpacs.ids import NodeId
-from meshpacs.json_file import read_json_file, write_json_file
-from meshpacs.limits import GIB, MAX_PREFETCH_ARRIVALS
-from meshpacs.mesh.replication.demand import DAY_S
+from meshpacs.common.acting_user import NOBODY, ActingUser, act_for
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.ids import NodeId
+from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.limits import GIB, MAX_PREFETCH_ARRIVALS
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.selection import Selection
+from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.mesh.replication.priors import next_fetches
-from meshpacs.mesh.transfer.fetch_manager import FetchManager
-from meshpacs.mesh.transfer.selection import Selection
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import PREFETCH, PREFETCHED_FROM, Event
 from meshpacs.node.core.context import NodeContext
@@ -34,7 +34,7 @@ from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.patients.identity import Patients
 from meshpacs.node.patients.person import patient_id_in, study_uid_of
 from meshpacs.node.prefetch.appointments import Appointment, Plan, own_studies, select_priors
-from meshpacs.node.prefetch.links import PrefetchLinks
+from meshpacs.node.prefetch.connections import PrefetchLinks
 from meshpacs.node.prefetch.views import PriorsView
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.query.merge import Match

@@ -13,12 +13,13 @@ import structlog
 import trio
 from msgspec.structs import replace
 
-from meshpacs.acting_user import ActingUser
 from meshpacs.archive.key_objects import KeyObject
-from meshpacs.errors import Damaged, LocalFault, MeshError, Refused
-from meshpacs.ids import Micros
-from meshpacs.json_file import read_json_file, write_json_file
-from meshpacs.limits import MAX_REJECTION_NOTE_BYTES
+from meshpacs.common.acting_user import ActingUser
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Refused
+from meshpacs.common.ids import Micros
+from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.limits import MAX_REJECTION_NOTE_BYTES
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.checks import counted
@@ -29,7 +30,6 @@ from meshpacs.node.outgoing.gate import Gate, LocalUser
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.rejections.rejection_note import RejectionNote, read_rejection_note
 from meshpacs.node.rejections.views import RejectionState, RejectionView
-from meshpacs.problems import Health, Problem
 
 log = structlog.get_logger()
 

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
-from meshpacs.ids import Micros
+from meshpacs.common.ids import Micros
 
 
 class RejectionState(StrEnum):

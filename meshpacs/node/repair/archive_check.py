@@ -6,8 +6,8 @@ import structlog
 import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
-from meshpacs.disk import IndexDamaged
-from meshpacs.errors import MeshError
+from meshpacs.common.disk import IndexDamaged
+from meshpacs.common.errors import MeshError
 from meshpacs.node.core.context import NodeContext
 
 log = structlog.get_logger()

@@ -12,14 +12,14 @@ from math import inf
 
 import trio
 
-from meshpacs.ids import NodeId
-from meshpacs.instances import StudyState
-from meshpacs.mesh.transfer.fetch_services import FetchServices
-from meshpacs.mesh.transfer.manifest import StudyManifests
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import StudyState
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members
-from meshpacs.node.erasure.hidden_copies import HiddenCopies
+from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.repair.manifest_recovery import received_manifests
 from meshpacs.node.search.all_studies import Ask, Rows, Statuses, ask_for_all_studies
@@ -49,7 +49,7 @@ class OwnStudies:
         services: FetchServices,
         ask: Ask,
         ownership: Ownership,
-        hidden: HiddenCopies,
+        hidden: RestrictedCopies,
     ) -> None:
         self._hidden = hidden
         self._ownership = ownership

@@ -13,16 +13,16 @@ from math import inf
 import structlog
 import trio
 
-from meshpacs.errors import MeshError
-from meshpacs.ids import NodeId
-from meshpacs.mesh.transfer.bulk_client import BulkClient
-from meshpacs.mesh.transfer.fetch_services import FetchServices
-from meshpacs.mesh.transfer.manifest import StudyManifests
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import NodeId
+from meshpacs.mesh.fetching.bulk_client import BulkClient
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members
 from meshpacs.node.erasure.mesh_erasure import Erasures
-from meshpacs.node.notes.exchange import NoteExchange
+from meshpacs.node.signed_notes.exchange import NoteExchange
 
 log = structlog.get_logger()
 

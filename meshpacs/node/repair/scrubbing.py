@@ -12,14 +12,14 @@ import trio
 from msgspec.structs import replace
 
 from meshpacs.archive.scrub_cursor import RereadProgress
+from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.errors import Damaged, MeshError
+from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.dates import DAY_US
-from meshpacs.disk import BucketUnavailable
-from meshpacs.errors import Damaged, MeshError
-from meshpacs.mesh.transfer.fetch_manager import FetchManager
-from meshpacs.mesh.transfer.selection import Selection
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.core.checks import CHECK_S, counted
 from meshpacs.node.core.context import NodeContext
-from meshpacs.problems import Health, Problem
 
 log = structlog.get_logger()
 

@@ -11,10 +11,10 @@ import structlog
 import trio
 
 from meshpacs.archive.index.reader import ChangePosition, Loss
-from meshpacs.errors import MeshError
-from meshpacs.ids import NodeId
-from meshpacs.instances import study_root
-from meshpacs.mesh.protocol.messages import PromisedStudy
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import study_root
+from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.intervals import CopyTimes
@@ -48,7 +48,7 @@ class _ChangingStudy:
 class _StudyNow:
     """A study's state in the archive."""
 
-    study: PromisedStudy
+    study: LeasedStudy
     own: bool
     """This clinic owns some of it."""
     lost: bool
@@ -196,7 +196,7 @@ class ArchiveWatcher:
         for uid in uids:
             entries = archive.study_entries(uid)
             size = sum(entry.size_bytes for entry in entries)
-            study = PromisedStudy(uid, self._node, study_root(entries), len(entries), size)
+            study = LeasedStudy(uid, self._node, study_root(entries), len(entries), size)
             own, erased = self._rules.owns(uid), self._rules.is_erased(uid)
             if own:  # nobody asks for it if another owner's copies are enough
                 self._rules.sign(uid)
@@ -211,7 +211,7 @@ class ArchiveWatcher:
         study, store = now.study, self._store
         uid, coordinator = study.study_uid, None
         copy = store.own_copy(uid)
-        is_coordinated = copy is not None and store.book.owner_of(copy.origin) == self._node
+        is_coordinated = copy is not None and store.table.owner_of(copy.origin) == self._node
         if not study.instances and now.given_up and not now.lost:
             store.forget_study(uid)
         elif now.lost or not study.instances:
@@ -223,14 +223,14 @@ class ArchiveWatcher:
                 store.forget_own(uid)
             # If others have it, the lost instances are fetched from them.
             if now.own and study.instances and not store.is_held_elsewhere(uid):
-                store.book.hold_own(study, now_s)
+                store.table.hold_own(study, now_s)
                 store.keep_fact(INCOMPLETE, sorted({*store.fact(INCOMPLETE, []), uid}))
         elif now.own and (copy is None or copy.root != study.root or not is_coordinated):
-            store.book.hold_own(study, now_s, erased=now.erased)
+            store.table.hold_own(study, now_s, erased=now.erased)
             if copy is not None and not is_coordinated:
                 store.offers.count_kept()
         elif copy is not None and study.instances < copy.instances and not copy.leaving:
-            store.book.hold_copy(replace(study, origin=copy.origin), (), now_s)
+            store.table.hold_copy(replace(study, origin=copy.origin), (), now_s)
             coordinator = None if copy.decider == self._node else copy.decider
         store.set_restricted(uid, restricted=now.restricted)
         return coordinator

@@ -2,11 +2,11 @@
 
 from collections.abc import Collection, Iterator, Sequence
 
-from meshpacs.ids import SECOND, Micros, NodeId
+from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.core.checks import counted, day_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
-from meshpacs.problems import Health, Problem
 
 UNCONFIRMED_US = 7 * 86_400 * SECOND
 """Time without an answer after which a holder is reported, whatever its usual hours are."""

@@ -12,20 +12,20 @@ import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.archive.files.folder_id import ArchiveMissing
-from meshpacs.disk import DiskFull
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.fetch_results import FetchDone
-from meshpacs.ids import NodeId, short
-from meshpacs.instances import study_root
-from meshpacs.limits import GIB, MIB
-from meshpacs.mesh.protocol.messages import OfferAnswer, PromisedStudy, Space
-from meshpacs.mesh.replication.copy_book import StudyHolders
+from meshpacs.common.disk import DiskFull
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.instances import study_root
+from meshpacs.common.limits import GIB, MIB
+from meshpacs.mesh.fetching.bulk_client import Bulk
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.fetch_plan import WINDOW_BYTES
+from meshpacs.mesh.fetching.selection import Selection
+from meshpacs.mesh.protocol.messages import LeasedStudy, OfferAnswer, Space
 from meshpacs.mesh.replication.exchange import report_copies
-from meshpacs.mesh.replication.offer_book import AcceptedStudy
-from meshpacs.mesh.transfer.bulk_client import Bulk
-from meshpacs.mesh.transfer.fetch_manager import FetchManager
-from meshpacs.mesh.transfer.fetch_plan import WINDOW_BYTES
-from meshpacs.mesh.transfer.selection import Selection
+from meshpacs.mesh.replication.lease_table import StudyHolders
+from meshpacs.mesh.replication.offer_table import AcceptedStudy
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.link_pool import CopyLinks
@@ -238,7 +238,7 @@ class CopyMaker:
             raise Unavailable("Not all of its instances are available.")
         now_s = self._context.clock.wall_s()
 
-        def note(held: PromisedStudy = held) -> bool:
+        def note(held: LeasedStudy = held) -> bool:
             if self._store.is_removed(study.study_uid):
                 return False
             self._store.offers.copy_made(accepted, held, now_s)
@@ -257,7 +257,7 @@ class CopyMaker:
         ):
             raise OfferedSpaceUsed(f"Its {size // MIB} MiB exceed the space for other clinics.")
 
-    def _held(self, accepted: AcceptedStudy, done: FetchDone) -> PromisedStudy | None:
+    def _held(self, accepted: AcceptedStudy, done: FetchDone) -> LeasedStudy | None:
         """The study's state here, or None if the offerer had more. Runs in a worker thread.
 
         The lease covers further instances, too, and offered ones that are inactive versions here.
@@ -268,7 +268,7 @@ class CopyMaker:
         asked = accepted.offerer in accepted.holders and accepted.offerer not in done.unheard
         if done.partial or not (asked or root == study.root):
             return None
-        return PromisedStudy(study.study_uid, study.origin, root, len(entries), size)
+        return LeasedStudy(study.study_uid, study.origin, root, len(entries), size)
 
     async def _note_failure(self, accepted: AcceptedStudy, fault: MeshError) -> None:
         uid = accepted.study.study_uid
@@ -311,7 +311,7 @@ class CopyMaker:
         try:
             async with self._links.requests(offerer) as requests:
                 await requests.exchange(
-                    self._store, lambda book: report_copies(book, offerer, study_uids)
+                    self._store, lambda table: report_copies(table, offerer, study_uids)
                 )
         except MeshError as fault:
             log.info("promises_unreported", peer=short(offerer), cause=fault.what)

@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 import trio
 
-from meshpacs.ids import Digest, NodeId
-from meshpacs.mesh.replication.copy_book import CopyBook
-from meshpacs.mesh.replication.demand_book import DemandBook
-from meshpacs.mesh.replication.offer_book import OfferBook
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.mesh.replication.demand_table import DemandTable
+from meshpacs.mesh.replication.lease_table import LeaseTable
+from meshpacs.mesh.replication.offer_table import OfferTable
 from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
 
 SCHEMA = """
@@ -100,9 +100,9 @@ class CopyStore(SqliteStore):
         """Use `open`."""
         super().__init__(path, con)
         self._node = node
-        self.book = CopyBook(con, node, least, started_s)
-        self.offers = OfferBook(con, node, self.book)
-        self.demand = DemandBook(con, node, self.book)
+        self.table = LeaseTable(con, node, least, started_s)
+        self.offers = OfferTable(con, node, self.table)
+        self.demand = DemandTable(con, node, self.table)
         self.dropping: set[str] = set()
         """Cached copies whose data is being deleted."""
         self.resumed: set[str] = set()
@@ -110,7 +110,7 @@ class CopyStore(SqliteStore):
 
     @classmethod
     async def open(cls, path: Path, node: NodeId, least: int, started_s: int) -> "CopyStore":
-        """Open or create the file. `least` and `started_s` are those of `CopyBook`."""
+        """Open or create the file. `least` and `started_s` are those of `LeaseTable`."""
 
         def work() -> CopyStore:
             con, _ = open_sqlite(path, SCHEMA)
@@ -198,13 +198,13 @@ class CopyStore(SqliteStore):
     ) -> NodeId | None:
         """Note that this node's copy is lost; return the other member that counts on it.
 
-        The options are those of `CopyBook.forget_own`.
+        The options are those of `LeaseTable.forget_own`.
         """
         row = self._con.execute(
             "SELECT decider FROM studies WHERE study_uid = ? AND decider != ?",
             (study_uid, self._node),
         ).fetchone()
-        self.book.forget_own(study_uid, declined=declined, cached_at=cached_at)
+        self.table.forget_own(study_uid, declined=declined, cached_at=cached_at)
         return None if row is None else NodeId(row[0])
 
     def note_deleted(self, study_uid: str, holders: Collection[NodeId] | None) -> NodeId | None:
@@ -214,7 +214,7 @@ class CopyStore(SqliteStore):
         """
         coordinator = self.forget_own(study_uid, declined=True, cached_at=holders or ())
         if holders is not None and not holders:
-            self.book.forget_study(study_uid)
+            self.table.forget_study(study_uid)
         self.offers.drop_accepted(study_uid)
         self._con.execute("INSERT OR IGNORE INTO deleted VALUES (?)", (study_uid,))
         self._con.execute("DELETE FROM fetched WHERE study_uid = ?", (study_uid,))
@@ -222,12 +222,12 @@ class CopyStore(SqliteStore):
 
     def set_restricted(self, study_uid: str, *, restricted: bool) -> None:
         """Note whether this node has restricted a study."""
-        if self.book.set_restricted(study_uid, restricted=restricted):
+        if self.table.set_restricted(study_uid, restricted=restricted):
             self.resumed.add(study_uid)
 
     def forget_study(self, study_uid: str) -> None:
         """Neither hold, offer nor accept a study any more, unless somebody stores it again."""
-        self.book.forget_study(study_uid)
+        self.table.forget_study(study_uid)
         self.offers.drop_accepted(study_uid)
         self._con.execute("DELETE FROM offers WHERE study_uid = ?", (study_uid,))
 

@@ -13,16 +13,16 @@ import structlog
 import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
-from meshpacs.disk import FULL
-from meshpacs.errors import Damaged, LocalFault, Unavailable
-from meshpacs.ids import NodeId, short
-from meshpacs.instances import InstanceEntry, leaf_count, study_root
-from meshpacs.limits import MIB
-from meshpacs.members import CURRENT_SINCE, version_number
+from meshpacs.common.disk import FULL
+from meshpacs.common.errors import Damaged, LocalFault, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.instances import InstanceEntry, leaf_count, study_root
+from meshpacs.common.limits import MIB
+from meshpacs.common.members import CURRENT_SINCE, version_number
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.protocol.messages import Space
-from meshpacs.mesh.replication.copy_book import OwedStudy
 from meshpacs.mesh.replication.disk_plan import DiskPlan
+from meshpacs.mesh.replication.lease_table import OwedStudy
 from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import CopyHolder, OpenStudy, Withheld
@@ -234,7 +234,7 @@ class DiskExport:
         return plan
 
     async def _owed(self, skip: int) -> Sequence[OwedStudy]:
-        return await self._store.do(lambda _: self._store.book.owed(PLANNED, skip))
+        return await self._store.do(lambda _: self._store.table.owed(PLANNED, skip))
 
     # ------------------------------------------------------------ one study
 

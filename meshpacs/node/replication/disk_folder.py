@@ -18,10 +18,10 @@ from typing import Self, TypeVar
 import trio
 from nacl.utils import random as random_bytes
 
-from meshpacs.disk import FULL, READ_ONLY, remove_file
-from meshpacs.errors import Damaged, LocalFault, MeshError, Unavailable
-from meshpacs.ids import Digest, NodeId
-from meshpacs.limits import KIB
+from meshpacs.common.disk import FULL, READ_ONLY, remove_file
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.limits import KIB
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.membership.keys import Identity, Keys
 from meshpacs.mesh.protocol.codec import Malformed, pack, unpack

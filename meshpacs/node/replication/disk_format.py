@@ -20,12 +20,12 @@ from nacl import bindings
 from nacl.exceptions import CryptoError
 from nacl.utils import random as random_bytes
 
+from meshpacs.common.disk import remove_file, replace_file, sync_file, sync_folder
+from meshpacs.common.errors import Damaged
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.instances import leaf_count
+from meshpacs.common.limits import GIB, LEAF_BYTES, MAX_MANIFESTS_BYTES
 from meshpacs.compression.codecs import Buffer, Undecodable, compress, decompress
-from meshpacs.disk import remove_file, replace_file, sync_file, sync_folder
-from meshpacs.errors import Damaged
-from meshpacs.ids import Digest, NodeId
-from meshpacs.instances import leaf_count
-from meshpacs.limits import GIB, LEAF_BYTES, MAX_MANIFESTS_BYTES
 from meshpacs.mesh.protocol.codec import Malformed, pack, unpack
 
 SALT_BYTES = 32

@@ -12,25 +12,25 @@ from pathlib import Path
 import structlog
 import trio
 
-from meshpacs.disk import DiskFull
-from meshpacs.errors import Damaged, LocalFault, MeshError, PeerFault
-from meshpacs.ids import NodeId, short
-from meshpacs.instances import study_root
+from meshpacs.common.disk import DiskFull
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, PeerFault
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.instances import study_root
+from meshpacs.mesh.fetching.manifest import StudyManifests
+from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.protocol.messages import (
     Chunk,
+    LeasedStudy,
     Leaves,
     Manifests,
     Message,
     Missing,
     OfferAnswer,
-    PromisedStudy,
     WantChunks,
     WantLeaves,
     WantManifests,
 )
-from meshpacs.mesh.transfer.manifest import StudyManifests
-from meshpacs.mesh.transfer.manifest_store import VerifiedManifests
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.copy_maker import CopyMaker, OfferedSpaceUsed
 from meshpacs.node.replication.disk_folder import (
@@ -274,7 +274,7 @@ class DiskImport:
         if not entries:
             return "erased"
         size = sum(entry.size_bytes for entry in entries)
-        offer = PromisedStudy(uid, head.origin, study_root(entries), len(entries), size)
+        offer = LeasedStudy(uid, head.origin, study_root(entries), len(entries), size)
 
         @asynccontextmanager
         async def links(_holder: NodeId) -> AsyncIterator[DiskChannel]:

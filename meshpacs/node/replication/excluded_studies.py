@@ -11,8 +11,8 @@ from math import inf
 import trio
 
 from meshpacs.archive.index.reader import ChangePosition
-from meshpacs.errors import MeshError
-from meshpacs.ids import NodeId
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import NodeId
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import CopyHolder, OtherMember, Recipient
 from meshpacs.node.replication.database import CopyStore

@@ -10,11 +10,11 @@ from dataclasses import asdict, dataclass, field
 import structlog
 import trio
 
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId, short
-from meshpacs.members import Member
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.members import Member
 from meshpacs.mesh.protocol.messages import AskSpace, Space
-from meshpacs.mesh.replication.exchange import renew_promises
+from meshpacs.mesh.replication.exchange import renew_leases
 from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate, choose_partners
 from meshpacs.mesh.replication.presence import (
     Attendance,
@@ -333,7 +333,9 @@ class CopyContacts:
             log.info("members_gone", members=[short(node) for node in sorted(gone)])
         self.gone = frozenset(gone)
         # Always the newest members, because several tasks can be here at the same time.
-        while await self._store.do(lambda _: self._store.book.set_gone(self.gone, COUNTED_AT_ONCE)):
+        while await self._store.do(
+            lambda _: self._store.table.set_gone(self.gone, COUNTED_AT_ONCE)
+        ):
             pass
         await self._keep()
         self._on_change()
@@ -414,7 +416,7 @@ class CopyContacts:
         now_s = self._context.clock.wall_s()
         if self._is_renewal_due(peer, requests.boot, now_s):
             # Also if this node holds nothing: the member may believe that it does.
-            await requests.exchange(self._store, lambda book: renew_promises(book, peer, now_s))
+            await requests.exchange(self._store, lambda table: renew_leases(table, peer, now_s))
             self._boots[peer] = requests.boot
             if peer not in self._due:  # else a copy was lost meanwhile
                 self._renewed_s[peer] = now_s

@@ -7,8 +7,8 @@ from typing import TypeVar
 
 import trio
 
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.messages import (
     Chunk,
     CompressedChunk,
@@ -20,8 +20,8 @@ from meshpacs.mesh.protocol.messages import (
     WantLeaves,
     WantManifests,
 )
-from meshpacs.mesh.replication.copy_book import CopyBook
 from meshpacs.mesh.replication.exchange import Conversation as Exchange
+from meshpacs.mesh.replication.lease_table import LeaseTable
 from meshpacs.mesh.transport.link import Link, MessageChannel
 from meshpacs.node.replication.database import CopyStore
 
@@ -195,13 +195,13 @@ class Requests:
             return await self._link.receive()
         raise Unavailable(f"A request about copies was not answered within {ANSWER_S:.0f} s.")
 
-    async def exchange(self, store: CopyStore, begin: Callable[[CopyBook], Exchange]) -> None:
+    async def exchange(self, store: CopyStore, begin: Callable[[LeaseTable], Exchange]) -> None:
         """Carry out an exchange about leases. Each step is durable before it is sent.
 
         Raises:
             MeshError: the link is lost, the member broke the protocol, or the disk is failing.
         """
-        steps = begin(store.book)
+        steps = begin(store.table)
         answer: Message | None = None
 
         def step() -> Message | None:

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 import structlog
 import trio
 
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId, short
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
 from meshpacs.mesh.protocol.messages import OfferAnswer, OfferAnswers, OfferCopies
-from meshpacs.mesh.replication.copy_book import StudyHolders
+from meshpacs.mesh.replication.lease_table import StudyHolders
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import logged
 from meshpacs.node.replication.copy_maker import CopyMaker

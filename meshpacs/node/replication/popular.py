@@ -3,11 +3,11 @@
 import sqlite3
 from collections.abc import Callable, Iterable
 
-from meshpacs.ids import NodeId
-from meshpacs.limits import MAX_MEMBERS
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_MEMBERS
 from meshpacs.mesh.protocol.messages import AskPopular, CopyReason, Popular, PopularStudy
-from meshpacs.mesh.replication.demand import DAY_S, CopyPolicy, wanted_copies
-from meshpacs.mesh.replication.demand_book import StudyDemand
+from meshpacs.mesh.replication.copy_count import DAY_S, CopyPolicy, wanted_copies
+from meshpacs.mesh.replication.demand_table import StudyDemand
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.replication.database import CopyStore

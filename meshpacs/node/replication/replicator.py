@@ -13,13 +13,14 @@ from pathlib import Path
 import structlog
 import trio
 
-from meshpacs.errors import LocalFault, MeshError, Unavailable, ungrouped
-from meshpacs.ids import Digest, NodeId, short
-from meshpacs.instances import study_root
-from meshpacs.mesh.protocol.messages import LinkPurpose, PromisedStudy
-from meshpacs.mesh.transfer.bulk_server import BulkServer
-from meshpacs.mesh.transfer.fetch_manager import FetchManager
-from meshpacs.mesh.transfer.manifest_store import ManifestStore
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable, ungrouped
+from meshpacs.common.ids import Digest, NodeId, short
+from meshpacs.common.instances import study_root
+from meshpacs.common.problems import Problem
+from meshpacs.mesh.fetching.bulk_server import BulkServer
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
+from meshpacs.mesh.protocol.messages import LeasedStudy, LinkPurpose
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.context import NodeContext
@@ -28,19 +29,18 @@ from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.outgoing.member_source import MemberSources
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
-from meshpacs.node.replication.cache import CopyCache
 from meshpacs.node.replication.checks import missing_studies
 from meshpacs.node.replication.copy_maker import CopyMaker
+from meshpacs.node.replication.copy_server import CopyServer
 from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.replication.demand import CopyDemand, PendingUses
 from meshpacs.node.replication.disk_export import DiskExport
 from meshpacs.node.replication.disk_import import DiskImport
-from meshpacs.node.replication.eviction import CopySpace
 from meshpacs.node.replication.excluded_studies import ExcludedStudies
+from meshpacs.node.replication.fetched_cache import CopyCache
 from meshpacs.node.replication.hourly_contacts import CopyContacts
 from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.leased_copy_eviction import CopySpace
 from meshpacs.node.replication.link_pool import CopyLinks
-from meshpacs.node.replication.member_requests import CopyServer
 from meshpacs.node.replication.offers import CopyOffers
 from meshpacs.node.replication.pending_writes import PendingNotes
 from meshpacs.node.replication.popular import PopularStudies
@@ -48,6 +48,7 @@ from meshpacs.node.replication.report import CopyReport
 from meshpacs.node.replication.storage_proofs import CopyProofs
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.replication.takeover import StudyTakeover
+from meshpacs.node.replication.usage_reports import CopyDemand, PendingUses
 from meshpacs.node.replication.views import (
     CopiesView,
     DiskExportView,
@@ -55,7 +56,6 @@ from meshpacs.node.replication.views import (
     DiskProgress,
 )
 from meshpacs.node.study_state.views import Leases
-from meshpacs.problems import Problem
 
 log = structlog.get_logger()
 
@@ -116,7 +116,7 @@ class CopyService:
         self._rules = rules
         self._times = times or CopyTimes()
         self.lost: Mapping[str, bool] = {}
-        """A recent result of `CopyBook.lost`, for searches."""
+        """A recent result of `LeaseTable.lost`, for searches."""
         self._parts: _Parts | None = None
         """None while copies are switched off, or the disk has failed."""
         self._used = PendingNotes[str]()
@@ -217,7 +217,7 @@ class CopyService:
                 self._parts = parts
                 while self._least == least:
                     with logged("copies_not_kept_up"):
-                        self.lost = await store.do(lambda _: store.book.lost())
+                        self.lost = await store.do(lambda _: store.table.lost())
                     await trio.sleep(self._times.look_s)
                 nursery.cancel_scope.cancel()
         finally:
@@ -452,7 +452,7 @@ class CopyService:
         """No other clinic may have these studies any more."""
         parts = self._parts
         if parts is not None and study_uids:
-            restrict = partial(parts.store.book.set_restricted, restricted=True)
+            restrict = partial(parts.store.table.set_restricted, restricted=True)
             await parts.store.do(lambda _: [*map(restrict, study_uids)])
 
     async def _note_restored(self, study_uid: str) -> None:
@@ -461,7 +461,7 @@ class CopyService:
         if parts is None:
             return
 
-        def read() -> PromisedStudy | None:
+        def read() -> LeasedStudy | None:
             origins = sorted(archive.manifests(study_uid))
             entries = archive.study_entries(study_uid)
             if self._rules.owns(study_uid) or not origins or not entries:
@@ -470,10 +470,10 @@ class CopyService:
                 return None  # the owner's offer brings the manifest that lists them again
             size = sum(entry.size_bytes for entry in entries)
             origin = NodeId(origins[0])
-            return PromisedStudy(study_uid, origin, study_root(entries), len(entries), size)
+            return LeasedStudy(study_uid, origin, study_root(entries), len(entries), size)
 
-        def note(copy: PromisedStudy) -> None:
-            parts.store.book.hold_copy(copy, (), self._context.clock.wall_s())
+        def note(copy: LeasedStudy) -> None:
+            parts.store.table.hold_copy(copy, (), self._context.clock.wall_s())
             # A user here may have fetched it: then it must not be removed to make space.
             parts.store.note_fetched(study_uid)
 

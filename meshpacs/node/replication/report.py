@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import compress
 
-from meshpacs.ids import SECOND, Micros, NodeId
+from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.mesh.protocol.messages import Space
-from meshpacs.mesh.replication.copy_book import PROMISE_S
-from meshpacs.mesh.replication.copy_tables import EXCLUDED, RESTRICTED, owned_by
+from meshpacs.mesh.replication.lease_schema import EXCLUDED, RESTRICTED, owned_by
+from meshpacs.mesh.replication.lease_table import LEASE_S
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.hourly_contacts import CopyContacts
@@ -79,7 +79,7 @@ class CopyReport:
                 ),
             ):
                 counter.update(dict(con.execute(query, (node,))))
-            return [*map(int, totals)], [*self._store.book.lost()]
+            return [*map(int, totals)], [*self._store.table.lost()]
 
         totals, lost = await self._store.do(read)
         studies, only_here, owed, owed_bytes, late, foreign, popular = totals[:7]
@@ -114,7 +114,7 @@ class CopyReport:
 
     async def missing(self) -> tuple[list[str], int]:
         """The `lost_studies` and `missing` of the overview, which take less time."""
-        return await self._store.do(lambda con: ([*self._store.book.lost()], self._absent(con)[0]))
+        return await self._store.do(lambda con: ([*self._store.table.lost()], self._absent(con)[0]))
 
     def _absent(self, con: sqlite3.Connection) -> tuple[int, int]:
         """Own studies that only others keep and that need copies: lost here, and deleted here."""
@@ -172,7 +172,7 @@ class CopyReport:
             if found is None:
                 return None
             number, origin, coordinator, root, instances, size, wanted, lacking = found
-            owner, copies = self._store.book.owner_of(origin), {}
+            owner, copies = self._store.table.owner_of(origin), {}
             for holder, held, until_s, *flags in con.execute(
                 f"SELECT holder, held, until_s, holder IN gone, failed, {EXCLUDED},"  # noqa: S608
                 " copies.root != ?, holder = ?, leaving FROM copies JOIN studies USING (study)"
@@ -182,7 +182,7 @@ class CopyReport:
                 state = next(compress(_STATES, flags), CopyState.KEPT)
                 until_us = 0 if holder in {owner, origin} else until_s * SECOND
                 # The end of a lease that is not renewed does not say when it was given.
-                confirmed_us = 0 if flags[-1] else max(0, until_us - PROMISE_S * SECOND)
+                confirmed_us = 0 if flags[-1] else max(0, until_us - LEASE_S * SECOND)
                 copies[holder] = CopyView(
                     holder, name_of(holder), state, until_us, held, confirmed_us
                 )

@@ -15,11 +15,11 @@ import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
-from meshpacs.disk import BucketUnavailable
-from meshpacs.errors import MeshError, PeerFault
-from meshpacs.ids import Digest, NodeId, short
-from meshpacs.instances import leaf_count, study_root
-from meshpacs.limits import MAX_PROOFS
+from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.errors import MeshError, PeerFault
+from meshpacs.common.ids import Digest, NodeId, short
+from meshpacs.common.instances import leaf_count, study_root
+from meshpacs.common.limits import MAX_PROOFS
 from meshpacs.mesh.protocol.messages import Proofs, ProveCopies
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import logged
@@ -108,7 +108,7 @@ class CopyProofs:
 
         def note(con: sqlite3.Connection) -> None:
             for uid, right in proved.items():
-                self._store.book.set_proved(peer, uid, proved=right)
+                self._store.table.set_proved(peer, uid, proved=right)
                 con.execute("INSERT OR REPLACE INTO proofs VALUES (?, ?, ?)", (uid, peer, now_s))
 
         await self._store.do(note)

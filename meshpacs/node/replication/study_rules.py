@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import trio
 
 from meshpacs.archive.archive import Archive
-from meshpacs.ids import Digest, NodeId
+from meshpacs.common.ids import Digest, NodeId
 
 
 async def _unverified(_member: NodeId, _study_uid: str, _roots: Collection[Digest]) -> None:

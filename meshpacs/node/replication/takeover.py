@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 import structlog
 import trio
 
-from meshpacs.ids import NodeId
-from meshpacs.instances import study_root
-from meshpacs.mesh.protocol.messages import PromisedStudy
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import study_root
+from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import logged
 from meshpacs.node.replication.database import CopyStore
@@ -75,7 +75,7 @@ class StudyTakeover:
         allowed = {o: allowed_holders(context, o, owner) for o, owner in owners.items()}
 
         def note() -> None:
-            if self._store.book.set_owners(successors, allowed):
+            if self._store.table.set_owners(successors, allowed):
                 self._store.offers.count_kept()
                 self._store.offers.drop_excluded()
                 self._changes += 1
@@ -107,7 +107,7 @@ class StudyTakeover:
         def is_unknown(uid: str) -> bool:
             return not store.knows(uid) and store.offers.accepted(uid) is None
 
-        def read(unknown: Sequence[str]) -> list[PromisedStudy]:
+        def read(unknown: Sequence[str]) -> list[LeasedStudy]:
             found = []
             for uid in unknown:
                 origins = archive.manifests(uid).keys()
@@ -120,7 +120,7 @@ class StudyTakeover:
                 ):
                     size = sum(entry.size_bytes for entry in entries)
                     origin, root = NodeId(min(origins)), study_root(entries)
-                    found.append(PromisedStudy(uid, origin, root, len(entries), size))
+                    found.append(LeasedStudy(uid, origin, root, len(entries), size))
             return found
 
         unknown = await store.do(lambda _: [uid for uid in uids if is_unknown(uid)])
@@ -129,7 +129,7 @@ class StudyTakeover:
 
         def note() -> None:
             for study in studies:
-                store.book.hold_copy(study, [study.origin], now_s)
+                store.table.hold_copy(study, [study.origin], now_s)
                 store.note_fetched(study.study_uid)
 
         if studies:

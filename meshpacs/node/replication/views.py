@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from meshpacs.ids import Micros, NodeId
-from meshpacs.mesh.replication.demand import HALF_LIFE_DAYS
+from meshpacs.common.ids import Micros, NodeId
+from meshpacs.mesh.replication.copy_count import HALF_LIFE_DAYS
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,18 +10,18 @@ from functools import partial
 
 import trio
 
+from meshpacs.common.ids import NodeId
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, stripped_text
-from meshpacs.ids import NodeId
-from meshpacs.mesh.transfer.bulk_client import BulkClient
-from meshpacs.mesh.transfer.manifest import StudyManifests
-from meshpacs.mesh.transfer.manifest_store import ManifestStore
+from meshpacs.mesh.fetching.bulk_client import BulkClient
+from meshpacs.mesh.fetching.manifest import StudyManifests
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import ask_members
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.search.finder import ask_everyone
-from meshpacs.patient_id import PatientId
 from meshpacs.query.query import Query, Status
 
 AT_ONCE = 32

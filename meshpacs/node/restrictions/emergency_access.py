@@ -12,7 +12,10 @@ from functools import partial
 import structlog
 from msgspec.structs import replace
 
-from meshpacs.acting_user import ActingUser, acting_user
+from meshpacs.common.acting_user import ActingUser, acting_user
+from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.ids import SECOND, Micros, NodeId, short
+from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -21,10 +24,8 @@ from meshpacs.dataset.attributes import (
     Level,
     first_text,
 )
-from meshpacs.errors import LocalFault, PeerFault
-from meshpacs.ids import SECOND, Micros, NodeId, short
-from meshpacs.mesh.notes.study_notes import Act
 from meshpacs.mesh.protocol.messages import DeclareEmergency, EmergencyAccess
+from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -32,11 +33,10 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.core.periodic import repeat
 from meshpacs.node.erasure.mesh_erasure import Erasures
-from meshpacs.node.notes.store import NoteStore
 from meshpacs.node.patients.person import BIRTH_DATE
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.table import BorrowedStudy, OpenedPatient, Restricted
-from meshpacs.problems import Health, Problem
+from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.matching import universal
 from meshpacs.query.order import ACCESSION
@@ -175,7 +175,7 @@ class Emergencies:
 
     def _is_lifted(self, study_uid: str) -> bool:
         """Whether the study was restricted, and is not any more."""
-        notes = self._store.book.notes
+        notes = self._store.table.notes
         restricting = notes.about(self._store.digest(study_uid), Act.RESTRICT)
         return bool(restricting) and all(notes.ended_s(each) is not None for each in restricting)
 

@@ -8,12 +8,12 @@ import hashlib
 import msgspec
 from msgspec import structs
 
-from meshpacs.ids import Digest, Micros
-from meshpacs.mesh.notes.study_notes import Act, SignedNote, seal, unseal
+from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.patient_id import PatientId
+from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote, seal, unseal
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.notes.store import NoteStore
 from meshpacs.node.restrictions.table import Restricted, RestrictedPatient
-from meshpacs.patient_id import PatientId
+from meshpacs.node.signed_notes.store import NoteStore
 
 KEY_PURPOSE = b"meshpacs/patients/1"
 
@@ -36,7 +36,7 @@ class PatientNotes:
 
     def _read(self) -> list[tuple[SignedNote, RestrictedPatient, bool]]:
         """Each note, its entry, and whether this node has ended it. A founder cannot."""
-        notes, node, found = self._store.book.notes, self._context.node, []
+        notes, node, found = self._store.table.notes, self._context.node, []
         for each in notes.all(Act.PATIENT):
             if each.note.by != node:
                 continue

@@ -4,19 +4,19 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.checks import counted
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.mesh_erasure import Erasures
-from meshpacs.node.notes.store import NoteStore
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.restrictions.restricted_studies import Coverage
 from meshpacs.node.restrictions.table import RestrictedPatient
 from meshpacs.node.restrictions.views import MovedStudy, RestrictionView
+from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.study_state.views import ReceiptState
-from meshpacs.patient_id import PatientId
-from meshpacs.problems import Health, Problem
 
 
 class RestrictionReports:
@@ -111,7 +111,7 @@ class RestrictionReports:
 
     def _showing(self, study_uid: str) -> list[NodeId]:
         """The other owners of a study that have not restricted it."""
-        notes, ownership = self._store.book.notes, self._ownership
+        notes, ownership = self._store.table.notes, self._ownership
         signers = {each.note.by for each in notes.restrictions(self._store.digest(study_uid))}
         return [
             ownership.owner_of(origin)
@@ -122,7 +122,7 @@ class RestrictionReports:
 
     def _keeping(self, study_uid: str) -> list[NodeId]:
         """The other members that have restricted a study, and so keep it."""
-        notes = self._store.book.notes.restrictions(self._store.digest(study_uid))
+        notes = self._store.table.notes.restrictions(self._store.digest(study_uid))
         owners = (self._ownership.owner_of(each.note.by) for each in notes)
         return [each for each in owners if each in self._context.other_archives()]
 

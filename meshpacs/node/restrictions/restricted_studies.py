@@ -15,15 +15,15 @@ from threading import Lock
 import msgspec
 
 from meshpacs.archive.index.patient_studies import PatientStudy
-from meshpacs.ids import Digest, NodeId
-from meshpacs.mesh.notes.study_notes import Act, SignedNote
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.patient_id import PatientId
+from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import is_default_issuer
-from meshpacs.node.notes.store import NoteStore
 from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.patients.links import PatientLinks
+from meshpacs.node.patients.linked_patients import PatientLinks
 from meshpacs.node.restrictions.table import Restricted, RestrictionTable
-from meshpacs.patient_id import PatientId
+from meshpacs.node.signed_notes.store import NoteStore
 
 RELEASED = "released"
 """The reason of an `end` note after which the former Patient IDs of a study do not count."""
@@ -107,7 +107,7 @@ class RestrictedStudies:
         self._generation += 1
 
     def _notes_state(self) -> object:
-        notes = self._store.book.notes
+        notes = self._store.table.notes
         return notes, len(notes), self._context.roster.state, self._generation
 
     @property
@@ -211,7 +211,7 @@ class RestrictedStudies:
         return replace(patient_id, issuer=context.roster.issuers.get(origin, ""))
 
     def _is_released(self, study_uid: str) -> bool:
-        notes = self._store.book.notes
+        notes = self._store.table.notes
         return any(
             end.note.reason == RELEASED and self._ownership.is_ours(end.note.by)
             for each in notes.about(self._store.digest(study_uid), Act.RESTRICT)
@@ -225,7 +225,7 @@ class RestrictedStudies:
 
         This node's `end` of a former member's note counts here, even if it does not elsewhere.
         """
-        notes, node = self._store.book.notes, self._context.node
+        notes, node = self._store.table.notes, self._context.node
         for each in notes.all(Act.RESTRICT):
             if (
                 (each.note.by == node or self._ownership.has_left(NodeId(each.note.by)))

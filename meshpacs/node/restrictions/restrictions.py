@@ -14,21 +14,22 @@ import structlog
 import trio
 from msgspec import structs
 
-from meshpacs.acting_user import acting_user
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND, NodeId
-from meshpacs.mesh.notes.study_notes import ALL_VERSIONS, Act, Erasure, ErasureState
-from meshpacs.mesh.transfer.manifest_store import ManifestStore
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.problems import Problem
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
+from meshpacs.mesh.signed_notes.study_notes import ALL_VERSIONS, Act, Erasure, ErasureState
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import logged, repeat
 from meshpacs.node.erasure.mesh_erasure import Erasures
-from meshpacs.node.notes.exchange import NoteExchange
 from meshpacs.node.outgoing.gate import AnyOf, Gate, LocalUser, OtherMember, Recipient
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.patients.identity import may_be, parse_patient_id
-from meshpacs.node.patients.links import PatientLinks
+from meshpacs.node.patients.linked_patients import PatientLinks
 from meshpacs.node.restrictions.copy_search import CopySearch, FoundCopies
 from meshpacs.node.restrictions.patient_notes import PatientNotes
 from meshpacs.node.restrictions.reports import RestrictionReports
@@ -42,8 +43,7 @@ from meshpacs.node.restrictions.table import (
 )
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.restrictions.views import RestrictionView
-from meshpacs.patient_id import PatientId
-from meshpacs.problems import Problem
+from meshpacs.node.signed_notes.exchange import NoteExchange
 
 log = structlog.get_logger()
 
@@ -371,7 +371,7 @@ class Restrictions:
         """
         store, node = self._store, self._context.node
         await self.change(self._patient_notes.applied_to)
-        named = await store.do(lambda _: store.book.study_uids())
+        named = await store.do(lambda _: store.table.study_uids())
         self._studies.refresh(named)
         await self._restrict_again(await self._coverage())
         if self._ownership.owner_of(node) != node:
@@ -435,7 +435,7 @@ class Restrictions:
                 after_s=after_s,
                 sealed=sealed,
             )
-            if self._context.is_founder and store.book.notes.state(note) is ErasureState.WAITING:
+            if self._context.is_founder and store.table.notes.state(note) is ErasureState.WAITING:
                 await store.write(Act.APPROVE, note.digest, as_founder=True)
             self._studies.refresh({digest: uid})
         log.info("restrictions_signed", studies=len(added))

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import msgspec
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import Micros
-from meshpacs.json_file import read_json_file, write_json_file
-from meshpacs.limits import MAX_RESTRICTED_PATIENTS
-from meshpacs.patient_id import PatientId
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Micros
+from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.limits import MAX_RESTRICTED_PATIENTS
+from meshpacs.common.patient_id import PatientId
 
 
 class RestrictedPatient(msgspec.Struct, frozen=True):

@@ -16,9 +16,9 @@ from threading import Lock
 
 import trio
 
-from meshpacs.archive.unreleased_file import UnreleasedFile
-from meshpacs.disk import disk_fault
-from meshpacs.errors import Damaged, MeshError, Unavailable
+from meshpacs.archive.unreleased_list import UnreleasedList
+from meshpacs.common.disk import disk_fault
+from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.node.core.sqlite_store import open_sqlite
 
 SCHEMA = """
@@ -43,7 +43,7 @@ def _key(study_uid: str) -> int:
 class UnreleasedStudies(Collection[str]):
     """`in` and `len` are for any thread. Iterating and the other methods use the disk."""
 
-    def __init__(self, path: Path, beside_images: UnreleasedFile) -> None:
+    def __init__(self, path: Path, beside_images: UnreleasedList) -> None:
         """Read both lists, and complete each from the other.
 
         Raises:

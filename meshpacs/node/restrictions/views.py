@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from meshpacs.ids import Micros
+from meshpacs.common.ids import Micros
 
 
 @dataclass(frozen=True, slots=True)

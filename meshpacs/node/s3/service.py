@@ -10,13 +10,13 @@ import trio
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.archive.s3.home_files import BucketAddress
 from meshpacs.archive.s3.storage import Backlog
-from meshpacs.errors import MeshError
-from meshpacs.limits import GIB, MIB
+from meshpacs.common.errors import MeshError
+from meshpacs.common.limits import GIB, MIB
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.core.checks import counted
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.s3.views import S3View
-from meshpacs.problems import Health, Problem
 
 log = structlog.get_logger()
 

@@ -4,7 +4,7 @@ from meshpacs.archive.s3.client import Credentials
 from meshpacs.archive.s3.encryption import BucketKey
 from meshpacs.archive.s3.home_files import BucketAddress, S3Files
 from meshpacs.archive.s3.location import Location
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home

@@ -8,9 +8,9 @@ from datetime import UTC, date, datetime, timedelta
 
 import structlog
 
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import NodeId
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
-from meshpacs.errors import MeshError
-from meshpacs.ids import NodeId
 from meshpacs.query.matching import EMPTY
 from meshpacs.query.query import CompletenessReport, Query, Row, Rules, Status
 

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import trio
 
+from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
-from meshpacs.ids import SECOND, Micros, NodeId
-from meshpacs.instances import InstanceEntry
+from meshpacs.mesh.fetching.fetch_services import Located
 from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers
-from meshpacs.mesh.transfer.fetch_services import Located
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.search.match_pages import MatchPages
 from meshpacs.query.merge import Progress, QueryResult

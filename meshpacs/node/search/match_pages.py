@@ -13,11 +13,11 @@ from functools import partial
 import structlog
 
 from meshpacs.archive.index.search import START, Position
-from meshpacs.errors import MeshError, PeerFault
-from meshpacs.ids import NodeId, short
-from meshpacs.limits import MAX_LISTED_ROWS
+from meshpacs.common.errors import MeshError, PeerFault
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import MAX_LISTED_ROWS
+from meshpacs.mesh.fetching.row_pages import RowPages
 from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers, no_holdings
-from meshpacs.mesh.transfer.row_pages import RowPages
 from meshpacs.mesh.transport.link import MessageChannel
 from meshpacs.node.core.context import NodeContext
 from meshpacs.query.merge import QueryResult

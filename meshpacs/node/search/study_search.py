@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 
 import trio
 
+from meshpacs.common.ids import Micros, NodeId
 from meshpacs.dataset.attributes import Level
-from meshpacs.ids import Micros, NodeId
 from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers, no_holdings
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.merge import Match, QueryResult, reading_order

@@ -11,11 +11,11 @@ from typing import Protocol
 import structlog
 import trio
 
-from meshpacs.addresses import IceServer
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId, short
-from meshpacs.limits import MAX_ADDRESS_CHARACTERS
-from meshpacs.members import Role
+from meshpacs.common.addresses import IceServer
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import MAX_ADDRESS_CHARACTERS
+from meshpacs.common.members import Role
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.protocol.messages import ConnectViewer, LinkPurpose, ViewerData
 from meshpacs.mesh.transport.link import Link, unexpected_message

@@ -7,10 +7,10 @@ import zlib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
-from meshpacs.ids import MeshId, NodeId, short
+from meshpacs.common.ids import MeshId, NodeId, short
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.membership.keys import StatementChain
 from meshpacs.mesh.protocol.codec import pack
-from meshpacs.mesh.transfer.manifest_store import ManifestStore
 from meshpacs.node.core.context import NodeContext
 
 

@@ -1,6 +1,6 @@
 """Which members may keep copies of a clinic's studies: its `copies.members` (PROTOCOL 10.8)."""
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.node.core.context import NodeContext
 
 

@@ -3,11 +3,11 @@
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from meshpacs.ids import NodeId
-from meshpacs.instances import Content, InstanceEntry
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import Content, InstanceEntry
+from meshpacs.mesh.fetching.fetch_services import Located
+from meshpacs.mesh.fetching.manifest_store import contents_of
 from meshpacs.mesh.pending_query import AskHolders
-from meshpacs.mesh.transfer.fetch_services import Located
-from meshpacs.mesh.transfer.manifest_store import contents_of
 from meshpacs.query.query import Row
 
 AT_ONCE = 128

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import replace
 
+from meshpacs.common.ids import NodeId
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -11,10 +12,9 @@ from meshpacs.dataset.attributes import (
     Record,
     first_text,
 )
-from meshpacs.ids import NodeId
-from meshpacs.mesh.notes.study_notes import ERASURES, parts_of
+from meshpacs.mesh.signed_notes.study_notes import ERASURES, parts_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.notes.store import NoteStore
+from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.matching import Matcher
 from meshpacs.query.query import Query
 
@@ -33,7 +33,7 @@ def still_lost(context: NodeContext, notes: NoteStore, unkept: Collection[str]) 
 
 def _is_erased(store: NoteStore, study_uid: str) -> bool:
     """Whether a whole study is erased. After the erasure of a series, the rest can be lost."""
-    erasures = store.book.notes.erasures(store.digest(study_uid))
+    erasures = store.table.notes.erasures(store.digest(study_uid))
     return any(each.note.act in ERASURES and not parts_of(each.note) for each in erasures)
 
 
@@ -94,7 +94,7 @@ class LostStudies:
 
     def _withdrawn(self, study_uid: str, asker: NodeId | None) -> bool:
         """Whether a study is erased, or restricted to another clinic than the one that asks."""
-        notes, digest = self._notes.book.notes, self._notes.digest(study_uid)
+        notes, digest = self._notes.table.notes, self._notes.digest(study_uid)
         restrictions = notes.restrictions(digest)
         return _is_erased(self._notes, study_uid) or any(
             asker is not None or notes.hides(each) for each in restrictions

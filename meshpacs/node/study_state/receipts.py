@@ -2,10 +2,10 @@
 
 from functools import cache
 
-from meshpacs.ids import SECOND, NodeId
-from meshpacs.mesh.notes.study_notes import Act, SignedNote
+from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.notes.exchange import NoteExchange
+from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.study_state.views import ReceiptState, ReceiptView
 
 
@@ -20,8 +20,8 @@ class Receipts:
 
     def of(self, erasure: SignedNote, node: NodeId) -> ReceiptView:
         """A member's receipt for an erasure, or why there is none."""
-        book, name = self._exchange.store.book, self._name_of(node)
-        if (receipt := book.notes.receipt(erasure, node)) is not None:
+        table, name = self._exchange.store.table, self._name_of(node)
+        if (receipt := table.notes.receipt(erasure, node)) is not None:
             note = receipt.note
             return ReceiptView(node, name, ReceiptState(note.act), note.number, note.at_s * SECOND)
         if node in self._exchange.unsupporting or (
@@ -29,6 +29,6 @@ class Receipts:
         ):
             return ReceiptView(node, name, ReceiptState.UNSUPPORTED)
         knows = {self._node, erasure.note.by}
-        if node in knows or book.compared_s(node) >= book.learnt_s(erasure):
+        if node in knows or table.compared_s(node) >= table.learnt_s(erasure):
             return ReceiptView(node, name, ReceiptState.HEARD)
         return ReceiptView(node, name, ReceiptState.OPEN)

@@ -8,10 +8,12 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import NodeId
-from meshpacs.instances import InstanceEntry
-from meshpacs.mesh.notes.study_notes import (
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.signed_notes.study_notes import (
     ERASURES,
     WITHDRAWALS,
     Act,
@@ -19,13 +21,11 @@ from meshpacs.mesh.notes.study_notes import (
     SignedNote,
     parts_of,
 )
-from meshpacs.mesh.transfer.fetch_manager import FetchManager
-from meshpacs.mesh.transfer.fetch_services import FetchServices
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.notes.exchange import NoteExchange
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.search.all_studies import Ask, Rows, Statuses, ask_for_all_studies
+from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.study_state.allowed_holders import allowed_holders
 from meshpacs.node.study_state.holdings import Holdings, ask_holdings, studies_only_at
 from meshpacs.node.study_state.receipts import Receipts
@@ -103,7 +103,7 @@ class StudyStates:
 
     def restricted_by(self, node: NodeId) -> int:
         """The number of studies that a member has restricted, and that no query finds."""
-        notes = self._notes.book.notes
+        notes = self._notes.table.notes
         own = (each for each in notes.all(Act.RESTRICT) if each.note.by == node)
         return len({each.note.about for each in own if notes.ended_s(each) is None})
 
@@ -121,7 +121,7 @@ class StudyStates:
         origins, parts = await context.executor.read(
             lambda: (ownership.origins(study_uid), ownership.parts(study_uid))
         )
-        notes, digest = self._notes.book.notes, self._notes.digest(study_uid)
+        notes, digest = self._notes.table.notes, self._notes.digest(study_uid)
         decided = [
             each
             for each in notes.about(digest, *WITHDRAWALS)

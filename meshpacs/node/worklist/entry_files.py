@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from meshpacs.disk import disk_faults, locked, make_folder, remove_file, sync_folder
+from meshpacs.common.disk import disk_faults, locked, make_folder, remove_file, sync_folder
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.node.patients.views import StudyPatient

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import Any
 
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_SEQUENCE_DEPTH
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
 
 Json = Mapping[str, Any]
 

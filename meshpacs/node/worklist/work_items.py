@@ -10,8 +10,8 @@ from sqlite3 import Connection
 import msgspec
 import trio
 
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_WORK_ITEM_BYTES, MAX_WORK_ITEMS
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_WORK_ITEM_BYTES, MAX_WORK_ITEMS
 from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
 from meshpacs.node.worklist.work_item_rules import Event, Json, events_of_new, new_item, state_of
 

@@ -8,8 +8,8 @@ from numpy.typing import NDArray
 from pydicom.dataset import Dataset
 from pydicom.pixels.processing import apply_color_lut, convert_color_space
 
+from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, RLE
-from meshpacs.errors import Reason, Refused
 from meshpacs.transcoding.jobs import Rendering
 from meshpacs.transcoding.rendering.greyscale import greys
 from meshpacs.transcoding.transfer_syntax import frame_decoder

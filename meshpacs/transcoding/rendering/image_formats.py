@@ -7,8 +7,8 @@ from PIL import Image
 from pydicom.dataset import Dataset
 from pydicom.filereader import read_dataset
 
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import MAX_PICTURE_PIXELS
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_PICTURE_PIXELS
 from meshpacs.transcoding.jobs import DESCRIPTOR_TYPE, LENGTH, PICTURE_FORMATS, Region, Rendering
 from meshpacs.transcoding.rendering.descriptor import describe
 from meshpacs.transcoding.rendering.display_values import Pixels, displayed_frame

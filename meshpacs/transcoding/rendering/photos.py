@@ -11,8 +11,8 @@ from contextlib import suppress
 # After its imports this process can open no file. Pillow would import the two plug-ins later.
 from PIL import Image, ImageCms, ImageOps, MpoImagePlugin, TiffImagePlugin  # noqa: F401
 
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import MAX_PHOTO_PIXELS
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_PHOTO_PIXELS
 from meshpacs.transcoding.jobs import PHOTO_SIZE, Photo
 from meshpacs.transcoding.transfer_syntax import CheckSize
 

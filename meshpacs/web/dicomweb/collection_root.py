@@ -9,8 +9,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp
 
-from meshpacs.errors import LocalFault
-from meshpacs.node.datasets.studies import CollectionStudies
+from meshpacs.common.errors import LocalFault
+from meshpacs.node.research.datasets.studies import CollectionStudies
 from meshpacs.node.service import NodeService
 from meshpacs.web.callers import CALLER, SAFE_METHODS
 from meshpacs.web.dicomweb.operations import Endpoint, Operation

@@ -17,9 +17,9 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 import trio
 
+from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
+from meshpacs.common.limits import MAX_MIGRATION_MATCHES, MAX_MIGRATION_PAGE_BYTES, MIB
 from meshpacs.dataset.attributes import SERIES_INSTANCE_UID, STUDY_INSTANCE_UID, Level
-from meshpacs.errors import LocalFault, PeerFault, Unavailable
-from meshpacs.limits import MAX_MIGRATION_MATCHES, MAX_MIGRATION_PAGE_BYTES, MIB
 from meshpacs.node.incoming.receiver import InstanceReceiver
 from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.node.migration.settings import Settings

@@ -13,7 +13,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp
 
-from meshpacs.fetch_results import NoHolderFound
+from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.node.patients.person import Person
 from meshpacs.node.service import NodeService
 from meshpacs.web.dicomweb.http.responses import no_holder

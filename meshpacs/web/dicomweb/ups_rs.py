@@ -13,15 +13,15 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
-from meshpacs.addresses import AE_TITLE_RULE, is_ae_title
+from meshpacs.common.addresses import AE_TITLE_RULE, is_ae_title
+from meshpacs.common.errors import LocalFault, Refused
+from meshpacs.common.limits import MAX_WORK_ITEMS
 from meshpacs.dataset.attributes import Record
 from meshpacs.dataset.uids import new_uid
 from meshpacs.dicom.scp.modality_worklist import RULES
 from meshpacs.dicom.scp.worklist_files import dictionary_entry, json_record, tag_of
-from meshpacs.errors import LocalFault, Refused
 from meshpacs.json_xml.bounds import check_json
 from meshpacs.json_xml.xml_reader import read_xml
-from meshpacs.limits import MAX_WORK_ITEMS
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.work_item_rules import (
     AFFECTED_UID,

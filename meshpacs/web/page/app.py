@@ -10,7 +10,7 @@ from starlette.responses import Response
 from starlette.routing import Mount, Route
 from starlette.types import ASGIApp
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.service import NodeService
 from meshpacs.web.callers import Callers
 from meshpacs.web.page.attach import AttachViews

@@ -6,11 +6,11 @@ import trio
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.dicom.association_driver import SILENCE_S
-from meshpacs.errors import LocalFault
 from meshpacs.json_xml.keywords import text_in
-from meshpacs.limits import MAX_ATTACHMENT_BYTES
 from meshpacs.node.attachments.attachments import too_large
 from meshpacs.web.page.view_base import HEADERS, PageWriter, View
 from meshpacs.web.users import UserRole

@@ -9,8 +9,8 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.node.audit.browsing import COLUMNS, AuditFilter, csv_rows, csv_text
 from meshpacs.node.audit.messages import PREFETCHED_FROM, Event
 from meshpacs.web.page.settings import settings_page

@@ -5,7 +5,7 @@ from urllib.parse import urlencode
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from meshpacs.web.page.images import check_uid
 from meshpacs.web.page.view_base import PageWriter, View, redirect
 from meshpacs.web.users import UserRole

@@ -7,14 +7,14 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID, first_text
-from meshpacs.errors import LocalFault
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
-from meshpacs.node.datasets.labels import parse_label
-from meshpacs.node.datasets.series import PAGE_SERIES, UNLABELLED, gallery
-from meshpacs.node.datasets.studies import CollectionStudies
-from meshpacs.node.datasets.views import GalleryView
+from meshpacs.node.research.datasets.labels import parse_label
+from meshpacs.node.research.datasets.series import PAGE_SERIES, UNLABELLED, gallery
+from meshpacs.node.research.datasets.studies import CollectionStudies
+from meshpacs.node.research.datasets.views import GalleryView
 from meshpacs.node.service import NodeService
 from meshpacs.query.merge import Match
 from meshpacs.web.admin_authentication import read_body

@@ -3,6 +3,8 @@
 from starlette.requests import Request
 from starlette.responses import Response
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,
@@ -13,8 +15,6 @@ from meshpacs.dataset.attributes import (
     first_text,
 )
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_VALUES_PER_KEY
 from meshpacs.query.query import Query
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect, texts_of

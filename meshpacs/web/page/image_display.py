@@ -15,10 +15,10 @@ from urllib.parse import quote, urlencode
 from starlette.requests import Request
 from starlette.responses import Response
 
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.limits import MAX_KEPT_VALUES
 from meshpacs.dataset.attributes import tag_of
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.fetch_results import NoHolderFound
-from meshpacs.limits import MAX_KEPT_VALUES
 from meshpacs.node.patients.identity import parse_patient_id
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.views import StudyPatient

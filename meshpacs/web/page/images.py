@@ -12,6 +12,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp
 
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.ids import SECOND, Micros, NodeId, short
 from meshpacs.dataset.attributes import (
     PATIENT_NAME,
     SOP_INSTANCE_UID,
@@ -22,12 +24,10 @@ from meshpacs.dataset.attributes import (
     first_text,
 )
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.ids import SECOND, Micros, NodeId, short
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
-from meshpacs.node.datasets.studies import CollectionStudies
 from meshpacs.node.patients.person import patient_id_in
+from meshpacs.node.research.datasets.studies import CollectionStudies
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult

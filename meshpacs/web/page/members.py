@@ -6,8 +6,8 @@ import segno
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshpacs.errors import LocalFault
-from meshpacs.members import Role
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.members import Role
 from meshpacs.node.core.own_addresses import only_loopback, only_private
 from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
 from meshpacs.web.users import UserRole

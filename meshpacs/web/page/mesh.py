@@ -6,8 +6,8 @@ import trio
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from meshpacs.node.health.history_views import MemberHistoryView
 from meshpacs.node.health.views import PeerState, PeerView, StatusView
-from meshpacs.node.monitoring.views import MemberHistoryView
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.node.service import NodeService
 from meshpacs.web.page.members import EXPIRY_S

@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from math import cos, sin, tau
 
-from meshpacs.ids import NodeId
-from meshpacs.node.monitoring.views import QueryPathView
+from meshpacs.common.ids import NodeId
+from meshpacs.node.health.history_views import QueryPathView
 
 MOST_LABELLED, MOST_NAMED, MOST_DRAWN = 8, 24, 200
 """Clinics up to which links have labels, clinics have names, and there is a drawing."""

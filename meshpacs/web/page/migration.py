@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Mapping
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response, StreamingResponse
 
-from meshpacs.errors import LocalFault, MeshError
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.web.page.settings import settings_page
 from meshpacs.web.page.view_base import HEADERS, PageWriter, View, read_form, redirect
 from meshpacs.web.users import UserRole

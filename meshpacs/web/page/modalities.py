@@ -6,12 +6,12 @@ import trio
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from meshpacs.addresses import is_loopback, parse_address
+from meshpacs.common.addresses import is_loopback, parse_address
+from meshpacs.common.errors import LocalFault
 from meshpacs.dicom.ae_registry import SERVICES, RemoteAe, add_ae, read_ae_registry, remove_ae
 from meshpacs.dicom.scu.c_echo import measure_echo
 from meshpacs.dicom.scu.requestor import AeEndpoint
 from meshpacs.dicom.tls_key_store import read_credentials, tls_context_for
-from meshpacs.errors import LocalFault
 from meshpacs.node.core.own_addresses import advertised
 from meshpacs.node.incoming.recent_callers import RecentCaller
 from meshpacs.web.page.setup import LAST_STEP, Step

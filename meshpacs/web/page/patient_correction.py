@@ -7,7 +7,7 @@ from starlette.responses import Response
 
 from meshpacs.dataset.attributes import PATIENT_NAME, first_text
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.node.corrections.demographics import typed_values
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.corrections.views import PatientCorrectionView
 from meshpacs.node.patients.person import BIRTH_DATE
 from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect

@@ -7,11 +7,11 @@ from urllib.parse import quote
 from starlette.requests import Request
 from starlette.responses import Response
 
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.patients.person import Known, Person, study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.patients.views import PatientLink, PatientView, StudyPatient
-from meshpacs.patient_id import PatientId
 from meshpacs.web.page.study_rows import issuer_name, study_row
 from meshpacs.web.page.timeline import timeline_values
 from meshpacs.web.page.view_base import PageWriter, View, caller_of, read_form, redirect

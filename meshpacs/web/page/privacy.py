@@ -9,9 +9,9 @@ from urllib.parse import quote
 from starlette.requests import Request
 from starlette.responses import Response
 
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.dataset.attributes import Level, first_text, tag_of
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.errors import LocalFault, MeshError
 from meshpacs.node.erasure.views import EraseReason, EraseView, HoldReason
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match

@@ -5,10 +5,10 @@ from urllib.parse import parse_qs, urlencode
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.limits import MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.limits import MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS
 from meshpacs.node.export.medium import spread
-from meshpacs.node.teaching.publishing import Draft
+from meshpacs.node.research.teaching.publishing import Draft
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.page.cases import frame_in
 from meshpacs.web.page.images import check_uid

@@ -5,9 +5,9 @@ from urllib.parse import quote
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.node.collections.collection import Collection
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.patients.identity import parse_patient_id
+from meshpacs.node.research.collections.collection_archive import Collection
 from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
 from meshpacs.web.users import UserRole
 

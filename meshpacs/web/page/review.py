@@ -6,8 +6,8 @@ from urllib.parse import parse_qs, quote
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.deidentification.views import Decisions, Mask, ReviewView
-from meshpacs.errors import LocalFault
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.page.view_base import HEADERS, PageWriter, View, caller_of, redirect
 from meshpacs.web.users import UserRole

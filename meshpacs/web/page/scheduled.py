@@ -10,6 +10,8 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import short
 from meshpacs.dataset.attributes import first_text, stripped_text, tag_of
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.dicom.ae_registry import read_ae_registry
@@ -24,15 +26,13 @@ from meshpacs.dicom.scp.worklist_entries import (
     save_entry,
 )
 from meshpacs.dicom.scp.worklist_files import STUDY_UID
-from meshpacs.errors import LocalFault
-from meshpacs.ids import short
 from meshpacs.node.patients.identity import InUse
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timelines
 from meshpacs.node.patients.views import Relation
 from meshpacs.node.prefetch.views import PriorsView
-from meshpacs.node.worklist.performed_steps import PerformedView
-from meshpacs.node.worklist.progress import State
+from meshpacs.node.worklist.mpps_status import State
+from meshpacs.node.worklist.mpps_store import PerformedView
 from meshpacs.query.merge import Match
 from meshpacs.web.page.study_filters import MODALITIES, day_in
 from meshpacs.web.page.study_rows import StudyRow, study_row

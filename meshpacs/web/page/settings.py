@@ -9,7 +9,7 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshpacs.errors import LocalFault, MeshError
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.web.page.view_base import (
     PageWriter,
     View,

@@ -11,11 +11,11 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshpacs.addresses import is_loopback, parse_address, write_address
+from meshpacs.common.addresses import is_loopback, parse_address, write_address
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.limits import GIB
 from meshpacs.dicom.tls_key_store import missing_key_error, read_credentials
 from meshpacs.dicom.x509_certificates import as_pem, expiry_us, fingerprint_of, hosts_of
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.limits import GIB
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.config import NOTIFY_SMTP, WEEKDAYS, Config, Value, mail_server

@@ -19,10 +19,10 @@ from starlette.responses import HTMLResponse, Response
 from starlette.routing import Mount, Route
 from starlette.types import ASGIApp
 
-from meshpacs.acting_user import ActingUser, act_for
-from meshpacs.disk import disk_faults, write_durably
-from meshpacs.errors import LocalFault, MeshError, only_fault
-from meshpacs.limits import GIB
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.disk import disk_faults, write_durably
+from meshpacs.common.errors import LocalFault, MeshError, only_fault
+from meshpacs.common.limits import GIB
 from meshpacs.node.core.config import COPIES_LEAST, SETTINGS, Value
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import load_config

@@ -8,8 +8,8 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshpacs.acting_user import ActingUser
-from meshpacs.errors import LocalFault
+from meshpacs.common.acting_user import ActingUser
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.audit.messages import Event
 from meshpacs.web.page.texts import languages
 from meshpacs.web.page.view_base import (

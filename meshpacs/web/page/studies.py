@@ -10,10 +10,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp
 
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import MAX_VALUE_CHARACTERS
 from meshpacs.dicom.scp.study_sender import Destination, read_destinations
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.ids import NodeId, short
-from meshpacs.limits import MAX_VALUE_CHARACTERS
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.search.study_search import FoundStudies, search_all_clinics, search_own_archive

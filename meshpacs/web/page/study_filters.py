@@ -8,11 +8,11 @@ from pathlib import Path
 
 import msgspec
 
+from meshpacs.common.disk import disk_faults, locked
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.limits import MAX_KEPT_FILTERS
 from meshpacs.dataset.attributes import Value, tag_of
-from meshpacs.disk import disk_faults, locked
-from meshpacs.errors import LocalFault
-from meshpacs.json_file import read_json_file, write_json_file
-from meshpacs.limits import MAX_KEPT_FILTERS
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import Order, Position
 from meshpacs.query.text import with_text

@@ -3,12 +3,12 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import PATIENT_NAME, stripped_text, tag_of
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.ids import NodeId, short
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.service import NodeService
-from meshpacs.patient_id import PatientId
 from meshpacs.query.merge import Match
 from meshpacs.query.query import Snippet
 

@@ -6,8 +6,8 @@ from urllib.parse import quote
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import short
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import short
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timeline
 from meshpacs.node.patients.views import Relation

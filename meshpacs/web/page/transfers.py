@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.fetch_results import FetchDone, FetchProgress
 from meshpacs.dicom.scp.study_sender import send_studies
-from meshpacs.errors import LocalFault
-from meshpacs.fetch_results import FetchDone, FetchProgress
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.web.admin_json import EventStream

@@ -13,14 +13,14 @@ import trio
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 
+from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused
+from meshpacs.common.limits import MAX_COMPRESSION_RATIO, MAX_HEADER_BYTES, MAX_ZIP_DIRECTORY_BYTES
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.dicom.association_driver import SILENCE_S
-from meshpacs.errors import LocalFault, MeshError, Reason, Refused
-from meshpacs.limits import MAX_COMPRESSION_RATIO, MAX_HEADER_BYTES, MAX_ZIP_DIRECTORY_BYTES
 from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.node.patients.identity import parse_patient_id
-from meshpacs.patient_id import PatientId
 from meshpacs.transcoding.patient_issuer import (
     FilePatient,
     PatientHead,

@@ -14,7 +14,7 @@ from starlette.responses import FileResponse, HTMLResponse, JSONResponse, Redire
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from meshpacs.errors import LocalFault, MeshError, only_fault
+from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.node.service import NodeService
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.admin_json import EventStream

@@ -7,7 +7,7 @@ from pydicom.datadict import DicomDictionary  # type: ignore[attr-defined]
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import LocalUser, Recipient, noted_as
 from meshpacs.node.service import NodeService

@@ -6,8 +6,8 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from meshpacs.acting_user import acting_user
-from meshpacs.errors import LocalFault
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.periodic import logged
 from meshpacs.node.core.view_json import Json
@@ -15,8 +15,8 @@ from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
 from meshpacs.web.admin_json import read_json
-from meshpacs.web.sharing.link_address import link_address
-from meshpacs.web.sharing.link_state import present_state
+from meshpacs.web.sharing.share_state import present_state
+from meshpacs.web.sharing.share_url import link_address
 from meshpacs.web.sharing.shares import MOST_USES, NewShare, Share, Shares
 
 Endpoint = Callable[[Request], Awaitable[Response]]

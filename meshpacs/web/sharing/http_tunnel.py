@@ -16,7 +16,7 @@ import structlog
 import trio
 from starlette.types import ASGIApp, Message, Scope
 
-from meshpacs.errors import PeerFault
+from meshpacs.common.errors import PeerFault
 
 log = structlog.get_logger()
 

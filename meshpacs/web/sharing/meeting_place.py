@@ -20,9 +20,9 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Mount, Route, WebSocketRoute
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
-from meshpacs.addresses import IceServer
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.ids import NodeId, short
+from meshpacs.common.addresses import IceServer
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.ids import NodeId, short
 from meshpacs.node.core.config import Config
 from meshpacs.node.service import NodeService
 from meshpacs.node.sharing.browser_relay import ViewerConnection

@@ -17,8 +17,8 @@ from pydicom.dataset import Dataset, FileMetaDataset
 from pydicom.uid import UID, ExplicitVRLittleEndian, GrayscaleSoftcopyPresentationStateStorage
 from pydicom.valuerep import DSfloat
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS
-from meshpacs.errors import LocalFault
 
 MOST_ANNOTATIONS = 100
 """Most annotations of one study. All of them fit into one message."""

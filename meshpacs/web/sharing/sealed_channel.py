@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import NodeId
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import NodeId
 
 KEY_BYTES = 16
 """The key in a link. Only the clinic can check a guess."""

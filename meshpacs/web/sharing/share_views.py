@@ -8,9 +8,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from meshpacs.errors import LocalFault
-from meshpacs.fetch_results import FetchDone
-from meshpacs.ids import SECOND
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.ids import SECOND
 from meshpacs.node.core.view_json import Json
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.query.delivery import is_uid
@@ -25,7 +25,7 @@ from meshpacs.web.page.view_base import (
     texts_of,
 )
 from meshpacs.web.sharing.admin_routes import ShareBody, ShareRequests
-from meshpacs.web.sharing.link_address import NoLinkAddress, link_address
+from meshpacs.web.sharing.share_url import NoLinkAddress, link_address
 from meshpacs.web.users import UserRole
 
 ROOT = "/share"

@@ -14,9 +14,9 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Digest
 from meshpacs.dataset.attributes import SERIES_INSTANCE_UID, first_text
-from meshpacs.errors import LocalFault
-from meshpacs.ids import Digest
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.outgoing.chunk_map import describe_contents, entries_of_series
@@ -33,8 +33,8 @@ from meshpacs.web.page.images import Images
 from meshpacs.web.page.view_base import texts_of
 from meshpacs.web.page.viewer_tools import note_picture
 from meshpacs.web.sharing.direct_channels import is_installed
-from meshpacs.web.sharing.link_state import present_state
 from meshpacs.web.sharing.presentation_states import series_of_link
+from meshpacs.web.sharing.share_state import present_state
 from meshpacs.web.sharing.shares import ENDED, Share, Shares, ShareState
 from meshpacs.web.sharing.stored_annotations import store_annotations
 

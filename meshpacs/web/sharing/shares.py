@@ -16,9 +16,9 @@ from pathlib import Path
 import msgspec
 import trio
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND, Micros, NodeId
-from meshpacs.json_file import read_json_file, write_json_file
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.web.sharing.sealed_channel import NODE_BYTES, LinkSecret, share_id
 
 MOST_SHARES = 10_000

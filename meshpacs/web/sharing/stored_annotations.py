@@ -10,8 +10,8 @@ from msgspec import Meta
 from pydicom.dataset import Dataset
 from pydicom.uid import GrayscaleSoftcopyPresentationStateStorage
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import SOP_INSTANCE_UID, first_text
-from meshpacs.errors import LocalFault
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import LinkVisitor, OpenStudy
 from meshpacs.node.patients.person import patient_id_in

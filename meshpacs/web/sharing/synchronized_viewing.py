@@ -17,7 +17,7 @@ import msgspec
 import trio
 from msgspec import Meta
 
-from meshpacs.errors import PeerFault
+from meshpacs.common.errors import PeerFault
 from meshpacs.web.sharing.http_tunnel import Json, SendMessage, pack_event
 from meshpacs.web.sharing.presentation_states import (
     MOST_ANNOTATIONS,

@@ -10,17 +10,17 @@ import structlog
 import trio
 from starlette.types import ASGIApp
 
-from meshpacs.acting_user import ActingUser, act_for
-from meshpacs.addresses import IceServer
-from meshpacs.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.addresses import IceServer
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.node.outgoing.gate import LinkVisitor, retrieve_for
 from meshpacs.node.service import NodeService
 from meshpacs.node.sharing.browser_relay import ViewerConnection
 from meshpacs.web.callers import CALLER, Caller
 from meshpacs.web.sharing.direct_channels import DirectChannel
 from meshpacs.web.sharing.http_tunnel import MessageRequests, pack_event
-from meshpacs.web.sharing.link_state import present_state
 from meshpacs.web.sharing.sealed_channel import SealedChannel, answer_viewer, requested_share
+from meshpacs.web.sharing.share_state import present_state
 from meshpacs.web.sharing.shared_study import VIEWING, Viewing
 from meshpacs.web.sharing.shares import Share, Shares
 from meshpacs.web.sharing.synchronized_viewing import Together

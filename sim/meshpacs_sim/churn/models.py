@@ -11,7 +11,7 @@ from typing import Annotated, Protocol
 
 from msgspec import Meta
 
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.churn.schedule import FOREVER, Churn, Span, read_record
 from meshpacs_sim.simulation.distributions import Durations, Kind

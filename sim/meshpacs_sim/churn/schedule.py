@@ -24,8 +24,8 @@ from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import Micros
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Micros
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.simulation import faults
 from meshpacs_sim.simulation.world import World

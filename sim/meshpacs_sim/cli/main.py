@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 import click
 
 from meshpacs import __version__
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 
 BROKEN = 2
 """Exit code for wrong input and failures. 1 is for results that break their rule."""

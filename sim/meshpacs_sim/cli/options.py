@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 

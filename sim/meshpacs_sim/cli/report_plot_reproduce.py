@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli import options
 from meshpacs_sim.cli.options import duration
 from meshpacs_sim.reports import report as result_reports

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.churn.models import HOUR
 from meshpacs_sim.churn.schedule import Schedule, schedule, write_record
 from meshpacs_sim.cli import options

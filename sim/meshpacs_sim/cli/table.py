@@ -8,7 +8,7 @@ from typing import Any
 import click
 import pyarrow as pa
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli import options
 from meshpacs_sim.lab.results import SCHEMAS, encoded
 from meshpacs_sim.lab.run_folders import read_manifest

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import numpy as np
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.graphs.csr import Csr, Int64s, from_edges
 from meshpacs_sim.table_files import number_rows, whole_number
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from meshpacs.ids import Micros, NodeId, QueryId
+from meshpacs.common.ids import Micros, NodeId, QueryId
 from meshpacs.mesh.protocol.answers import SIZES
 from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import (

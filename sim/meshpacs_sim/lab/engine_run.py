@@ -6,9 +6,9 @@ from functools import cache
 
 import numpy as np
 
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.ids import SECOND, Micros, QueryId
 from meshpacs.dataset.attributes import Level, Record
-from meshpacs.errors import Unavailable
-from meshpacs.ids import SECOND, Micros, QueryId
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.query.query import Ball, CompletenessReport, Everyone, Query, Row
 from meshpacs_sim.churn.schedule import follow

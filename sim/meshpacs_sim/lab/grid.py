@@ -8,7 +8,7 @@ from typing import Annotated, Any, Self, get_origin, get_type_hints
 
 from msgspec import Meta
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import toml_tables
 from meshpacs_sim.lab.scenario import Scenario, flat_values, read_toml
 from meshpacs_sim.lab.toml_tables import InvalidValue

@@ -10,7 +10,7 @@ from itertools import groupby, islice
 
 import numpy as np
 
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs_sim.churn.schedule import Presence
 from meshpacs_sim.kernel.overlay import OwnOverlay
 from meshpacs_sim.lab.results import Progress, QueryRow, Recording, is_precise

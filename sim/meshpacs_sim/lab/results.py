@@ -18,8 +18,8 @@ import pyarrow as pa
 import pyarrow.csv
 import pyarrow.parquet
 
-from meshpacs.errors import Damaged
-from meshpacs.ids import Micros
+from meshpacs.common.errors import Damaged
+from meshpacs.common.ids import Micros
 from meshpacs_sim.lab.scenario import Measure
 from meshpacs_sim.statistics.batch_means import run_mean, run_proportion
 from meshpacs_sim.strategies.strategy import Bools, Copies

@@ -7,7 +7,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 
 MANIFEST_FILE = "manifest.json"
 SCENARIO_FILE = "scenario.toml"

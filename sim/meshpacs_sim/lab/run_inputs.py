@@ -15,8 +15,8 @@ from typing import cast
 
 import numpy as np
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import MILLISECOND, SECOND, Micros
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.mesh.protocol.prng import Draws, draw, word
 from meshpacs_sim.churn.models import DAY, HOUR
 from meshpacs_sim.churn.schedule import Churn, Recorded

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import meshpacs
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import results
 from meshpacs_sim.lab.engine_run import EngineRun
 from meshpacs_sim.lab.kernel_run import KernelRun

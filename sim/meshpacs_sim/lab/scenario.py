@@ -15,8 +15,8 @@ from typing import Annotated, Any, Literal, Self
 
 from msgspec import Meta
 
-from meshpacs.errors import LocalFault
-from meshpacs.text_files import parse_toml, read_text
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs_sim.churn.models import CHURN, ChurnTable, NoChurn
 from meshpacs_sim.lab import toml_tables
 from meshpacs_sim.lab.own_code import code_digests

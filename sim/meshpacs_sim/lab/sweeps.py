@@ -18,7 +18,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from meshpacs.errors import LocalFault, MeshError
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs_sim.lab import runner
 from meshpacs_sim.lab.grid import Grid, SweepTable, brief, in_short
 from meshpacs_sim.lab.results import Format

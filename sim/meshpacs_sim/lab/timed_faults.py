@@ -11,8 +11,8 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import MILLISECOND, SECOND, Micros
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.churn.schedule import FOREVER, Churn, Span
 from meshpacs_sim.simulation import faults

@@ -17,8 +17,8 @@ from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from meshpacs.errors import LocalFault
-from meshpacs.text_files import in_toml_terms
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.text_files import in_toml_terms
 from meshpacs_sim.lab.own_code import SCRIPT, import_current
 
 

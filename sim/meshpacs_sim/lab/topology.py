@@ -10,7 +10,7 @@ from typing import Annotated, Protocol
 import numpy as np
 from msgspec import Meta
 
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs_sim.graphs import lattices, power_laws, random_graphs
 from meshpacs_sim.graphs.csr import Csr, from_graph, largest

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs_sim.lab.results import Progress, Recording
 from meshpacs_sim.lab.run_inputs import RunInputs, to_micros
 from meshpacs_sim.strategies.shared_study import Process, SharedStudy, Viewers

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from fractions import Fraction
 
-from meshpacs_sim.output.figure import percent, plain
+from meshpacs_sim.figures.figure import percent, plain
 from meshpacs_sim.planning.evaluation import Evaluation, Variant
 from meshpacs_sim.planning.opening_hours import DAY, HOURS, WEEK, hour_name
 from meshpacs_sim.simulation.transfers import COPY, FETCH, Transfer

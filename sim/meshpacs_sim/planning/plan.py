@@ -12,10 +12,15 @@ from typing import Annotated, Any, Self
 
 from msgspec import Meta
 
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_PREFETCH_DAYS, MAX_PREFETCH_PRIORS, PREFETCH_DAYS, PREFETCH_PRIORS
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import (
+    MAX_PREFETCH_DAYS,
+    MAX_PREFETCH_PRIORS,
+    PREFETCH_DAYS,
+    PREFETCH_PRIORS,
+)
+from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs.mesh.replication.speed_limits import read_limits, speed_at
-from meshpacs.text_files import parse_toml, read_text
 from meshpacs_sim.lab import toml_tables
 from meshpacs_sim.lab.toml_tables import InvalidValue
 from meshpacs_sim.planning.opening_hours import (

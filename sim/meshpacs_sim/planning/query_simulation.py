@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from heapq import merge
 from typing import Protocol
 
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import (
     Ask,

@@ -7,11 +7,11 @@ from fractions import Fraction
 from pathlib import Path
 
 import meshpacs
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
+from meshpacs_sim.figures import html_page
+from meshpacs_sim.figures.figure import Plot
+from meshpacs_sim.figures.table_plots import Row, week
 from meshpacs_sim.lab import toml_tables
-from meshpacs_sim.output import html_page
-from meshpacs_sim.output.figure import Plot
-from meshpacs_sim.output.table_plots import Row, week
 from meshpacs_sim.planning import tables
 from meshpacs_sim.planning.bandwidth_use import bandwidth_uses, warnings_of
 from meshpacs_sim.planning.evaluation import Evaluation

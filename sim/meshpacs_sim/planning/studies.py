@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from itertools import accumulate
 from typing import NamedTuple
 
-from meshpacs.ids import Micros, NodeId
+from meshpacs.common.ids import Micros, NodeId
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs.mesh.replication.placement import Candidate, choose_holder
 from meshpacs_sim.planning.opening_hours import DAY, HOURS, MINUTE_US, WEEK, SharedWeek

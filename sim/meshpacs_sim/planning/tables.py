@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import astuple
 from fractions import Fraction
 
-from meshpacs_sim.output.figure import NOTHING, ends, percent, plain
-from meshpacs_sim.output.html_page import Table
+from meshpacs_sim.figures.figure import NOTHING, ends, percent, plain
+from meshpacs_sim.figures.html_page import Table
 from meshpacs_sim.planning.bandwidth_use import (
     LATE_MINUTES,
     BandwidthUse,

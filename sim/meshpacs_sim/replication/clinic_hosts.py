@@ -7,7 +7,7 @@ usual hours, partners, the hourly contact, and the time that images take.
 from collections.abc import Iterable, Mapping
 from typing import Protocol
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.messages import (
     AskSpace,
     Message,
@@ -15,9 +15,9 @@ from meshpacs.mesh.protocol.messages import (
     Space,
 )
 from meshpacs.mesh.replication import exchange
-from meshpacs.mesh.replication.cache import IN_USE_S
-from meshpacs.mesh.replication.copy_book import StudyHolders
-from meshpacs.mesh.replication.offer_book import AcceptedStudy
+from meshpacs.mesh.replication.lease_table import StudyHolders
+from meshpacs.mesh.replication.lru import IN_USE_S
+from meshpacs.mesh.replication.offer_table import AcceptedStudy
 from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate, choose_partners
 from meshpacs.mesh.replication.presence import Attendance, OwnHours, count_hour
 from meshpacs_sim.replication.copy_hosts import (
@@ -89,7 +89,7 @@ class Clinic(UsingHost):
         self._mesh.add(self, uid, instances)
         self.disk.owned.add(uid)
         if self.running:
-            self.book.hold_own(leased_study(uid, self.node, instances), self.now_s)
+            self.table.hold_own(leased_study(uid, self.node, instances), self.now_s)
             self._mesh.wake(self)
 
     def use(self, uid: str, instances: int = 0) -> None:
@@ -131,7 +131,7 @@ class Clinic(UsingHost):
                 self.offers.repeat_offers(peer.node)
             self.spaces[peer.node] = space
             if self.disk.renewed_s.get(peer.node, 0) < max(self.now_s - RENEW_S, peer.started_s):
-                steps = exchange.renew_promises(self.book, peer.node, self.now_s)
+                steps = exchange.renew_leases(self.table, peer.node, self.now_s)
                 yield from self.converse(peer, steps)
                 self.disk.renewed_s[peer.node] = self.now_s
         except Unreached:
@@ -154,7 +154,7 @@ class Clinic(UsingHost):
         if hour != self._counted_hour:
             self._counted_hour = hour
             count_hour({peer.node: attendance[peer.node] for peer in contacts}, self.spaces, hour)
-        self.book.set_gone([node for node, member in attendance.items() if member.gone])
+        self.table.set_gone([node for node, member in attendance.items() if member.gone])
         self.update_wanted()
         yield from self._make_space()
         self._trim_s = self.now_s
@@ -209,7 +209,7 @@ class Clinic(UsingHost):
         return space is not None and space.used_bytes >= NEARLY_FULL * space.offered_bytes
 
     def _plan_offers(self) -> dict[NodeId, tuple[StudyHolders, ...]]:
-        if not self.book.owed(1):
+        if not self.table.owed(1):
             return {}
         hours, spaces = self._mesh.hours, self.spaces
         able = self._present(n for n, s in spaces.items() if s.offered_bytes > s.used_bytes)

@@ -11,9 +11,9 @@ for searches.
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
-from meshpacs.ids import SECOND, Micros, NodeId
+from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.mesh.protocol.messages import Message, Promises
-from meshpacs.mesh.replication.offer_book import AcceptedStudy
+from meshpacs.mesh.replication.offer_table import AcceptedStudy
 from meshpacs_sim.churn.models import HOUR, MINUTE
 from meshpacs_sim.replication.calendar import LEARNING_DAYS, Calendar
 from meshpacs_sim.replication.clinic_hosts import Clinic
@@ -333,7 +333,7 @@ class ClinicMesh(CopyMesh):
 
     def removes(self, host: CopyHost, uid: str) -> None:
         """A clinic gives up a released or a cached copy."""
-        self._totals["copies_removed"] += len(host.book.held([uid]))
+        self._totals["copies_removed"] += len(host.table.held([uid]))
         self._removed.append((host, uid))
 
     def lost(self, host: CopyHost) -> None:

@@ -13,23 +13,23 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from meshpacs.ids import Digest, NodeId
+from meshpacs.common.ids import Digest, NodeId
 from meshpacs.mesh.protocol.messages import (
     AskSpace,
     CompareNotes,
     ExchangeNotes,
+    LeasedStudy,
     Message,
     OfferAnswer,
     OfferAnswers,
     OfferCopies,
-    PromisedStudy,
     RenewPromises,
     Space,
 )
 from meshpacs.mesh.protocol.prng import Draws
 from meshpacs.mesh.replication import exchange
-from meshpacs.mesh.replication.copy_book import CopyBook, StudyHolders
-from meshpacs.mesh.replication.offer_book import AcceptedStudy, OfferBook
+from meshpacs.mesh.replication.lease_table import LeaseTable, StudyHolders
+from meshpacs.mesh.replication.offer_table import AcceptedStudy, OfferTable
 from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.mesh.replication.presence import ALWAYS, Attendance, count_hour
 
@@ -138,8 +138,8 @@ class CopyHost:
         self.deleted: set[str] = set()
         """Studies that a user has deleted here."""
         self.spaces: dict[NodeId, Space] = {}
-        self.book: CopyBook
-        self.offers: OfferBook
+        self.table: LeaseTable
+        self.offers: OfferTable
 
     @property
     def now_s(self) -> int:
@@ -151,8 +151,8 @@ class CopyHost:
         self.running = True
         self.started_s = self.world.now_s
         self.spaces = {}
-        self.book = CopyBook(self.disk.con, self.node, self.world.least, self.now_s)
-        self.offers = OfferBook(self.disk.con, self.node, self.book)
+        self.table = LeaseTable(self.disk.con, self.node, self.world.least, self.now_s)
+        self.offers = OfferTable(self.disk.con, self.node, self.table)
         self.compare_archive()
         self.offers.repeat_offers()
 
@@ -166,10 +166,10 @@ class CopyHost:
         noted = dict(self.leases_until(0))
         for uid, instances in noted.items():
             if archive.get(uid, 0) < instances:
-                self.book.forget_own(uid)
+                self.table.forget_own(uid)
         for uid in sorted(self.disk.owned & archive.keys()):
             if archive[uid] != noted.get(uid):
-                self.book.hold_own(leased_study(uid, self.node, archive[uid]), self.now_s)
+                self.table.hold_own(leased_study(uid, self.node, archive[uid]), self.now_s)
 
     # ------------------------------------------------------------ what the rules look at
 
@@ -224,7 +224,7 @@ class CopyHost:
                 )
             case _:
                 self.rules.leased(asker, request)
-                return exchange.answer(self.book, asker.node, request, self.now_s)
+                return exchange.answer(self.table, asker.node, request, self.now_s)
 
     def converse(self, peer: "CopyHost", steps: exchange.Conversation) -> Task:
         """Carry out a conversation. Each of its steps is durable before it is sent."""
@@ -253,7 +253,7 @@ class CopyHost:
                 self.spaces[peer.node] = space
                 if not 0 <= self.now_s - self.disk.renewed_s.get(peer.node, 0) < RENEW_S:
                     yield from self.converse(
-                        peer, exchange.renew_promises(self.book, peer.node, self.now_s)
+                        peer, exchange.renew_leases(self.table, peer.node, self.now_s)
                     )
                     self.disk.renewed_s[peer.node] = self.now_s
                     self._prove(peer)
@@ -266,7 +266,7 @@ class CopyHost:
         for hour in range(hours):
             count_hour(attendance, self.spaces, hour)
         gone = [node for node, member in attendance.items() if member.gone]
-        self.book.set_gone(gone)
+        self.table.set_gone(gone)
 
     def _prove(self, peer: "CopyHost") -> None:
         """Check that a member has the copies of its leases."""
@@ -278,7 +278,7 @@ class CopyHost:
         for uid, failed in rows:
             proved = uid in peer.disk.archive
             if proved == bool(failed):
-                self.book.set_proved(peer.node, uid, proved=proved)
+                self.table.set_proved(peer.node, uid, proved=proved)
 
     def _plan_offers(self) -> dict[NodeId, tuple[StudyHolders, ...]]:
         candidates = [
@@ -316,7 +316,7 @@ class CopyHost:
     def report(self, offerer: "CopyHost", uids: list[str]) -> Task:
         """Send an offerer the leases of studies."""
         try:
-            steps = exchange.report_copies(self.book, offerer.node, uids)
+            steps = exchange.report_copies(self.table, offerer.node, uids)
             yield from self.converse(offerer, steps)
         except Unreached:
             pass  # it offers them again
@@ -372,20 +372,20 @@ class CopyHost:
 
     def _make_space(self) -> Task:
         """Remove copies if more space is used than offered."""
-        self.book.forget_lost(self.now_s)
-        self.book.make_space(self.offers.held_bytes() - self.space_bytes)
+        self.table.forget_lost(self.now_s)
+        self.table.make_space(self.offers.held_bytes() - self.space_bytes)
         yield
-        for node, uids in self.book.releasable(self.now_s).items():
+        for node, uids in self.table.releasable(self.now_s).items():
             released: list[str] = []
             try:
-                steps = exchange.ask_release(self.book, uids, released, self.now_s)
+                steps = exchange.ask_release(self.table, uids, released, self.now_s)
                 yield from self.converse(self.world.by_node[node], steps)
             except Unreached:
                 continue
             # Others may have been offered again meanwhile.
-            for uid in [uid for uid in released if self.book.is_releasable(uid, self.now_s)]:
+            for uid in [uid for uid in released if self.table.is_releasable(uid, self.now_s)]:
                 self.rules.removes(self, uid)
-                self.book.forget_own(uid)
+                self.table.forget_own(uid)
                 if uid not in self.disk.used_s:
                     self.disk.removals.add(uid)
         yield
@@ -448,7 +448,7 @@ class CopyMesh:
         self._tasks.append((host, task))
 
 
-def leased_study(uid: str, origin: NodeId, instances: int) -> PromisedStudy:
+def leased_study(uid: str, origin: NodeId, instances: int) -> LeasedStudy:
     """A study in the state with so many instances."""
     root = Digest(hashlib.sha256(f"{uid} {instances}".encode()).digest())
-    return PromisedStudy(uid, origin, root, instances, INSTANCE_BYTES * instances)
+    return LeasedStudy(uid, origin, root, instances, INSTANCE_BYTES * instances)

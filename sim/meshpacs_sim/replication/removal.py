@@ -1,6 +1,6 @@
 """Removes copies that are not needed any more from clinics that run short of space.
 
-The rules of `meshpacs.mesh.replication.copy_book`: a holder renews its leases daily, and stops
+The rules of `meshpacs.mesh.replication.lease_table`: a holder renews its leases daily, and stops
 that for a copy that it wants to remove. When the lease has ended it asks the coordinator, who
 agrees if enough others have leases for another day.
 """
@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshpacs.mesh.replication.copy_book import PROMISE_S, STILL_KEPT_S
+from meshpacs.mesh.replication.lease_table import LEASE_S, STILL_KEPT_S
 from meshpacs_sim.replication.holders import Holders, pack
 from meshpacs_sim.replication.studies import Int16s
 from meshpacs_sim.strategies.strategy import Bools, Int64s
@@ -41,13 +41,13 @@ class Removal:
 
     def renew(self, hour: int, online: Bools) -> None:
         """Renew the leases that are a day old, where both are online."""
-        due = self._leased <= hour + (PROMISE_S - 24 * HOUR_S) // HOUR_S
-        self._leased[due & online & online[:, None]] = hour + PROMISE_S // HOUR_S
+        due = self._leased <= hour + (LEASE_S - 24 * HOUR_S) // HOUR_S
+        self._leased[due & online & online[:, None]] = hour + LEASE_S // HOUR_S
 
     def begin(self, clinic: int, surplus: Int64s, hour: int) -> None:
         """Stop renewing the leases of these copies."""
         if len(surplus) and all(each.clinic != clinic for each in self._leaving):
-            self._leaving.append(Leaving(clinic, surplus, hour + PROMISE_S // HOUR_S))
+            self._leaving.append(Leaving(clinic, surplus, hour + LEASE_S // HOUR_S))
 
     def finish(self, hour: int, online: Bools, gone: Bools) -> list[tuple[int, Int64s]]:
         """The copies that may be removed now, by clinic. `gone`: by observer and member."""

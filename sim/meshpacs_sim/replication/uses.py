@@ -5,7 +5,7 @@ from itertools import islice
 
 import numpy as np
 
-from meshpacs.mesh.replication.demand import KEPT_DAYS, demand
+from meshpacs.mesh.replication.copy_count import KEPT_DAYS, demand
 from meshpacs_sim.replication.holders import Holders
 from meshpacs_sim.replication.studies import Int16s, Requests
 from meshpacs_sim.strategies.strategy import Bools, Int64s

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.messages import (
     DifferingGroups,
     Message,
@@ -12,9 +12,9 @@ from meshpacs.mesh.protocol.messages import (
     Released,
     ReportRetrievals,
 )
-from meshpacs.mesh.replication.cache import CachedCopy, choose_dropped
-from meshpacs.mesh.replication.demand import DAY_S, CopyPolicy
-from meshpacs.mesh.replication.demand_book import DemandBook
+from meshpacs.mesh.replication.copy_count import DAY_S, CopyPolicy
+from meshpacs.mesh.replication.demand_table import DemandTable
+from meshpacs.mesh.replication.lru import CachedCopy, choose_dropped
 from meshpacs.mesh.replication.presence import ALWAYS
 from meshpacs_sim.replication.copy_hosts import (
     ANY_BYTES,
@@ -27,16 +27,16 @@ from meshpacs_sim.replication.copy_hosts import (
 
 
 class UsingHost(CopyHost):
-    """One node, with the `DemandBook` and a cache."""
+    """One node, with the `DemandTable` and a cache."""
 
     most = CopyPolicy().most
     cache_bytes = ANY_BYTES
-    demand: DemandBook
+    demand: DemandTable
     _decided_day = 0
 
     def start(self) -> None:
         super().start()
-        self.demand = DemandBook(self.disk.con, self.node, self.book)
+        self.demand = DemandTable(self.disk.con, self.node, self.table)
         self._decided_day = 0
         self.update_wanted()
 
@@ -128,7 +128,7 @@ class UsingHost(CopyHost):
         return (
             uid in self.disk.archive
             and uid not in self.disk.owned
-            and not self.book.held([uid])
+            and not self.table.held([uid])
             and self.offers.accepted(uid) is None
         )
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshpacs.ids import Micros
+from meshpacs.common.ids import Micros
 from meshpacs_sim.churn.models import HOUR
 from meshpacs_sim.replication.calendar import LEARNING_DAYS, Calendar
 from meshpacs_sim.replication.copies_table import CopiesTable

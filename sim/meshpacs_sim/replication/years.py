@@ -14,14 +14,14 @@ from hashlib import sha256
 
 import numpy as np
 
-from meshpacs.ids import Micros, NodeId
-from meshpacs.mesh.replication.demand import CopyPolicy, wanted_copies
+from meshpacs.common.ids import Micros, NodeId
+from meshpacs.mesh.replication.copy_count import CopyPolicy, wanted_copies
 from meshpacs.mesh.replication.placement import (
     NEARLY_FULL,
     Candidate,
     choose_partners,
     choose_surplus,
-    decider,
+    coordinator_of,
     place_copy,
 )
 from meshpacs.mesh.replication.presence import (
@@ -303,7 +303,7 @@ class CopySimulation:
         gone = {self._nodes[member] for member in np.flatnonzero(self._gone[clinic])}
         nodes = [self._nodes[holder] for holder in holders]
         decides = [
-            decider(str(study), self._nodes[origin], nodes, gone) == self._nodes[clinic]
+            coordinator_of(str(study), self._nodes[origin], nodes, gone) == self._nodes[clinic]
             for study, origin in zip(studies.tolist(), origins.tolist(), strict=True)
         ]
         return studies[decides]

@@ -6,7 +6,7 @@ from math import sqrt
 
 import numpy as np
 
-from meshpacs_sim.output.figure import percent
+from meshpacs_sim.figures.figure import percent
 from meshpacs_sim.reports.result_groups import Group, Observations, ResultFolder
 from meshpacs_sim.reports.summaries import Summary
 from meshpacs_sim.statistics.batch_means import run_mean, warm_up_of

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 
-from meshpacs_sim.output.figure import SERIES, Plot, plain
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curve_grid
-from meshpacs_sim.output.table_plots import Column, Marks, dot_plot
+from meshpacs_sim.figures.figure import SERIES, Plot, plain
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curve_grid
+from meshpacs_sim.figures.table_plots import Column, Marks, dot_plot
 from meshpacs_sim.reports.summaries import Summary
 from meshpacs_sim.statistics.intervals import Estimate
 

@@ -5,9 +5,9 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 
-from meshpacs.ids import SECOND
-from meshpacs_sim.output.figure import SERIES, Plot
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, Shade, curves
+from meshpacs.common.ids import SECOND
+from meshpacs_sim.figures.figure import SERIES, Plot
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, Shade, curves
 from meshpacs_sim.reports.result_groups import Group
 from meshpacs_sim.statistics.intervals import Estimate, mean_of
 

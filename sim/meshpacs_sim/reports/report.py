@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from html import escape
 from pathlib import Path
 
-from meshpacs.errors import LocalFault
-from meshpacs_sim.output import html_page
-from meshpacs_sim.output.figure import NOTHING, ends, percent, plain
-from meshpacs_sim.output.html_page import Table
+from meshpacs.common.errors import LocalFault
+from meshpacs_sim.figures import html_page
+from meshpacs_sim.figures.figure import NOTHING, ends, percent, plain
+from meshpacs_sim.figures.html_page import Table
 from meshpacs_sim.reports.comparisons import comparisons_of, warnings_of
 from meshpacs_sim.reports.result_groups import ResultFolder
 from meshpacs_sim.reports.result_plots import plots_of

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab.description import described
 from meshpacs_sim.lab.grid import Grid, Point, brief
 from meshpacs_sim.lab.results import Results

@@ -6,12 +6,12 @@ from typing import Any, Literal
 
 import numpy as np
 
-from meshpacs.errors import LocalFault
-from meshpacs_sim.output.distribution_plot import Observed, cumulative_plot, lorenz_plot
-from meshpacs_sim.output.figure import SERIES, Plot
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, Shade, curves
-from meshpacs_sim.output.table_plots import Column, Marks, dot_plot
-from meshpacs_sim.output.tradeoff_plot import StrategyPoint, TradeoffPanel, tradeoff
+from meshpacs.common.errors import LocalFault
+from meshpacs_sim.figures.distribution_plot import Observed, cumulative_plot, lorenz_plot
+from meshpacs_sim.figures.figure import SERIES, Plot
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, Shade, curves
+from meshpacs_sim.figures.table_plots import Column, Marks, dot_plot
+from meshpacs_sim.figures.tradeoff_plot import StrategyPoint, TradeoffPanel, tradeoff
 from meshpacs_sim.reports.copy_plots import copies_kept, hit_rates
 from meshpacs_sim.reports.fault_plots import fault_plots
 from meshpacs_sim.reports.result_groups import HOUR_US, Group, Int64s, Observations, ResultFolder

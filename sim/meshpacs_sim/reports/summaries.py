@@ -9,7 +9,7 @@ from math import inf
 
 import numpy as np
 
-from meshpacs.ids import SECOND
+from meshpacs.common.ids import SECOND
 from meshpacs_sim.lab.viewers_run import complete_us
 from meshpacs_sim.reports.result_groups import Bools, Group, Observations
 from meshpacs_sim.statistics.batch_means import RunEstimate

@@ -15,11 +15,11 @@ from math import exp, log1p
 import numpy as np
 
 from meshpacs.mesh.protocol.prng import word
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.graphs.csr import Csr, Int32s, Int64s
 from meshpacs_sim.graphs.prng import Prng
 from meshpacs_sim.graphs.random_graphs import regular
 from meshpacs_sim.kernel.compiler import Word, below, compiled, draw
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.reproductions.reproduction import Reproduction, agreeing, certain, near, published
 from meshpacs_sim.statistics.intervals import Estimate, proportion_of
 

@@ -7,10 +7,10 @@ graph, and each search with each radius, also 0, must find the same number.
 
 import numpy as np
 
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.graphs.csr import Csr
 from meshpacs_sim.graphs.prng import Prng
 from meshpacs_sim.kernel import floods
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.reproductions.reproduction import (
     Finding,
     Reproduction,

@@ -2,9 +2,9 @@
 
 import numpy as np
 
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.graphs import graph as identities
 from meshpacs_sim.kernel import floods
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.reproductions.reproduction import (
     Finding,
     Reproduction,

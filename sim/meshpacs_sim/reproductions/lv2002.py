@@ -10,12 +10,12 @@ from bisect import bisect_left
 
 import numpy as np
 
+from meshpacs_sim.figures import tradeoff_plot
+from meshpacs_sim.figures.figure import Plot
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.graphs.csr import Csr
 from meshpacs_sim.graphs.prng import Prng
 from meshpacs_sim.kernel import floods
-from meshpacs_sim.output import tradeoff_plot
-from meshpacs_sim.output.figure import Plot
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.reproductions.reproduction import (
     Finding,
     Reproduction,

@@ -7,9 +7,9 @@ round.
 
 import numpy as np
 
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.graphs.random_graphs import regular
 from meshpacs_sim.kernel.floods import NOBODY, flood
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.reproductions.reproduction import (
     Finding,
     Reproduction,

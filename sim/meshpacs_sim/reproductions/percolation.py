@@ -7,10 +7,10 @@ vanishes at q = 1/(d-1).
 
 import numpy as np
 
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.graphs.csr import Csr, components, from_edges
 from meshpacs_sim.graphs.prng import Prng
 from meshpacs_sim.graphs.random_graphs import regular
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.reproductions.reproduction import Reproduction, certain, near, published
 from meshpacs_sim.statistics.intervals import Estimate, mean_of
 

@@ -6,9 +6,9 @@ flood and Gnutella's flood send equally many, because no TTL ends before all nod
 
 import numpy as np
 
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.graphs.prng import Prng
 from meshpacs_sim.graphs.random_graphs import regular
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.reproductions.reproduction import (
     SIZE,
     Finding,

@@ -2,8 +2,8 @@
 
 import numpy as np
 
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.graphs.csr import from_edges
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.reproductions.reproduction import (
     Reproduction,
     agreeing,

@@ -6,10 +6,10 @@ looks like a tree to a short walk.
 
 import numpy as np
 
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.graphs.csr import Csr
 from meshpacs_sim.graphs.prng import Prng, scaled
 from meshpacs_sim.graphs.random_graphs import regular
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.reproductions.reproduction import Reproduction, certain, published, within
 from meshpacs_sim.statistics.intervals import Floats, mean_of
 

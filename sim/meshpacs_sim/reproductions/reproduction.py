@@ -20,12 +20,12 @@ import msgspec
 import numpy as np
 
 import meshpacs_sim
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
+from meshpacs_sim.figures import html_page
+from meshpacs_sim.figures.figure import Plot, plain, with_interval
+from meshpacs_sim.figures.html_page import Table
 from meshpacs_sim.graphs import lattices, power_laws, random_graphs
 from meshpacs_sim.graphs.csr import Csr, largest
-from meshpacs_sim.output import html_page
-from meshpacs_sim.output.figure import Plot, plain, with_interval
-from meshpacs_sim.output.html_page import Table
 from meshpacs_sim.statistics.intervals import Estimate, Numbers, mean_of
 from meshpacs_sim.strategies.strategy import Copies, LatencyRange, Scene
 

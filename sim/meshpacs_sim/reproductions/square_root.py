@@ -7,8 +7,8 @@ it takes (sum sqrt q)^2 / rho, which is the minimum.
 
 import numpy as np
 
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.graphs.prng import Prng
-from meshpacs_sim.output.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.reproductions.reproduction import (
     Finding,
     Reproduction,

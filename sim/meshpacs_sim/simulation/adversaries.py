@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.protocol.messages import Ask, Closed, Message, Part, Receipts
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.simulation import faults

@@ -18,8 +18,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from meshpacs.ids import SECOND, Micros
-from meshpacs.limits import MAX_NOISE_RECORD_BYTES, MAX_OUTBOX_BYTES
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.limits import MAX_NOISE_RECORD_BYTES, MAX_OUTBOX_BYTES
 from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import Message, Ping, Pong
 from meshpacs.mesh.protocol.prng import draw, word

@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from meshpacs.ids import MILLISECOND, SECOND, Digest, Micros, NodeId
-from meshpacs.limits import MAX_UNREACHED_HINTS
+from meshpacs.common.ids import MILLISECOND, SECOND, Digest, Micros, NodeId
+from meshpacs.common.limits import MAX_UNREACHED_HINTS
 from meshpacs.mesh.protocol.answers import (
     ASK_CONTEXT,
     DONE_CONTEXT,

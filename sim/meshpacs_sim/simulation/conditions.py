@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from meshpacs.ids import MILLISECOND, Micros
+from meshpacs.common.ids import MILLISECOND, Micros
 from meshpacs.mesh.protocol.prng import draw, word
 
 MAX_LOSS_PPM = 500_000

@@ -9,8 +9,8 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Protocol
 
-from meshpacs.ids import SECOND, Micros
-from meshpacs.limits import HANDSHAKE_TIMEOUT_S, MAX_UNREACHED_HINTS
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S, MAX_UNREACHED_HINTS
 from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.messages import Closed, Message, Part

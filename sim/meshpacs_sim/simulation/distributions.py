@@ -20,7 +20,7 @@ from itertools import accumulate, pairwise
 from math import gcd, isqrt
 from typing import Literal
 
-from meshpacs.ids import Micros
+from meshpacs.common.ids import Micros
 
 SLOT_BITS = 12
 SLOTS = 1 << SLOT_BITS

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar
 
-from meshpacs.ids import Micros, QueryId
+from meshpacs.common.ids import Micros, QueryId
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.query.query import Row
 

@@ -4,9 +4,9 @@ import hashlib
 from collections.abc import Sequence
 from typing import Protocol
 
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import StudyState
 from meshpacs.dataset.attributes import Level, Record
-from meshpacs.ids import Digest
-from meshpacs.instances import StudyState
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs.query.matching import matches
 from meshpacs.query.query import Query, Row

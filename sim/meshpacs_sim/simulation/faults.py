@@ -1,6 +1,6 @@
 """Faults that a scenario or a test can cause and repair, of nodes, links, disks and clocks."""
 
-from meshpacs.ids import Micros
+from meshpacs.common.ids import Micros
 from meshpacs_sim.simulation.byzantine import Flooder
 from meshpacs_sim.simulation.events import Fin
 from meshpacs_sim.simulation.fake_archive import FixedArchive

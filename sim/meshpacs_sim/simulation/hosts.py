@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from meshpacs.ids import MILLISECOND, MeshId, Micros, NodeId, QueryId
-from meshpacs.members import Member
+from meshpacs.common.ids import MILLISECOND, MeshId, Micros, NodeId, QueryId
+from meshpacs.common.members import Member
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.query.query import CompletenessReport, Query, Row, Scope

@@ -27,8 +27,8 @@ from itertools import chain, islice
 from math import isqrt
 from pathlib import Path
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import MILLISECOND, SECOND, Micros
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.simulation.distributions import lognormal, pick
 from meshpacs_sim.simulation.network import TABLE_LENGTH, Latency

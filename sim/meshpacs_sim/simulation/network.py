@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from meshpacs.ids import MILLISECOND, Micros
-from meshpacs.limits import MAX_OUTBOX_MESSAGES, RESERVED_OUTBOX_MESSAGES
+from meshpacs.common.ids import MILLISECOND, Micros
+from meshpacs.common.limits import MAX_OUTBOX_MESSAGES, RESERVED_OUTBOX_MESSAGES
 from meshpacs.mesh.protocol.messages import Message, Part
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.simulation.events import Delivery, DirectDelivery, Event, Fin, ScheduledEvent

@@ -4,7 +4,7 @@
 from collections import Counter
 from dataclasses import dataclass, field
 
-from meshpacs.ids import Micros, NodeId, QueryId
+from meshpacs.common.ids import Micros, NodeId, QueryId
 from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import (
     Ask,

@@ -13,9 +13,9 @@ from contextlib import contextmanager
 from itertools import count, islice
 from typing import Protocol, assert_never
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import SECOND, Digest, Micros, NodeId, QueryId
-from meshpacs.members import Member, Role
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import SECOND, Digest, Micros, NodeId, QueryId
+from meshpacs.common.members import Member, Role
 from meshpacs.mesh.protocol.answers import MessageCrypto
 from meshpacs.mesh.protocol.effects import (
     DeliverFinal,

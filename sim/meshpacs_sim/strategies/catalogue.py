@@ -10,7 +10,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from meshpacs.limits import MAX_TTL
+from meshpacs.common.limits import MAX_TTL
 from meshpacs_sim.strategies.broadcast_tree import BroadcastTree
 from meshpacs_sim.strategies.digests import Digests
 from meshpacs_sim.strategies.flooding import Ball, Everyone, ExpandingRing, TtlFlood

@@ -22,7 +22,7 @@ from typing import Annotated, ClassVar
 import numpy as np
 from msgspec import Meta
 
-from meshpacs.limits import MAX_TTL
+from meshpacs.common.limits import MAX_TTL
 from meshpacs_sim.kernel.compiler import Word, compiled
 from meshpacs_sim.strategies.scene_arrays import (
     ASK,

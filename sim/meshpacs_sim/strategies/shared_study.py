@@ -16,7 +16,7 @@ from typing import Annotated, Literal
 import numpy as np
 from msgspec import Meta
 
-from meshpacs.ids import MILLISECOND, SECOND, Micros
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.mesh.protocol.prng import Draws
 from meshpacs_sim.simulation.bandwidth import FifoQueue
 from meshpacs_sim.simulation.network import Latencies

@@ -7,8 +7,8 @@
 from collections import deque
 from typing import TYPE_CHECKING
 
-from meshpacs.ids import SECOND, Micros, NodeId, QueryId
-from meshpacs.limits import MAX_PARTS_PER_ANSWER
+from meshpacs.common.ids import SECOND, Micros, NodeId, QueryId
+from meshpacs.common.limits import MAX_PARTS_PER_ANSWER
 from meshpacs.mesh.protocol.admission_control import BURST, TOLERANCE
 from meshpacs.mesh.protocol.answers import SIZES, AskBody
 from meshpacs.mesh.protocol.flood import RELAY_CREDIT_BYTES

@@ -16,7 +16,7 @@ from typing import Any
 
 import numpy as np
 
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.protocol.messages import Ask, Message
 from meshpacs.mesh.protocol.prng import Draws
 from meshpacs.mesh.protocol.settings import Settings

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from meshpacs.mesh.replication.copy_book import FOREVER_S, PROMISE_S
+from meshpacs.mesh.replication.lease_table import FOREVER_S, LEASE_S
 from meshpacs_sim.replication.copy_hosts import (
     HOUR_S,
     INSTANCE_BYTES,
@@ -147,7 +147,7 @@ class CopyWorld(CopyMesh):
             return
         own = sorted(host.disk.owned & host.disk.archive.keys())
         for uid in own if "use" not in self.kinds else ():
-            host.book.set_wanted(uid, self.draws.below("wanted", 5))
+            host.table.set_wanted(uid, self.draws.below("wanted", 5))
         if own and self.draws.below("grows", 3) == 0:
             host.disk.archive[own[self.draws.below("which", len(own))]] += 1
         elif self._studies < 2 * len(self.hosts):
@@ -275,7 +275,7 @@ class CopyWorld(CopyMesh):
         self.rules.lost(host)
         del host.disk.archive[uid]
         host.deleted.add(uid)
-        host.book.forget_own(uid, declined=True)
+        host.table.forget_own(uid, declined=True)
         return True
 
     def _erase(self, host: CopyHost) -> bool:
@@ -300,7 +300,7 @@ class CopyWorld(CopyMesh):
                 and self.draws.below("by", 3)
             ):
                 user.cache_bytes = INSTANCE_BYTES * self.draws.below("cache", 3)
-                user.use(uid, 0 if user.book.held([uid]) else host.serve(uid))
+                user.use(uid, 0 if user.table.held([uid]) else host.serve(uid))
         return True
 
     def _repair(self) -> None:
@@ -311,7 +311,7 @@ class CopyWorld(CopyMesh):
             host.clock_error_s = 0
             if host.lying:
                 host.lying = False
-                host.lied_until_s = self.now_s + PROMISE_S
+                host.lied_until_s = self.now_s + LEASE_S
                 if host.running:
                     host.compare_archive()
             host.space_bytes = SPACE_BYTES

@@ -6,9 +6,9 @@ knowledge of the others still counts for a while, because they rely on its lease
 
 from dataclasses import dataclass
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.messages import Message, Promises, RenewPromises
-from meshpacs.mesh.replication.copy_book import PROMISE_S, STILL_KEPT_S
+from meshpacs.mesh.replication.lease_table import LEASE_S, STILL_KEPT_S
 from meshpacs_sim.replication.copy_hosts import CopyHost, CopyMesh
 
 COPY_RULES = (
@@ -71,7 +71,7 @@ class CopyRules:
             leased = [(study.study_uid, study.instances) for study, _ in message.studies]
         else:
             leased = host.leases_until(message.until_s)
-        end_s = min(message.until_s - host.clock_error_s, self._world.now_s + PROMISE_S)
+        end_s = min(message.until_s - host.clock_error_s, self._world.now_s + LEASE_S)
         for uid, instances in leased:
             loss = self._losses.get((host.node, uid))
             under_way = loss is not None and loss.lost_s > self._world.now_s - TOLERANCE_S

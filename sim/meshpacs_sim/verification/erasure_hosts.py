@@ -9,8 +9,9 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Protocol
 
-from meshpacs.ids import SECOND, Digest, MeshId
-from meshpacs.mesh.notes.erasure_steps import (
+from meshpacs.common.ids import SECOND, Digest, MeshId
+from meshpacs.mesh.protocol.messages import CompareNotes, ExchangeNotes, Message, NoteNames
+from meshpacs.mesh.signed_notes.erasure_steps import (
     DELETE_OFFSET_S,
     ERASE_OFFSET_S,
     HiddenStep,
@@ -19,8 +20,8 @@ from meshpacs.mesh.notes.erasure_steps import (
     is_clock_right,
     notes_needed_since,
 )
-from meshpacs.mesh.notes.note_sync import NoteBook, answer, compare_notes
-from meshpacs.mesh.notes.study_notes import (
+from meshpacs.mesh.signed_notes.note_sync import NoteTable, answer, compare_notes
+from meshpacs.mesh.signed_notes.study_notes import (
     RECEIPTS,
     Act,
     SignedNote,
@@ -30,7 +31,6 @@ from meshpacs.mesh.notes.study_notes import (
     study_digest,
     write_note,
 )
-from meshpacs.mesh.protocol.messages import CompareNotes, ExchangeNotes, Message, NoteNames
 from meshpacs_sim.replication.copy_hosts import (
     CopyChecks,
     CopyHost,
@@ -64,7 +64,7 @@ class ErasureChecks(Protocol):
 class ErasingHost(CopyHost):
     """One node. Its notes are in `notes`, its copies in `book`."""
 
-    notes: NoteBook
+    notes: NoteTable
     _caught_up_s: float
 
     def __init__(
@@ -76,7 +76,7 @@ class ErasingHost(CopyHost):
     def start(self) -> None:
         """Start the process."""
         self.disk.notes = self.disk.notes or database()
-        self.notes = NoteBook(self.disk.notes)
+        self.notes = NoteTable(self.disk.notes)
         self._caught_up_s = -math.inf
         super().start()
         self._apply_now()
@@ -164,7 +164,7 @@ class ErasingHost(CopyHost):
                 self.rules.lost(self)
                 hidden[uid] = max(hidden.get(uid, 0), disk.archive.pop(uid))
                 yield
-                self.book.forget_study(uid)
+                self.table.forget_study(uid)
                 self.offers.drop_accepted(uid)
         for uid in sorted(hidden):
             study, is_current = study_digest(KEY, uid), self._is_current
@@ -175,7 +175,7 @@ class ErasingHost(CopyHost):
                 version = disk.archive[uid] = max(disk.archive.get(uid, 0), hidden.pop(uid))
                 if uid not in disk.owned:
                     copy = leased_study(uid, self.world.origins[uid], version)
-                    self.book.hold_copy(copy, (), self.now_s)
+                    self.table.hold_copy(copy, (), self.now_s)
             elif step is HiddenStep.DELETE and is_clock_right(self._offsets_us(), DELETE_OFFSET_S):
                 self._erasure_rules.deletes(self, uid, self.erasures(uid))
                 del hidden[uid]

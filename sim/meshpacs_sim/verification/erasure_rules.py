@@ -5,9 +5,9 @@ The rules know the true time, which a node with a wrong clock does not.
 
 from collections.abc import Iterable
 
-from meshpacs.ids import Digest, NodeId
-from meshpacs.mesh.notes.erasure_steps import DELETE_OFFSET_S, NOTES_VALID_S
-from meshpacs.mesh.notes.study_notes import STOPPABLE_S, Act, SignedNote
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.mesh.signed_notes.erasure_steps import DELETE_OFFSET_S, NOTES_VALID_S
+from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, SignedNote
 from meshpacs_sim.replication.copy_hosts import CopyMesh
 from meshpacs_sim.verification.copy_rules import BrokenRule
 from meshpacs_sim.verification.erasure_hosts import ErasingHost

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import TypeVar
 
-from meshpacs.ids import MILLISECOND, SECOND, Micros
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.mesh.protocol.prng import Draws
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs_sim.graphs import topologies

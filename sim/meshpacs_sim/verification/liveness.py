@@ -5,8 +5,8 @@ Each rule raises `Violation` if it is broken.
 
 from collections.abc import Sequence
 
-from meshpacs.errors import Unavailable
-from meshpacs.ids import MILLISECOND, SECOND, Micros
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.query.query import Status
 from meshpacs_sim.simulation import faults
 from meshpacs_sim.simulation.hosts import SimulatedQuery

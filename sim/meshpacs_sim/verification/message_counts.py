@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from meshpacs.ids import MILLISECOND, SECOND, Micros
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.mesh.protocol.prng import Draws
 from meshpacs.query.query import Ball, Everyone, Status
 from meshpacs_sim.graphs import graph as identities

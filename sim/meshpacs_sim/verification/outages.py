@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.protocol.prng import Draws
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs_sim.graphs.graph import graph

@@ -7,8 +7,8 @@ once, some would hide the effects of others.
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-from meshpacs.errors import Unavailable
-from meshpacs.ids import MILLISECOND, SECOND
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.ids import MILLISECOND, SECOND
 from meshpacs.mesh.protocol.prng import Draws
 from meshpacs.query.query import Ball, Everyone
 from meshpacs_sim.simulation import faults

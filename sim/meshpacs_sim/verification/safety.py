@@ -9,8 +9,8 @@ alone: a member that is or was malicious may do anything, but honest members mus
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NoReturn
 
-from meshpacs.ids import MILLISECOND, SECOND, Micros, NodeId, QueryId
-from meshpacs.limits import MAX_MEMBERS
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros, NodeId, QueryId
+from meshpacs.common.limits import MAX_MEMBERS
 from meshpacs.mesh.protocol.messages import (
     Ask,
     Cancel,

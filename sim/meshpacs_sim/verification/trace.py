@@ -10,7 +10,7 @@ import hashlib
 from enum import IntEnum
 from typing import TYPE_CHECKING
 
-from meshpacs.ids import Micros, NodeId, QueryId
+from meshpacs.common.ids import Micros, NodeId, QueryId
 from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import (
     Ask,

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from heapq import merge
 from typing import NamedTuple
 
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.simulation.distributions import (
     SCALE,

@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from datetime import date, timedelta
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.dataset.attributes import Level, Record
-from meshpacs.errors import Unavailable
 from meshpacs.query.query import Query, Scope
 from meshpacs_sim.simulation.fake_archive import (
     FAMILIES,

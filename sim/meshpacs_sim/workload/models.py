@@ -22,8 +22,8 @@ from typing import Annotated, Literal, Protocol
 
 from msgspec import Meta
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND, Micros
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, Micros
 from meshpacs_sim.table_files import named_rows, whole_number
 from meshpacs_sim.workload import clinics
 from meshpacs_sim.workload.clinics import CODES, DAY_US, EXACT, MODALITIES, NEW, NOTHING, Arrival

@@ -11,6 +11,8 @@ import pytest
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
+from meshpacs.archive.file_import.importer import Import
+from meshpacs.archive.file_import.views import ImportStatus
 from meshpacs.archive.files.disk_space import (
     SYNC_AGE_S,
     SYNCS_NEEDED,
@@ -18,12 +20,10 @@ from meshpacs.archive.files.disk_space import (
     SyncTimes,
     free_reserve_to_start,
 )
-from meshpacs.archive.importing.file_import import Import
-from meshpacs.archive.importing.views import ImportStatus
-from meshpacs.archive.ingest.instance_writer import SPACE_CHECK_BYTES
-from meshpacs.disk import DiskReadOnly, DiskReserveReached, open_private, write_all
-from meshpacs.limits import LEAF_BYTES, RESERVE_FILE_BYTES
-from tests.archive.ingest.test_staging import LARGE, begin, parts
+from meshpacs.archive.writers.instance_writer import SPACE_CHECK_BYTES
+from meshpacs.common.disk import DiskReadOnly, DiskReserveReached, open_private, write_all
+from meshpacs.common.limits import LEAF_BYTES, RESERVE_FILE_BYTES
+from tests.archive.writers.test_staging import LARGE, begin, parts
 from tests.dataset.small_files import instance, take
 
 PIECES = b"", b"a preface", b"", memoryview(b"the data set itself"), bytearray(b".")

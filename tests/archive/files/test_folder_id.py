@@ -9,7 +9,7 @@ from meshpacs.archive.contents import Contents
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.dataset.attributes import Level
 from meshpacs.query.query import Query
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 
 
 def open_archive(home, *, has_run=True, **options):

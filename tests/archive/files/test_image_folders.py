@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from meshpacs.archive.archive import Archive
+from meshpacs.archive.file_import.other_archives import ArchiveFiles
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.files.image_folders import BESIDE_BLOBS
-from meshpacs.archive.importing.other_archives import ArchiveFiles
-from meshpacs.disk import DiskFull, DiskReadOnly
-from meshpacs.errors import Unavailable
+from meshpacs.common.disk import DiskFull, DiskReadOnly
+from meshpacs.common.errors import Unavailable
 from tests.dataset.small_files import dataset, instance, store, take
 
 STUDY = "1.2.3.1"

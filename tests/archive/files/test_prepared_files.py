@@ -17,8 +17,8 @@ from meshpacs.archive.context import Storage
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.files.prepared_files import MAX_PREPARED_BYTES, PREPARED
 from meshpacs.archive.index.writer import StoreOutcome, WrittenInstance
-from meshpacs.archive.ingest.instance_writer import AnnouncedInstance
-from meshpacs.disk import DiskFull, Unavailable
+from meshpacs.archive.writers.instance_writer import AnnouncedInstance
+from meshpacs.common.disk import DiskFull, Unavailable
 from tests.dataset.small_files import CT, EXPLICIT, blobs, dataset, instance, store, take
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="files are prepared on Linux only")

@@ -12,11 +12,11 @@ import pytest
 from meshpacs.archive.archive import INDEX_FILE, Archive
 from meshpacs.archive.index.database import IDLE_READERS, Index, IndexTransaction
 from meshpacs.archive.index.reader import WEEK_US
+from meshpacs.common.disk import IndexDamaged
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.limits import MAX_VALUE_CHARACTERS, MAX_VALUES_PER_KEY
 from meshpacs.dataset.character_sets import charset
 from meshpacs.dataset.encoding import texts
-from meshpacs.disk import IndexDamaged
-from meshpacs.errors import LocalFault, Unavailable
-from meshpacs.limits import MAX_VALUE_CHARACTERS, MAX_VALUES_PER_KEY
 from testbed.large_index import write_index
 from tests.dataset.small_files import instance, take
 

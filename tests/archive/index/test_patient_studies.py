@@ -7,8 +7,8 @@ import pytest
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index.search import START
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level, first_text
-from meshpacs.patient_id import PatientId
 from meshpacs.query.query import Query
 from tests.dataset.small_files import instance, take
 

@@ -13,6 +13,9 @@ from hypothesis import strategies as st
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index.conditions import conditions_of
 from meshpacs.archive.index.search import START, Position
+from meshpacs.common.errors import Refused
+from meshpacs.common.instances import StudyState, study_root
+from meshpacs.common.limits import MAX_ROWS_PER_HOLDER
 from meshpacs.dataset.attributes import (
     LEVELS,
     PATIENT_ID,
@@ -24,9 +27,6 @@ from meshpacs.dataset.attributes import (
     first_text,
 )
 from meshpacs.dataset.person_names import fold_name
-from meshpacs.errors import Refused
-from meshpacs.instances import StudyState, study_root
-from meshpacs.limits import MAX_ROWS_PER_HOLDER
 from meshpacs.query.matching import matches, search_level
 from meshpacs.query.query import Query, Row, Rules
 from tests.dataset.small_files import corpus, instance, tag_of, take

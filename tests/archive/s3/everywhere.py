@@ -15,7 +15,7 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.s3.client import Credentials
 from meshpacs.archive.s3.downloads import Downloads
 from meshpacs.archive.s3.home_files import BucketAddress, S3Files
-from meshpacs.errors import MeshError
+from meshpacs.common.errors import MeshError
 from testbed.seaweedfs import ACCESS_KEY, SECRET_KEY
 
 OF_LOCAL_FILES = (

@@ -13,7 +13,7 @@ from meshpacs.archive.s3.encryption import (
     file_size,
     segment_count,
 )
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 
 KEY, OTHER = BucketKey(bytes(range(32))), BucketKey(bytes(32))
 IMAGE = ObjectId(b"r" * 32, "1.2.840.10008.1.2.1")

@@ -3,7 +3,7 @@
 import pytest
 
 from meshpacs.archive.s3.location import Location
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 
 
 @pytest.mark.parametrize(

@@ -12,8 +12,8 @@ from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.index.writer import StoreOutcome
 from meshpacs.archive.s3.client import Credentials, S3Client
 from meshpacs.archive.s3.home_files import BucketAddress, S3Files
-from meshpacs.disk import BucketUnavailable, DiskReserveReached
-from meshpacs.errors import Damaged, LocalFault, Unavailable
+from meshpacs.common.disk import BucketUnavailable, DiskReserveReached
+from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.node.replication.storage_proofs import prove
 from testbed.seaweedfs import ACCESS_KEY, BUCKET, SECRET_KEY
 from tests.dataset.small_files import blobs, dataset, instance, store, take
@@ -149,7 +149,7 @@ def test_the_cache_keeps_what_was_read_and_drops_what_was_not(site, monkeypatch)
     files = [image(1, 5 * 2**20, study="1.1"), image(2, study="1.2")]
     roots = site.put_away(*files)
     for at_s, root in ((1000, roots[1]), (2000, roots[0])):
-        monkeypatch.setattr("meshpacs.archive.s3.cache.time.time", lambda at_s=at_s: at_s)
+        monkeypatch.setattr("meshpacs.archive.s3.local_files.time.time", lambda at_s=at_s: at_s)
         site.read(root)
         site.archive.s3.fill_cache()
     assert site.archive.s3.backlog().cached_bytes == sum(map(len, files))

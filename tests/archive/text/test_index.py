@@ -13,10 +13,10 @@ import pytest
 from pydicom.dataset import Dataset
 
 from meshpacs.archive.archive import Archive
-from meshpacs.archive.versions.demographics import PatientCorrection
+from meshpacs.archive.versions.corrected_version import PatientCorrection
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.dataset.attributes import PATIENT_NAME, Level
 from meshpacs.dataset.person_names import fold_text
-from meshpacs.errors import LocalFault, Unavailable
 from meshpacs.query.query import Order, Query, Snippet, TextIndexOff
 from tests.dataset.small_files import CT, instance, take
 

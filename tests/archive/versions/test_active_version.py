@@ -10,9 +10,9 @@ from meshpacs.archive.contents import Contents
 from meshpacs.archive.context import CorrectionPolicy
 from meshpacs.archive.export import export_study
 from meshpacs.archive.index.writer import StoreOutcome
-from meshpacs.archive.ingest.instance_writer import AnnouncedInstance
+from meshpacs.archive.writers.instance_writer import AnnouncedInstance
+from meshpacs.common.errors import Damaged, LocalFault, Refused
 from meshpacs.dataset.attributes import Level
-from meshpacs.errors import Damaged, LocalFault, Refused
 from meshpacs.query.query import Query
 from tests.dataset.small_files import (
     CT,

@@ -7,10 +7,10 @@ import pytest
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index.writer import StoreOutcome
-from meshpacs.archive.ingest import instance_writer
-from meshpacs.archive.ingest.staging import ReceivedLeaf
 from meshpacs.archive.versions import conflicts
 from meshpacs.archive.versions.comparison import Conflict
+from meshpacs.archive.writers import instance_writer
+from meshpacs.archive.writers.staging import ReceivedLeaf
 from tests.dataset.small_files import BIG, IMPLICIT, blobs, dataset, instance, store, take
 
 

@@ -2,7 +2,7 @@
 
 from meshpacs.archive.s3.client import Credentials
 from meshpacs.archive.s3.home_files import BucketAddress, S3Files
-from meshpacs.limits import GIB
+from meshpacs.common.limits import GIB
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.home import Home
 from testbed.seaweedfs import ACCESS_KEY, SECRET_KEY, SeaweedFS

@@ -21,8 +21,8 @@ from pydicom.filereader import read_file_meta_info
 from starlette.types import ASGIApp, Message
 
 from meshpacs.cli.main import run as run_command
-from meshpacs.errors import MeshError
-from meshpacs.ids import NodeId
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import NodeId
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs.node.outgoing.gate import Gate
-from meshpacs.node.replication.cache import CopyCache
+from meshpacs.node.replication.fetched_cache import CopyCache
 from tests.campaigns.lifecycle.histories import Runner
 from tests.campaigns.lifecycle.steps import read_steps
 from tests.campaigns.lifecycle.world import Rule

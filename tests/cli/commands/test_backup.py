@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs.archive.archive import Archive
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.backup.partial_restore import RestoredImages
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home

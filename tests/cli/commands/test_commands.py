@@ -14,15 +14,15 @@ from click.testing import _NamedTextIOWrapper
 
 from meshpacs.cli.commands import conflicts, copies, peers, status
 from meshpacs.cli.commands.away import parse_day
-from meshpacs.errors import LocalFault, Unavailable
-from meshpacs.ids import QueryId
-from meshpacs.members import Role
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ids import QueryId
+from meshpacs.common.members import Role
+from meshpacs.common.problems import Health
 from meshpacs.node.core.home import select
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.erasure.views import ExpiredView
 from meshpacs.node.membership.views import InviteView
 from meshpacs.node.study_state.views import ReceiptState
-from meshpacs.problems import Health
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import CompletenessReport, MemberAnswer, Snippet, Status
 from tests.cli.served_node import Served, create_home, run, served

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.node.ownership.handovers import HandoverState, HandoverView
 from tests.cli.served_node import served
 from tests.node.fake_node_service import FakeNodeService

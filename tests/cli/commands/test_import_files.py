@@ -11,7 +11,7 @@ import pytest
 
 from meshpacs.cli import client
 from meshpacs.cli.commands import import_files
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 from tests.cli.served_node import Served, create_home, run, served
 from tests.dataset.small_files import instance

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.restrictions.emergency_access import EmergencyView
 from meshpacs.node.restrictions.views import MovedStudy, RestrictionView
 from tests.cli.served_node import served

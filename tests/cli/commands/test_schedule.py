@@ -9,8 +9,8 @@ from click.testing import CliRunner
 
 from meshpacs.cli.commands import schedule
 from meshpacs.cli.main import meshpacs
+from meshpacs.common.errors import LocalFault
 from meshpacs.dicom.scp.worklist_entries import Entry, entry_of, read_entries, save_entry
-from meshpacs.errors import LocalFault
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import found

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs.cli.systemd_unit import system_unit, user_unit
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core import home as home_module
 from tests.cli.served_node import run
 

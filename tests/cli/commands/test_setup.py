@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from meshpacs.errors import LocalFault, only_fault
+from meshpacs.common.errors import LocalFault, only_fault
 from meshpacs.node.core.home import Home
 from meshpacs.web.setup_server import serve_setup
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pydicom
 import pytest
 
-from meshpacs.addresses import parse_address
+from meshpacs.common.addresses import parse_address
 from meshpacs.daemon import OPEN_FILES, STOP_S
 from meshpacs.dicom.protocol.pdu import (
     AssociateReject,

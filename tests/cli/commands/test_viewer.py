@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from tests.cli.served_node import create_home, run
 from tests.web.viewer_packages import npm_package
 

@@ -13,6 +13,8 @@ from pydicom.filereader import read_dataset
 from pydicom.filewriter import write_dataset
 from pydicom.sequence import Sequence
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_IDENTIFIER_BYTES, MAX_IDENTIFIER_DEPTH, MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import ATTRIBUTES, LEVELS, Element, Level, Record, Value
 from meshpacs.dataset.encoding import (
     CHARACTER_SET_VRS,
@@ -35,8 +37,6 @@ from meshpacs.dicom.protocol.identifiers import (
     write_worklist_match,
 )
 from meshpacs.dicom.protocol.statuses import IdentifierMismatch
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_IDENTIFIER_BYTES, MAX_IDENTIFIER_DEPTH, MAX_VALUES_PER_KEY
 from meshpacs.query.query import Rules
 
 STUDY_ROOT = LEVELS[1:]

@@ -12,6 +12,7 @@ from pydicom.filebase import DicomBytesIO
 from pydicom.filereader import read_dataset
 from pydicom.filewriter import write_dataset
 
+from meshpacs.common.limits import MAX_COMMAND_BYTES
 from meshpacs.dataset.uids import (
     QUERY_RETRIEVE,
     STUDY_ROOT_FIND,
@@ -58,7 +59,6 @@ from meshpacs.dicom.protocol.statuses import (
     is_pending,
     is_warning,
 )
-from meshpacs.limits import MAX_COMMAND_BYTES
 
 STORE = StoreRequest(has_data=True, message_id=1, sop_class="1.2", sop_uid="1.3")
 ECHO = EchoRequest(message_id=2, sop_class="1.2.840.10008.1.1")

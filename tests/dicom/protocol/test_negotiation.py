@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from meshpacs.common.limits import MAX_PDU_BYTES, MAX_PRESENTATION_CONTEXTS
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, IMPLICIT_LITTLE, STUDY_ROOT_FIND, VERIFICATION
 from meshpacs.dicom.protocol.negotiation import (
     Capability,
@@ -24,7 +25,6 @@ from meshpacs.dicom.protocol.pdu import (
     UserIdentity,
     UserInformation,
 )
-from meshpacs.limits import MAX_PDU_BYTES, MAX_PRESENTATION_CONTEXTS
 from meshpacs.query.query import Rules
 
 CT = "1.2.840.10008.5.1.4.1.1.2"

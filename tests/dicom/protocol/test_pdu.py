@@ -10,6 +10,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pynetdicom import pdu as theirs
 
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.limits import (
+    MAX_ASSOCIATE_BYTES,
+    MAX_PDU_BYTES,
+    MAX_PRESENTATION_CONTEXTS,
+    MAX_TRANSFER_SYNTAXES,
+)
 from meshpacs.dicom.protocol.messages import data_pdus
 from meshpacs.dicom.protocol.pdu import (
     CALLED_TITLE_NOT_RECOGNIZED,
@@ -31,13 +38,6 @@ from meshpacs.dicom.protocol.pdu import (
 )
 from meshpacs.dicom.protocol.pdu_reader import PduReader
 from meshpacs.dicom.protocol.statuses import MalformedPdu, PduTooLarge, UnexpectedTls, UnknownPdu
-from meshpacs.errors import PeerFault
-from meshpacs.limits import (
-    MAX_ASSOCIATE_BYTES,
-    MAX_PDU_BYTES,
-    MAX_PRESENTATION_CONTEXTS,
-    MAX_TRANSFER_SYNTAXES,
-)
 from tests.dicom.protocol.sample_pdus import Pdv, copied, data_pdu, pdus, pdvs, requests
 
 CAPTURES = Path(__file__).parent / "captures"

@@ -8,6 +8,8 @@ import pytest
 from pydicom.dataset import Dataset
 from pydicom.filewriter import write_dataset
 
+from meshpacs.common.instances import InstanceReference
+from meshpacs.common.limits import MAX_COMMITMENT_BYTES, MAX_COMMITMENT_INSTANCES
 from meshpacs.dataset.encoding import DataSetLimits, MalformedIdentifier, OversizedIdentifier
 from meshpacs.dataset.uids import STORAGE_COMMITMENT, Service, service_of
 from meshpacs.dicom.protocol import storage_commitment
@@ -25,8 +27,6 @@ from meshpacs.dicom.protocol.storage_commitment import (
     write_commitment_report,
     write_commitment_request,
 )
-from meshpacs.instances import InstanceReference
-from meshpacs.limits import MAX_COMMITMENT_BYTES, MAX_COMMITMENT_INSTANCES
 
 CT = "1.2.840.10008.5.1.4.1.1.2"
 ONE, TWO, THREE = (InstanceReference(CT, f"1.2.3.{number}") for number in (1, 2, 3))

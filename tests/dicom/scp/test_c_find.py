@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 import trio
 
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.limits import MAX_IDENTIFIER_BYTES
 from meshpacs.dataset.attributes import Level, Record, Value
 from meshpacs.dataset.encoding import read_data_set
 from meshpacs.dataset.uids import PATIENT_ROOT_FIND, STUDY_ROOT_FIND
@@ -18,8 +20,6 @@ from meshpacs.dicom.protocol.messages import CancelRequest, FindRequest, FindRes
 from meshpacs.dicom.scp.accepted_association import LATER
 from meshpacs.dicom.scu.requestor import Requestor
 from meshpacs.dicom.tcp_transport import TcpTransport
-from meshpacs.errors import Unavailable
-from meshpacs.limits import MAX_IDENTIFIER_BYTES
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Status
 from tests.dicom.running_server import FakeAeRegistry, RunningServer, run_dcmtk, running_server

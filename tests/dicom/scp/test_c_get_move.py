@@ -12,6 +12,9 @@ import pytest
 import trio
 import trio.testing
 
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.fetch_results import NoHolderFound, StudyLost
+from meshpacs.common.instances import InstanceEntry, content_root
 from meshpacs.dataset.attributes import Level, Value
 from meshpacs.dataset.encoding import read_data_set
 from meshpacs.dataset.uids import (
@@ -40,9 +43,6 @@ from meshpacs.dicom.scp import c_get_move as module
 from meshpacs.dicom.scp.accepted_association import LATER
 from meshpacs.dicom.scp.sub_operations import LOST
 from meshpacs.dicom.scu.requestor import Requestor
-from meshpacs.errors import Unavailable
-from meshpacs.fetch_results import NoHolderFound, StudyLost
-from meshpacs.instances import InstanceEntry, content_root
 from testbed.nodes import free_ports
 from tests.dicom.running_server import (
     CT,
@@ -54,7 +54,7 @@ from tests.dicom.running_server import (
     run_failing_dcmtk,
     running_server,
 )
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node import fake_node_service
 from tests.node.fake_node_service import FakeInstanceReceiver, FakeNodeService, FakeRetrieving
 from tests.node.sample_views import STUDY

@@ -14,7 +14,7 @@ from meshpacs.dataset.attributes import Level
 from meshpacs.dicom.protocol.messages import StoreRequest
 from meshpacs.query.query import Query
 from tests.dicom.running_server import CT, RunningServer, run_dcmtk, running_server
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import LocalNode, local_mesh
 
 FILES = Path(pydicom.__file__).parent / "data" / "test_files"

@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshpacs.addresses import parse_address
 from meshpacs.archive.archive import Archive
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.errors import MeshError
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dicom.protocol.messages import StoreRequest
 from meshpacs.dicom.scu.requestor import AssociationProposal, open_association
-from meshpacs.errors import MeshError
 from tests.cli.installed_program import ANYWHERE, Live, meshpacs, up
 from tests.dicom.scp.test_c_store import data_set_of
-from tests.mesh.transfer.fetch_nodes import CT, STUDY, instance
+from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
 
 pytestmark = [
     pytest.mark.slow,

@@ -9,6 +9,7 @@ from time import monotonic
 import pytest
 import trio
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.association_driver import DicomConnection, ThreadConnection
 from meshpacs.dicom.protocol.association import Association, State
@@ -40,7 +41,6 @@ from meshpacs.dicom.protocol.pdu import (
 from meshpacs.dicom.protocol.pdu_reader import PduReader
 from meshpacs.dicom.scp import c_store
 from meshpacs.dicom.tcp_transport import QUICKACK, ReceiveBuffer, TcpTransport
-from meshpacs.errors import Unavailable
 from tests.dicom.running_server import CT, PLAIN, RunningServer, running_server
 from tests.node.fake_node_service import FakeNodeService
 

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 import trio
 
-from meshpacs.addresses import parse_address
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.instances import InstanceReference
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, STORAGE_COMMITMENT
 from meshpacs.dicom.protocol.storage_commitment import (
     CommitmentRequest,
@@ -16,12 +17,11 @@ from meshpacs.dicom.protocol.storage_commitment import (
     write_commitment_request,
 )
 from meshpacs.dicom.scu.requestor import AssociationProposal, open_association
-from meshpacs.instances import InstanceReference
 from testbed.nodes import free_ports
 from tests.cli.installed_program import ANYWHERE, Live, meshpacs, up
 from tests.interop.commitment_scu import Modality
 from tests.interop.orthanc_or_skip import orthanc_or_skip
-from tests.mesh.transfer.fetch_nodes import CT, STUDY, instance
+from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.no_coverage, pytest.mark.timeout(180)]
 

@@ -11,14 +11,14 @@ import structlog.testing
 import trio
 import trio.testing
 
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.ids import SECOND
+from meshpacs.common.instances import InstanceReference
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.protocol.statuses import RESOURCE_LIMITATION
 from meshpacs.dicom.protocol.storage_commitment import CommitmentReport
 from meshpacs.dicom.scp import commitment_reporter
 from meshpacs.dicom.scp.commitment_reporter import CommitmentReporter
-from meshpacs.errors import Unavailable
-from meshpacs.ids import SECOND
-from meshpacs.instances import InstanceReference
 from meshpacs.node.storage_commitment import (
     GIVE_UP_US,
     CommitmentResult,

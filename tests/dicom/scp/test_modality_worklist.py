@@ -13,10 +13,10 @@ from pydicom.datadict import tag_for_keyword
 from pydicom.dataset import Dataset, FileDataset, FileMetaDataset
 from pydicom.uid import ExplicitVRBigEndian, ExplicitVRLittleEndian, ImplicitVRLittleEndian
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.dicom.protocol.identifiers import SCHEDULED_STEPS
 from meshpacs.dicom.scp import modality_worklist, worklist_files
 from meshpacs.dicom.scp.modality_worklist import Worklist
-from meshpacs.errors import Unavailable
 
 NAME, PATIENT, MODALITY = 0x0010_0010, 0x0010_0020, 0x0008_0060
 STEP_ID, MADE_UP = 0x0040_0009, (0x0020_000D, 0x0040_1001)

@@ -7,11 +7,11 @@ import pytest
 import structlog.testing
 import trio
 
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.dataset.attributes import Level, Value
 from meshpacs.dataset.uids import PATIENT_ROOT_GET
 from meshpacs.dicom.protocol.messages import GetResponse
 from meshpacs.dicom.scp import c_get_move as module
-from meshpacs.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import CompletenessReport, Status
 from tests.dicom.running_server import MR, running_server

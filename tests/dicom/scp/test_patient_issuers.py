@@ -13,7 +13,7 @@ from testbed.nodes import free_ports
 from tests.dicom.running_server import RunningServer, run_dcmtk, run_failing_dcmtk, running_server
 from tests.dicom.scp.test_c_find import printed_values
 from tests.dicom.scp.test_c_get_move import KnownAes, storescp
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import LocalNode, local_mesh
 
 ANNA, BERT = "1.2.826.0.1.1", "1.2.826.0.1.2"

@@ -14,6 +14,10 @@ import pytest
 import structlog.testing
 import trio
 
+from meshpacs.common.disk import DiskFull, IndexDamaged
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.instances import InstanceReference
+from meshpacs.common.problems import Health
 from meshpacs.dataset.encoding import DataSetLimits
 from meshpacs.dataset.uids import STORAGE_COMMITMENT
 from meshpacs.dicom.ae_registry import RemoteAe
@@ -36,13 +40,9 @@ from meshpacs.dicom.protocol.storage_commitment import (
 )
 from meshpacs.dicom.scp import accepted_association, commitment_reporter, storage_commitment
 from meshpacs.dicom.scu.requestor import Requestor
-from meshpacs.disk import DiskFull, IndexDamaged
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.instances import InstanceReference
 from meshpacs.node import storage_commitment as database
 from meshpacs.node.health.views import StatusView
 from meshpacs.node.storage_commitment import GIVE_UP_US
-from meshpacs.problems import Health
 from tests.dicom.running_server import (
     CT,
     MR,
@@ -54,7 +54,7 @@ from tests.dicom.running_server import (
 )
 from tests.dicom.scp.test_c_store import data_set_of
 from tests.interop.commitment_scu import Modality, request
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.whole_nodes import LocalNode, local_mesh
 

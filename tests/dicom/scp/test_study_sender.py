@@ -6,11 +6,11 @@ import pytest
 from pynetdicom import AE, evt
 from pynetdicom.sop_class import CTImageStorage
 
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.dicom.ae_registry import add_ae
 from meshpacs.dicom.scp.study_sender import Destination, read_destinations, send_studies
-from meshpacs.errors import LocalFault, Unavailable
 from meshpacs.query.delivery import DeliveryResult
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
 
 

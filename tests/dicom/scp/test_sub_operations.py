@@ -8,16 +8,16 @@ import pytest
 import structlog.testing
 import trio
 
+from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_DELIVERIES_PER_MEMBER
+from meshpacs.common.members import Role
 from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.uids import PATIENT_ROOT_MOVE
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.scp import c_get_move as module
 from meshpacs.dicom.scp.accepted_association import LATER, NO_TLS, destination_comment
 from meshpacs.dicom.scp.sub_operations import DeliverySender
-from meshpacs.errors import LocalFault, PeerFault, Unavailable
-from meshpacs.ids import NodeId
-from meshpacs.limits import MAX_DELIVERIES_PER_MEMBER
-from meshpacs.members import Role
 from meshpacs.mesh.protocol.messages import Ping
 from meshpacs.node.delivery import DeliveryInterrupted
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
@@ -44,7 +44,7 @@ from tests.dicom.scp.test_c_get_move import (
     storescp,
     study_of,
 )
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.sample_views import FOUND, NORD, STUDY, SUED
 from tests.node.whole_nodes import LocalNode, local_mesh

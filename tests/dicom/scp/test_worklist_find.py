@@ -12,6 +12,7 @@ import pydicom
 import pytest
 import trio
 
+from meshpacs.common.limits import MAX_IDENTIFIER_BYTES
 from meshpacs.dataset.attributes import Record, Value
 from meshpacs.dataset.encoding import read_data_set, write_data_set
 from meshpacs.dataset.uids import MODALITY_WORKLIST_FIND
@@ -20,7 +21,6 @@ from meshpacs.dicom.protocol.messages import CancelRequest, FindRequest, FindRes
 from meshpacs.dicom.scp import modality_worklist
 from meshpacs.dicom.scp.worklist_files import vr_of
 from meshpacs.dicom.scu.requestor import Requestor
-from meshpacs.limits import MAX_IDENTIFIER_BYTES
 from testbed.nodes import free_ports
 from tests.dicom.running_server import PLAIN, RunningServer, running_server, tool
 from tests.node.fake_node_service import FakeNodeService

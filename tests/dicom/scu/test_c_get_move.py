@@ -10,6 +10,8 @@ import pydicom
 import pytest
 import trio
 
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.limits import MAX_PRESENTATION_CONTEXTS
 from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.uids import LITTLE_ENDIAN_SYNTAXES, STUDY_ROOT_GET, SYNTAX_KEYWORDS
 from meshpacs.dicom.ae_registry import RemoteAe
@@ -24,8 +26,6 @@ from meshpacs.dicom.scu.c_get_move import (
     proposals,
 )
 from meshpacs.dicom.scu.requestor import AeEndpoint
-from meshpacs.errors import Unavailable
-from meshpacs.limits import MAX_PRESENTATION_CONTEXTS
 from meshpacs.node.incoming.receiver import TemporaryArchive, open_temporary_archive
 from meshpacs.node.incoming.views import InstanceNotStored, NotStoredReason
 from tests.dicom.running_server import CT, RunningServer, running_server
@@ -37,7 +37,7 @@ from tests.dicom.scp.test_c_get_move import (
     entry,
     node_with,
 )
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.sample_views import STUDY
 from tests.node.whole_nodes import local_mesh

@@ -12,6 +12,7 @@ import pytest
 import structlog.testing
 from pydicom.uid import UID
 
+from meshpacs.common.instances import InstanceEntry, content_root
 from meshpacs.dataset.uids import (
     DECODABLE_SYNTAXES,
     DEFLATED,
@@ -26,7 +27,6 @@ from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.protocol.negotiation import Agreement, Context, preferred_for_sending
 from meshpacs.dicom.protocol.pdu import RoleSelection
 from meshpacs.dicom.scu.c_store import CannotSend, context_for, pairs_for, syntaxes_for
-from meshpacs.instances import InstanceEntry, content_root
 from meshpacs.transcoding.transfer_syntax import installed
 from meshpacs.transcoding.worker_pool import DecoderPool
 from testbed.nodes import free_ports

@@ -7,6 +7,8 @@ import pytest
 import trio
 from pynetdicom import AE, evt
 
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.instances import InstanceReference
 from meshpacs.dataset.uids import STORAGE_COMMITMENT
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.protocol.messages import EventReportResponse, Response
@@ -18,8 +20,6 @@ from meshpacs.dicom.protocol.storage_commitment import (
 )
 from meshpacs.dicom.scu import storage_commitment
 from meshpacs.dicom.scu.storage_commitment import Awaited, CommitmentRequests, request_commitment
-from meshpacs.errors import Unavailable
-from meshpacs.instances import InstanceReference
 from meshpacs.node.storage_commitment import CommitmentResult
 from tests.dicom.running_server import CT, PLAIN, FakeAeRegistry, running_server
 from tests.dicom.scp.test_storage_commitment import in_thread

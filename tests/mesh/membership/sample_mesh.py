@@ -3,8 +3,8 @@
 import hashlib
 from dataclasses import dataclass, field
 
-from meshpacs.ids import MeshId
-from meshpacs.members import Role
+from meshpacs.common.ids import MeshId
+from meshpacs.common.members import Role
 from meshpacs.mesh.membership.founder_chains import Add, Terms, found, write_entry
 from meshpacs.mesh.membership.grants import admit
 from meshpacs.mesh.membership.invite import Invite, make_invite

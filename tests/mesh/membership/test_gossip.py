@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import pytest
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.membership.founder_chains import Assign, Close, Revoke, write_entry
 from meshpacs.mesh.membership.gossip import RosterGossip
 from meshpacs.mesh.membership.node_record import write_record

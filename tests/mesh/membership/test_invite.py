@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import MeshId
-from meshpacs.limits import MAX_INVITE_CHARACTERS
-from meshpacs.members import Role
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import MeshId
+from meshpacs.common.limits import MAX_INVITE_CHARACTERS
+from meshpacs.common.members import Role
 from meshpacs.mesh.membership.grants import Grant, verify_grant, verify_redemption
 from meshpacs.mesh.membership.invite import (
     ALPHABET,

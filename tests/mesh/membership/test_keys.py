@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from meshpacs.errors import Damaged, LocalFault
-from meshpacs.ids import MeshId
+from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.ids import MeshId
 from meshpacs.mesh.membership.keys import (
     IDENTITY_MAGIC,
     NO_MESH,

@@ -4,8 +4,8 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from meshpacs import limits
-from meshpacs.ids import NodeId
+from meshpacs.common import limits
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.membership.founder_chains import Revoke
 from meshpacs.mesh.membership.keys import SignedBody, StatementChain
 from meshpacs.mesh.membership.node_record import (

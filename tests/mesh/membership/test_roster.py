@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshpacs import limits
-from meshpacs.errors import LocalFault, PeerFault
-from meshpacs.ids import Digest, MeshId, NodeId
-from meshpacs.members import Role
+from meshpacs.common import limits
+from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.ids import Digest, MeshId, NodeId
+from meshpacs.common.members import Role
 from meshpacs.mesh.membership import founder_chains, grants
 from meshpacs.mesh.membership.founder_chains import (
     Add,

@@ -4,10 +4,10 @@ import hashlib
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from meshpacs.common.ids import SECOND, Digest, MeshId, Micros, NodeId, QueryId
+from meshpacs.common.instances import StudyState
+from meshpacs.common.members import Member, Role
 from meshpacs.dataset.attributes import Level
-from meshpacs.ids import SECOND, Digest, MeshId, Micros, NodeId, QueryId
-from meshpacs.instances import StudyState
-from meshpacs.members import Member, Role
 from meshpacs.mesh.protocol.answers import (
     ASK_CONTEXT,
     DONE_CONTEXT,

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import NodeId
-from meshpacs.limits import MAX_PARTS_PER_ANSWER
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_PARTS_PER_ANSWER
 from meshpacs.mesh.protocol import answers
 from meshpacs.mesh.protocol.answers import PIECE_BYTES, SIZES, AnswerReader, Piece, cut, read
 from meshpacs.mesh.protocol.codec import Malformed, pack

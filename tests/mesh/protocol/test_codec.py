@@ -11,11 +11,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshpacs import limits
+from meshpacs.common import limits
+from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.ids import Digest, NodeId, QueryId
+from meshpacs.common.instances import InstanceEntry, StudyState
 from meshpacs.dataset.attributes import Level, Record
-from meshpacs.errors import LocalFault, PeerFault
-from meshpacs.ids import Digest, NodeId, QueryId
-from meshpacs.instances import InstanceEntry, StudyState
+from meshpacs.mesh.fetching.manifest import Manifest, SignedManifest
 from meshpacs.mesh.protocol.answers import Answer, AskBody, Done, Piece, Rows
 from meshpacs.mesh.protocol.codec import (
     EXACT_BYTES,
@@ -45,7 +46,6 @@ from meshpacs.mesh.protocol.messages import (
     Pong,
     WantChunks,
 )
-from meshpacs.mesh.transfer.manifest import Manifest, SignedManifest
 from meshpacs.query.query import Query, Row, Rules
 
 NODE = NodeId(b"n" * 32)

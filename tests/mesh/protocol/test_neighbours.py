@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from meshpacs.ids import MILLISECOND, SECOND, Digest, Micros, NodeId
-from meshpacs.members import Member, Role
+from meshpacs.common.ids import MILLISECOND, SECOND, Digest, Micros, NodeId
+from meshpacs.common.members import Member, Role
 from meshpacs.mesh.protocol.effects import Dial, Disconnect, Effect, Send
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import (

@@ -2,11 +2,11 @@
 
 import pytest
 
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ids import SECOND, Digest, Micros, QueryId
+from meshpacs.common.limits import MAX_OWN_QUERIES, MAX_QUERY_BYTES
+from meshpacs.common.members import Member, Role
 from meshpacs.dataset.attributes import Level
-from meshpacs.errors import LocalFault, Unavailable
-from meshpacs.ids import SECOND, Digest, Micros, QueryId
-from meshpacs.limits import MAX_OWN_QUERIES, MAX_QUERY_BYTES
-from meshpacs.members import Member, Role
 from meshpacs.mesh.protocol import answers as answers_module
 from meshpacs.mesh.protocol.effects import (
     DeliverFinal,

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import SECOND
-from meshpacs.members import Member, Role
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import SECOND
+from meshpacs.common.members import Member, Role
 from meshpacs.mesh.protocol import flood, own_queries, receipts
 from meshpacs.mesh.protocol.answers import AGAIN_CONTEXT
 from meshpacs.mesh.protocol.effects import DeliverRows, ReportFault, SearchLocal, Send, SendDirect

@@ -2,10 +2,10 @@
 
 import pytest
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import SECOND, QueryId
-from meshpacs.limits import MAX_FORWARDED_QUERIES, MAX_PARTS_PER_ANSWER, REPLAY_WINDOW
-from meshpacs.members import Member, Role
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import SECOND, QueryId
+from meshpacs.common.limits import MAX_FORWARDED_QUERIES, MAX_PARTS_PER_ANSWER, REPLAY_WINDOW
+from meshpacs.common.members import Member, Role
 from meshpacs.mesh.protocol import received_queries
 from meshpacs.mesh.protocol.admission_control import (
     BURST,

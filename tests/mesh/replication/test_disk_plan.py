@@ -1,9 +1,9 @@
 """Which studies a member gets on a portable disk."""
 
-from meshpacs.ids import Digest, NodeId
-from meshpacs.mesh.protocol.messages import PromisedStudy
-from meshpacs.mesh.replication.copy_book import OwedStudy
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.mesh.replication.disk_plan import DiskPlan
+from meshpacs.mesh.replication.lease_table import OwedStudy
 from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.mesh.replication.presence import ALWAYS
 
@@ -14,7 +14,7 @@ HOURS = dict.fromkeys((HOME, SOUTH, WEST), ALWAYS)
 def owed(count, *, size=10, lacking=1, settled=(HOME,)):
     """Studies that only their home has."""
     for number in range(count):
-        study = PromisedStudy(f"1.{number}", HOME, Digest(bytes(32)), 1, size)
+        study = LeasedStudy(f"1.{number}", HOME, Digest(bytes(32)), 1, size)
         yield OwedStudy(study, lacking, settled, settled)
 
 

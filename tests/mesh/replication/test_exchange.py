@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.errors import PeerFault
+from meshpacs.common.errors import PeerFault
 from meshpacs.mesh.protocol.messages import (
     AskSpace,
     DifferingGroups,
@@ -12,10 +12,10 @@ from meshpacs.mesh.protocol.messages import (
     Released,
     RenewPromises,
 )
-from meshpacs.mesh.replication import exchange, holder_book
-from meshpacs.mesh.replication.copy_book import PROMISE_S
-from meshpacs.mesh.replication.exchange import answer, ask_release, renew_promises, report_copies
-from tests.mesh.replication.mesh_of_books import (
+from meshpacs.mesh.replication import exchange, holder_leases
+from meshpacs.mesh.replication.exchange import answer, ask_release, renew_leases, report_copies
+from meshpacs.mesh.replication.lease_table import LEASE_S
+from tests.mesh.replication.mesh_of_tables import (
     DAY,
     EAST,
     NORTH,
@@ -45,7 +45,7 @@ def mesh(count, *holders):
 def test_equal_leases_are_renewed_by_one_message():
     members = mesh(100, SOUTH)
     (request,) = members.renew(SOUTH, NORTH, NOW + DAY)
-    assert request.until_s == NOW + DAY + PROMISE_S
+    assert request.until_s == NOW + DAY + LEASE_S
     assert len(request.digests) == 4
     assert members[NORTH].release(EAST, [study("1.2.7")], NOW + 2 * DAY) == ("1.2.7",)
 
@@ -72,7 +72,7 @@ def test_holders_hear_of_each_other():
     members = mesh(3, SOUTH, EAST)
     assert len(members.renew(SOUTH, NORTH)) == 2
     assert len(members.renew(SOUTH, NORTH)) == 1
-    _, (_, holders) = members[SOUTH].promise("1.2.1")
+    _, (_, holders) = members[SOUTH].lease("1.2.1")
     assert holders == (NORTH, SOUTH, EAST)
 
 
@@ -87,7 +87,7 @@ def test_many_leases_and_releases_are_sent_in_several_messages(monkeypatch):
 
 
 def test_the_number_of_groups_is_limited(monkeypatch):
-    monkeypatch.setattr(holder_book, "MOST_GROUPS", 2)
+    monkeypatch.setattr(holder_leases, "MOST_GROUPS", 2)
     (request,) = mesh(100, SOUTH).renew(SOUTH, NORTH)
     assert len(request.digests) == 2
 
@@ -114,20 +114,20 @@ def test_an_invalid_request_is_the_fault_of_its_sender(request_):
 
 
 def test_an_answer_that_does_not_fit_is_the_fault_of_its_sender():
-    book = mesh(1, SOUTH)[SOUTH]
+    table = mesh(1, SOUTH)[SOUTH]
     renewal = [Noted(), DifferingGroups((1,))]
     for wrong in renewal:
-        conversation = renew_promises(book, NORTH, NOW)
+        conversation = renew_leases(table, NORTH, NOW)
         next(conversation)
         with pytest.raises(PeerFault):
             conversation.send(wrong)
     for wrong in (Released(()), Noted(), Noted(((), ()))):
-        conversation = report_copies(book, NORTH, ["1.2.0"])
+        conversation = report_copies(table, NORTH, ["1.2.0"])
         next(conversation)
         with pytest.raises(PeerFault):
             conversation.send(wrong)
     for wrong in (Noted(), Released(("1.2.9",))):
-        conversation = ask_release(book, ["1.2.0"], [], NOW)
+        conversation = ask_release(table, ["1.2.0"], [], NOW)
         assert next(conversation) == ReleaseCopies((study("1.2.0"),))
         with pytest.raises(PeerFault):
             conversation.send(wrong)

@@ -2,14 +2,14 @@
 
 import pytest
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.replication.placement import (
     PARTNERS,
     Candidate,
     choose_holder,
     choose_partners,
     choose_surplus,
-    decider,
+    coordinator_of,
     place_copy,
 )
 from meshpacs.mesh.replication.presence import ALWAYS
@@ -69,19 +69,19 @@ def test_a_node_is_not_its_own_partner():
 
 
 def test_the_member_where_a_study_was_received_decides():
-    assert decider("1.2", A, [A, B], gone=[]) == A
-    assert decider("1.2", A, [B, C], gone=[]) == A  # it has lost its copy
+    assert coordinator_of("1.2", A, [A, B], gone=[]) == A
+    assert coordinator_of("1.2", A, [B, C], gone=[]) == A  # it has lost its copy
 
 
 def test_if_the_origin_is_gone_all_holders_agree_on_another():
     holders = [A, B, C, D]
-    chosen = {decider(f"1.2.{study}", A, holders, gone=[A, D]) for study in range(50)}
+    chosen = {coordinator_of(f"1.2.{study}", A, holders, gone=[A, D]) for study in range(50)}
     assert chosen == {B, C}
-    assert decider("1.2", A, holders, [A]) == decider("1.2", A, holders[::-1], [A])
+    assert coordinator_of("1.2", A, holders, [A]) == coordinator_of("1.2", A, holders[::-1], [A])
 
 
 def test_if_all_holders_are_gone_the_origin_stays_the_coordinator():
-    assert decider("1.2", A, [A, B], gone=[A, B]) == A
+    assert coordinator_of("1.2", A, [A, B], gone=[A, B]) == A
 
 
 def _member(name, hours, free=100):

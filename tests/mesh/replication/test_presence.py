@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.ids import NodeId
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.replication.presence import (
     ALWAYS,
     GONE_HOURS,

@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.mesh.replication.speed_limits import EVERY_DAY, read_limits, speed_at
 
 MBIT = 125_000

@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 
 import trio
 
-from meshpacs.errors import MeshError
-from meshpacs.ids import NodeId
-from meshpacs.members import Member, Role
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import NodeId
+from meshpacs.common.members import Member, Role
 from meshpacs.mesh.membership.authentication import Authenticator, Claim
 from meshpacs.mesh.membership.keys import Identity
 from meshpacs.mesh.membership.roster import Roster

@@ -8,9 +8,9 @@ from dataclasses import dataclass, replace
 import pytest
 import trio
 
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId
-from meshpacs.members import Member, Role
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId
+from meshpacs.common.members import Member, Role
 from meshpacs.mesh.membership.keys import Identity
 from meshpacs.mesh.protocol.messages import (
     AcceptCall,

@@ -9,10 +9,10 @@ import structlog.testing
 import trio
 import trio.testing
 
-from meshpacs import limits
-from meshpacs.errors import PeerFault, Unavailable
-from meshpacs.ids import Micros, NodeId
-from meshpacs.members import Member, Role
+from meshpacs.common import limits
+from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.members import Member, Role
 from meshpacs.mesh.protocol.messages import Closed, LinkPurpose, Part, Ping, Pong
 from meshpacs.mesh.transport import connection_manager
 from meshpacs.mesh.transport.connection_manager import (

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.members import Role
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.members import Role
 from meshpacs.mesh.membership.authentication import Authenticator, Proof
 from meshpacs.mesh.membership.founder_chains import Founder, Revoke
 from meshpacs.mesh.membership.invite import Invite

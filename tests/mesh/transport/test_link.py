@@ -11,9 +11,9 @@ import structlog.testing
 import trio
 import trio.testing
 
-from meshpacs import limits
-from meshpacs.errors import PeerFault, Unavailable
-from meshpacs.ids import NodeId
+from meshpacs.common import limits
+from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import (
     Chunk,

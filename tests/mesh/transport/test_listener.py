@@ -8,9 +8,9 @@ import structlog.testing
 import trio
 import trio.testing
 
-from meshpacs.addresses import parse_address
-from meshpacs.errors import LocalFault, MeshError, PeerFault, Unavailable
-from meshpacs.members import Member, Role
+from meshpacs.common.addresses import parse_address
+from meshpacs.common.errors import LocalFault, MeshError, PeerFault, Unavailable
+from meshpacs.common.members import Member, Role
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.membership.keys import Identity
 from meshpacs.mesh.protocol.codec import encode

@@ -5,7 +5,7 @@ import sys
 import pytest
 import trio
 
-from meshpacs.ids import MeshId, NodeId
+from meshpacs.common.ids import MeshId, NodeId
 from meshpacs.mesh.transport import local_network
 from meshpacs.mesh.transport.local_network import MAX_FOUND, LocalNetwork, mesh_tag, node_tag
 from meshpacs.mesh.transport.mdns import SERVICE_TTL_S, Service

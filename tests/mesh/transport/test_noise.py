@@ -9,7 +9,7 @@ from nacl import bindings
 from noise.connection import Keypair, NoiseConnection
 from noise.state import CipherState
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.mesh.membership.keys import KeyPair
 from meshpacs.mesh.transport import noise
 from meshpacs.mesh.transport.noise import Cipher, Exhausted, Forged, Handshake

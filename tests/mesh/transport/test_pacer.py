@@ -7,9 +7,9 @@ import pytest
 import trio
 import trio.testing
 
-from meshpacs import limits
-from meshpacs.errors import Unavailable
-from meshpacs.ids import NodeId
+from meshpacs.common import limits
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.messages import AskSpace, Chunk, LinkPurpose, WantChunks
 from meshpacs.mesh.transport.encrypted_stream import STEP_BYTES, EncryptedStream
 from meshpacs.mesh.transport.link import Link

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 import trio
 
-from meshpacs.errors import MeshError, PeerFault, Unavailable
-from meshpacs.ids import NodeId
-from meshpacs.limits import MAX_UNIDENTIFIED_PEERS
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_UNIDENTIFIED_PEERS
 from meshpacs.mesh.membership.authentication import (
     JOIN_OPENING,
     MEMBER_OPENING,

@@ -7,8 +7,8 @@ import pytest
 import trio
 import trio.testing
 
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.limits import HANDSHAKE_TIMEOUT_S
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
 from meshpacs.mesh.membership.authentication import JOIN_OPENING, MEMBER_OPENING
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Ping
 from meshpacs.mesh.transport.dialer import Dialer

@@ -6,11 +6,11 @@ import pydicom
 import pytest
 from PIL import ExifTags, Image, ImageCms
 
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import PATIENT_ID, Level
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.node.corrections.demographics import StudyPart, typed_values
+from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
 from meshpacs.node.outgoing.gate import LocalUser
-from meshpacs.patient_id import PatientId
 from meshpacs.query.query import Query
 from tests.node.erasure.test_mesh_erasure import until
 from tests.node.export.test_exports import run, written

@@ -6,11 +6,11 @@ import threading
 import pytest
 import trio
 
-from meshpacs.acting_user import ActingUser, act_for
-from meshpacs.mesh.notes.study_notes import Act
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.patient_id import PatientId
+from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit import audit_log
 from meshpacs.node.audit.messages import Event
-from meshpacs.patient_id import PatientId
 from tests.node.whole_nodes import local_mesh, study
 
 UID = "1.2.826.0.1.1"
@@ -214,7 +214,7 @@ async def test_after_the_clock_was_set_back_the_newest_file_goes_on(tmp_path):
 
 
 def _digests(node):
-    notes = node.service.erasures._store.book.notes
+    notes = node.service.erasures._store.table.notes
     return notes.all(Act.RECORDED)
 
 

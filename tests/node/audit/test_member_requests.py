@@ -2,13 +2,13 @@
 
 import pytest
 
-from meshpacs.acting_user import ActingUser, act_for
-from meshpacs.errors import LocalFault, PeerFault
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.patient_id import PatientId
 from meshpacs.mesh.protocol.messages import FoundAccesses, Unsupported, WantAccesses
 from meshpacs.node.audit.member_requests import _read, _studies_of
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.audit.views import AccessState
-from meshpacs.patient_id import PatientId
 from tests.node.whole_nodes import local_mesh, study
 
 UID = "1.2.826.0.1.1"

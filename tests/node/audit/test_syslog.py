@@ -9,13 +9,13 @@ import msgspec
 import pytest
 import trio
 
-from meshpacs.acting_user import ActingUser
-from meshpacs.ids import SECOND
+from meshpacs.common.acting_user import ActingUser
+from meshpacs.common.ids import SECOND
+from meshpacs.common.patient_id import PatientId
 from meshpacs.node.audit import syslog
 from meshpacs.node.audit.messages import Entry, Event, access_view, audit_message
 from meshpacs.node.audit.syslog import SyslogSender, syslog_problems
 from meshpacs.node.core.config import Config
-from meshpacs.patient_id import PatientId
 from tests.dicom.tls_files import make_tls_files
 
 START_US = 1_700_000_000 * SECOND

@@ -6,10 +6,10 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from meshpacs.acting_user import NOBODY, ActingUser
+from meshpacs.common.acting_user import NOBODY, ActingUser
+from meshpacs.common.patient_id import PatientId
 from meshpacs.node.audit.messages import Entry, Event, audit_message
 from meshpacs.node.audit.xml_messages import xml_message
-from meshpacs.patient_id import PatientId
 
 # ruff: noqa: E501
 CODE = "csd-code codeSystemName originalText", ""

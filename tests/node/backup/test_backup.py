@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshpacs.disk import DiskFull
-from meshpacs.errors import Damaged, LocalFault
+from meshpacs.common.disk import DiskFull
+from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.node.backup import folder as backup_folder
 from meshpacs.node.backup.backup import BackupDone, back_up
 from meshpacs.node.backup.folder import INDEX
@@ -20,7 +20,7 @@ from meshpacs.node.backup.restore import check, restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication.intervals import CopyTimes
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.replication.test_replicator import until
 from tests.node.whole_nodes import LocalNode, local_mesh, study, uids, wait_for_state
 

@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -12,7 +13,6 @@ from meshpacs.dataset.attributes import (
     Level,
     first_text,
 )
-from meshpacs.errors import LocalFault
 from meshpacs.node.incoming.receiver import import_offline
 from meshpacs.query.query import Query
 from tests.node.backup.test_backup import save
@@ -43,8 +43,8 @@ async def imported(node, path):
 
 
 async def same_notes(*nodes):
-    books = [node.service.holds._store.book for node in nodes]
-    await until(lambda: len({book.digests() for book in books}) == 1)
+    tables = [node.service.holds._store.table for node in nodes]
+    await until(lambda: len({table.digests() for table in tables}) == 1)
 
 
 async def correct(node, uid, number):

@@ -4,15 +4,15 @@ import pytest
 import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME
-from meshpacs.errors import LocalFault
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.backup import pruning
 from meshpacs.node.backup.pruning import DAY_S
 from meshpacs.node.backup.restore import check
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.outgoing.gate import OtherMember
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.backup.test_backup import (
     lose_and_restore,
     only_image,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.ids import SECOND
+from meshpacs.common.ids import SECOND
 from meshpacs.node.backup import pruning
 from meshpacs.node.backup.folder import BackupRecord
 from meshpacs.node.backup.pruning import DAY_S, with_time

@@ -4,8 +4,8 @@ import trio
 
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.backup import restored_home
-from meshpacs.node.notes import exchange
 from meshpacs.node.outgoing.gate import LocalUser, OtherMember
+from meshpacs.node.signed_notes import exchange
 from tests.node.backup.test_backup import lose_and_restore, save, uid
 from tests.node.replication.test_replicator import until
 from tests.node.whole_nodes import local_mesh, study

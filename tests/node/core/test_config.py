@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshpacs.archive.context import CorrectionPolicy
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.config import SETTINGS, Config
 from meshpacs.node.core.config_checks import CHARSETS
 from meshpacs.node.core.config_file import ConfigFile, default_toml, load_config, parse_config

@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.config import SETTINGS, Config
 from meshpacs.node.core.config_change import change_settings, typed_value
 from meshpacs.node.core.config_file import default_toml, load_config

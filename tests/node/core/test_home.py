@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from meshpacs.archive.archive import Archive
-from meshpacs.disk import DiskFull, DiskReadOnly, read_secret, write_durably, write_secret
-from meshpacs.errors import Damaged, LocalFault
+from meshpacs.common.disk import DiskFull, DiskReadOnly, read_secret, write_durably, write_secret
+from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import HOME_FORMAT, Home, locate, select, typable
 from meshpacs.node.core.init_join import found
@@ -57,7 +57,7 @@ def test_the_home_folder_is_durable_before_a_file_is_written_in_it(tmp_path, mon
     synced = []
     home = Home(tmp_path / "a" / "b")
     monkeypatch.setattr(
-        "meshpacs.disk.sync_folder",
+        "meshpacs.common.disk.sync_folder",
         lambda folder: synced.append((folder, home.running_file.exists())),
     )
     with home.lock():
@@ -74,7 +74,7 @@ def test_a_home_works_in_a_folder_that_cannot_be_synced(tmp_path, monkeypatch):
         if folder == tmp_path:
             raise PermissionError(13, "Permission denied")
 
-    monkeypatch.setattr("meshpacs.disk.sync_folder", forbidden)
+    monkeypatch.setattr("meshpacs.common.disk.sync_folder", forbidden)
     with home.lock():
         assert home.folder.is_dir()
 

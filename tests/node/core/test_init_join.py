@@ -7,8 +7,8 @@ import time
 import pytest
 import trio
 
-from meshpacs.errors import Damaged, LocalFault, MeshError, Unavailable
-from meshpacs.members import Role
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
+from meshpacs.common.members import Role
 from meshpacs.mesh.membership.invite import make_invite, write_invite
 from meshpacs.mesh.membership.keys import FounderKey
 from meshpacs.mesh.protocol.messages import Welcome

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import trio
 
-from meshpacs.errors import Unavailable
+from meshpacs.common.errors import Unavailable
 from meshpacs.mesh.protocol.messages import AskSpace, Ping, Space, Unsupported
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 

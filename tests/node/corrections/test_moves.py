@@ -5,7 +5,7 @@ from io import BytesIO
 import pydicom
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.outgoing.gate import LocalUser
 from tests.node.corrections.test_parts import FILES, SERIES, STUDY
 from tests.node.erasure.test_mesh_erasure import until

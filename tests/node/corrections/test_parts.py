@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,
@@ -9,9 +10,8 @@ from meshpacs.dataset.attributes import (
     Level,
     first_text,
 )
-from meshpacs.errors import LocalFault
-from meshpacs.mesh.notes.study_notes import Act
-from meshpacs.node.corrections.demographics import StudyPart
+from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.query.query import Query
 from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh
@@ -96,7 +96,7 @@ async def test_a_successor_keeps_the_correction_of_imported_files_and_can_undo_i
     await old.take_in(mesh.folder / "files", FILES)
     await correct(old, {PATIENT_ID: "8"})
     signer, notes = (each.service.corrections._store for each in (founder, new))
-    await until(lambda: notes.book.notes.all(Act.CORRECT))
+    await until(lambda: notes.table.notes.all(Act.CORRECT))
     origin = old.context.node
     await old.stop()
     await founder.service.membership.revoke("Alt")

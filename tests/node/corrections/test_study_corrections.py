@@ -6,8 +6,8 @@ import trio
 import trio.testing
 
 from meshpacs.archive.index.stored_corrections import Rule, read_rule, write_rule
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
-from meshpacs.errors import LocalFault
 from meshpacs.node.corrections import study_corrections as corrections
 from meshpacs.transcoding.corrections import new_values
 from meshpacs.transcoding.transfer_syntax import installed
@@ -63,7 +63,7 @@ async def test_copies_and_later_fetches_follow_a_correction_until_it_is_withdraw
         assert (study.corrected, study.origin) == (True, "from Nord")
         west = await mesh.member("West", nord)
         with trio.fail_after(60):
-            while not len(west.service.corrections._store.book.notes):
+            while not len(west.service.corrections._store.table.notes):
                 await trio.testing.wait_all_tasks_blocked(0.01)
         async with west.service.retrievals.retrieve(STUDY) as source:
             await source.entries()

@@ -4,9 +4,9 @@ import time
 
 import pytest
 
-from meshpacs.errors import Damaged, LocalFault
-from meshpacs.mesh.notes.study_notes import MOST_PARTS, STOPPABLE_S, Act
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.mesh.signed_notes.study_notes import MOST_PARTS, STOPPABLE_S, Act
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.erasure.test_mesh_erasure import FILES, erase, held, pass_a_week, until
 from tests.node.whole_nodes import local_mesh
 
@@ -118,7 +118,7 @@ async def test_rejected_images_are_hidden_when_they_come_also_on_legal_hold(tmp_
         many = [f"{STUDY}.1.{n}" for n in range(1, 25 * MOST_PARTS)]
         done = await erase(nord, instances=many, rejected=True)
         assert len(done.ids) == 25
-        assert not nord.service.erasures._store.book.notes.all(Act.APPROVE), "they count once"
+        assert not nord.service.erasures._store.table.notes.all(Act.APPROVE), "they count once"
         await nord.take_in(tmp_path / "in", FILES)
         await until(lambda: held(nord) == 1)
         await pass_a_week(nord, monkeypatch)

@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from meshpacs.archive.contents import Contents
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.erasure.local_deletion import StudyDeletion
 from meshpacs.node.health.views import PeerState
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh, wait_for_state
 
 FILES = {str(n): instance(n) for n in range(3)}

@@ -8,14 +8,14 @@ import pytest
 import trio
 import trio.testing
 
-from meshpacs.errors import LocalFault, Unavailable
-from meshpacs.mesh.notes.erasure_steps import UNCONFIRMED_HOURS
-from meshpacs.mesh.notes.study_notes import STOPPABLE_S, Act, StudyNotes
-from meshpacs.mesh.transfer.selection import Selection
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.mesh.fetching.selection import Selection
+from meshpacs.mesh.signed_notes.erasure_steps import UNCONFIRMED_HOURS
+from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, StudyNotes
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.study_state.views import ReceiptState
-from tests.mesh.notes.test_note_sync import notes_about
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
+from tests.mesh.signed_notes.test_note_sync import notes_about
 from tests.node.replication.test_replicator import COPYING, kept
 from tests.node.whole_nodes import local_mesh, study, wait_for_state
 
@@ -42,7 +42,7 @@ async def pass_a_week(node, monkeypatch):
     store = node.service.erasures._store
     monkeypatch.setattr(store, "_wall", lambda wall=store._wall: wall() + STOPPABLE_S * 1_000_000)
     hidden = [bytes.fromhex(name) for name in node.context.archive.hidden.names()]
-    await store.do(lambda _: store.book.count_hour(hidden * UNCONFIRMED_HOURS))
+    await store.do(lambda _: store.table.count_hour(hidden * UNCONFIRMED_HOURS))
     await node.service.erasures.erased_copies.apply()
 
 
@@ -152,12 +152,12 @@ async def test_a_copy_with_unknown_owners_is_hidden_and_kept_until_they_are_know
         for file in west.home.archive.glob("index.sqlite*"):
             file.unlink()
         await erase(nord)
-        notes = nord.service.erasures._store.book.notes.all(Act.ERASE)
+        notes = nord.service.erasures._store.table.notes.all(Act.ERASE)
         await nord.stop()
         await sued.stop()
         await west.start()
         store = west.service.erasures._store
-        await store.do(lambda _: store.book.add(notes, store.now_s))
+        await store.do(lambda _: store.table.add(notes, store.now_s))
         await pass_a_week(west, monkeypatch)
         await pass_a_week(west, monkeypatch)
         hidden = west.context.archive.hidden
@@ -194,12 +194,12 @@ async def test_an_erasure_that_another_contact_has_just_stored_counts_before_an_
         await sued.fetch(STUDY)
         await sued.stop()
         await erase(nord)
-        notes = nord.service.erasures._store.book.notes
+        notes = nord.service.erasures._store.table.notes
         known = [each for act in Act for each in notes.all(act)]
         await nord.stop()
         await sued.start()
         store = sued.service.erasures._store
-        await store.do(lambda _: store.book.add(known, store.now_s))
+        await store.do(lambda _: store.table.add(known, store.now_s))
         await nord.start()
         await wait_for_state(nord, "Sued", PeerState.LINKED)
         assert not (await nord.find()).matches
@@ -269,7 +269,7 @@ async def test_a_backup_from_before_the_erasure_does_not_bring_the_study_back(
 
 
 async def test_too_many_erasures_wait_until_a_founder_approves_them(tmp_path, monkeypatch):
-    monkeypatch.setattr("meshpacs.mesh.notes.study_notes.ERASURES_AN_HOUR", 1)
+    monkeypatch.setattr("meshpacs.mesh.signed_notes.study_notes.ERASURES_AN_HOUR", 1)
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
@@ -280,7 +280,7 @@ async def test_too_many_erasures_wait_until_a_founder_approves_them(tmp_path, mo
         assert held(sued) == 3
         with pytest.raises(LocalFault, match="founder's key"):
             await sued.service.erasures.approve(STUDY)
-        await until(lambda: len(nord.service.erasures._store.book.notes.all(Act.ERASE)) == 2)
+        await until(lambda: len(nord.service.erasures._store.table.notes.all(Act.ERASE)) == 2)
         (approved,) = await nord.service.erasures.approve(STUDY)
         assert approved.state == "applies"
         await until(lambda: not held(sued))
@@ -454,17 +454,17 @@ async def test_notes_that_were_not_stored_are_forgotten_and_others_stay(tmp_path
         await nord.take_in(tmp_path / "in", FILES)
         hold = await nord.service.holds.hold(STUDY, "legal")
         store = nord.service.erasures._store
-        book, add = store.book, store.book.add
+        table, add = store.table, store.table.add
 
         def add_and_fail(*notes):
             add(*notes)
             fail()
 
-        book.add = add_and_fail
+        table.add = add_and_fail
         with pytest.raises(Unavailable):
             await nord.service.holds.end_hold(STUDY)
-        del book.add
-        assert store.book is book
+        del table.add
+        assert store.table is table
         assert await nord.service.holds.holds() == (hold,)
 
 
@@ -526,7 +526,7 @@ async def test_receipts_of_others_cause_no_search_of_the_archive(tmp_path):
         for act, count in ((Act.HIDDEN, 1), (Act.HOLD, 2)):
             await store.write(act, store.digest(STUDY), reason="test")
             sued.service.erasures._exchange.contact()
-            await until(lambda count=count: len(nord.service.erasures._store.book.notes) == count)
+            await until(lambda count=count: len(nord.service.erasures._store.table.notes) == count)
             await until(lambda count=count: len(applied) >= count - 1)
             await trio.testing.wait_all_tasks_blocked(0.01)
             assert bool(applied) is (act is Act.HOLD)
@@ -544,7 +544,7 @@ async def test_work_that_grows_with_the_number_of_notes_runs_in_other_threads(
             return state(notes, erasure)
 
         store, many = erasures._store, notes_about(50, act=Act.ERASE)
-        await store.do(lambda _: store.book.add(many, store.now_s))
+        await store.do(lambda _: store.table.add(many, store.now_s))
         monkeypatch.setattr(StudyNotes, "state", count)
         await erasures.erased_copies.apply()
         assert len(await erasures.erasures()) == len(await erasures.open_erasures()) + 20 == 50
@@ -562,6 +562,6 @@ async def test_a_comparison_just_before_an_erasure_does_not_count_as_having_hear
         await sued.stop()
         now_us = store._wall()
         monkeypatch.setattr(store, "_wall", lambda: now_us)
-        await store.do(lambda _: store.book.set_compared(node, store.now_s))
+        await store.do(lambda _: store.table.set_compared(node, store.now_s))
         await store.write(Act.ERASE, store.digest(STUDY))
         assert (await receipts(nord))["Sued"] is ReceiptState.OPEN

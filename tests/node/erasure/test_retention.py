@@ -7,7 +7,7 @@ from io import BytesIO
 import pytest
 from pydicom import dcmread
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.erasure.retention import BIRTH_DATE, STUDY_DATE, keep_until
 from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh, study

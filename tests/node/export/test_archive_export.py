@@ -9,8 +9,8 @@ import pydicom
 import pytest
 from pydicom.fileset import FileSet
 
-from meshpacs.errors import Damaged, LocalFault, Unavailable
-from meshpacs.node.corrections.demographics import typed_values
+from meshpacs.common.errors import Damaged, LocalFault, Unavailable
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.export import archive_folder
 from meshpacs.node.export.archive_export import ArchiveExport
 from meshpacs.node.export.archive_folder import ArchiveFolder

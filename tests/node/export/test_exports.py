@@ -12,8 +12,8 @@ import pytest
 from PIL import Image
 from pydicom.fileset import FileSet
 
-from meshpacs.errors import LocalFault
-from meshpacs.node.corrections.demographics import typed_values
+from meshpacs.common.errors import LocalFault
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.export.packing import zip_stream
 from meshpacs.web.page.export import index_writer
 from meshpacs.web.page.texts import texts_in

@@ -5,13 +5,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshpacs.errors import LocalFault, Unavailable
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import parse_config
 from meshpacs.node.health import alerts as notifications
 from meshpacs.node.health.alerts import SETTLE_S, Notifier
 from meshpacs.node.health.views import HealthView
-from meshpacs.problems import Health, Problem
 
 CONFIG = Config("Nord", notify_mail=("eva@example.org",), notify_webhook="http://127.0.0.1/x")
 

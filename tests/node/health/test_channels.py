@@ -15,11 +15,11 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from meshpacs.errors import Unavailable
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.core.config import Config, mail_server
 from meshpacs.node.health import channels
 from meshpacs.node.health.channels import PartlyDelivered, post_webhook, send_mail, webhook_format
-from meshpacs.problems import Health, Problem
 from tests.dicom.tls_files import make_tls_files
 
 NEW = (Problem(Health.BROKEN, "The disk is full.", "Make room."),)

@@ -6,13 +6,13 @@ from functools import partial
 import pytest
 import trio
 
-from meshpacs import mounts
-from meshpacs.errors import LocalFault
+from meshpacs.common import mounts
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.problems import Health
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.home import Home
 from meshpacs.node.health import disks
-from meshpacs.problems import Health
 from tests.archive.files.test_image_folders import move
 from tests.node.backup.test_backup import quiet, save, uid
 from tests.node.whole_nodes import local_mesh, study, uids

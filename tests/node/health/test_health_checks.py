@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 from meshpacs.archive.disk_monitor import DiskState
-from meshpacs.members import Role
+from meshpacs.common.members import Role
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.health.health_checks import assess
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.node.study_state.views import ReceiptState, ReceiptView
-from meshpacs.problems import Health, Problem
 from tests.node.replication.test_replicator import COPYING, kept, until
 from tests.node.sample_views import ERASURE, PEER, STATUS, SUED
 from tests.node.whole_nodes import local_mesh, study

@@ -14,12 +14,12 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.cli.client import ANSWER_S
-from meshpacs.errors import LocalFault, Unavailable
-from meshpacs.ids import short
+from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ids import short
+from meshpacs.common.problems import Health
 from meshpacs.mesh.roster_store import RosterLog
 from meshpacs.node.health import status_report as status_module
 from meshpacs.node.health.views import PeerState
-from meshpacs.problems import Health
 from meshpacs.query.query import Status
 from tests.node.whole_nodes import local_mesh, study, wait_for_state
 

@@ -5,11 +5,11 @@ import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
-from meshpacs.disk import DiskFull
-from meshpacs.errors import Unavailable
+from meshpacs.common.disk import DiskFull
+from meshpacs.common.errors import Unavailable
 from meshpacs.node.incoming import receiver as store
 from meshpacs.node.incoming.views import InstanceNotStored, NotStoredReason
-from tests.mesh.transfer.fetch_nodes import CT, STUDY, instance
+from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
 from tests.node.whole_nodes import local_mesh
 
 

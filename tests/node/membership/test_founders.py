@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from meshpacs.errors import LocalFault, Unavailable
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.mesh.membership.keys import FounderKey
 from meshpacs.node.core.init_join import replace_keys
 from meshpacs.node.health.views import PeerState

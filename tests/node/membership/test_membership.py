@@ -7,10 +7,10 @@ import pytest
 import trio
 import trio.testing
 
-from meshpacs.addresses import is_loopback
-from meshpacs.errors import LocalFault
-from meshpacs.ids import Digest, short
-from meshpacs.members import Role
+from meshpacs.common.addresses import is_loopback
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Digest, short
+from meshpacs.common.members import Role
 from meshpacs.mesh.membership.founder_chains import Revoke, write_entry
 from meshpacs.mesh.membership.invite import read_invite
 from meshpacs.mesh.membership.keys import FounderKey
@@ -18,7 +18,7 @@ from meshpacs.mesh.roster_store import RosterLog
 from meshpacs.node.core.config_file import default_toml, load_config
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.membership.membership import ENGINE_S
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, wait_for_state
 
 

@@ -15,7 +15,7 @@ import trio
 import trio.testing
 from trio._core import _thread_cache
 
-from meshpacs.errors import Unavailable
+from meshpacs.common.errors import Unavailable
 from meshpacs.node.core import own_addresses as reachability
 from meshpacs.node.core.own_addresses import use_local_port
 from meshpacs.node.membership import port_mapping

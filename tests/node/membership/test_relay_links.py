@@ -7,7 +7,7 @@ import pytest
 import structlog
 import trio
 
-from meshpacs.errors import Unavailable
+from meshpacs.common.errors import Unavailable
 from meshpacs.mesh.transport.relay import Relay
 from meshpacs.node.health import status_report as status
 from meshpacs.node.health.views import PeerState

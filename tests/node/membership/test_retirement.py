@@ -5,9 +5,9 @@ import io
 import pydicom
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.member_requests import NoAnswer
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.replication.test_replicator import COPYING, instances, until
 from tests.node.whole_nodes import local_mesh, study
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 import trio
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     SERIES_INSTANCE_UID,
@@ -14,7 +15,6 @@ from meshpacs.dataset.attributes import (
     UNIQUE_KEYS,
     Level,
 )
-from meshpacs.errors import Unavailable
 from meshpacs.node.migration.listing import INSTANCES_OF_SERIES, INSTANCES_OF_STUDY
 from meshpacs.node.migration.source import Answer, Keys, Part
 from meshpacs.query.order import STUDY_DATE, STUDY_TIME

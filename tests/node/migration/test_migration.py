@@ -6,20 +6,20 @@ from functools import partial
 import pytest
 import trio
 
-from meshpacs.archive.unreleased_file import UnreleasedFile
+from meshpacs.archive.unreleased_list import UnreleasedList
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
+from meshpacs.common.problems import Health
 from meshpacs.dataset.attributes import SOP_INSTANCE_UID, Level
 from meshpacs.dicom.protocol.messages import StoreRequest
-from meshpacs.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.mesh.protocol.messages import DeclareEmergency
 from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
-from meshpacs.node.corrections.demographics import StudyPart
+from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.migration import work
 from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, LinkVisitor, OtherMember
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
-from meshpacs.problems import Health
 from meshpacs.query.parser import parse_query
 from tests.dataset.small_files import CT, EXPLICIT, dataset
 from tests.dicom.running_server import running_server
@@ -196,7 +196,7 @@ async def test_either_list_of_unreleased_studies_replaces_the_other(nord, pacs):
 
 async def test_a_damaged_list_of_unreleased_studies_releases_nothing(tmp_path):
     (tmp_path / "list").write_bytes(b"no database" * 100)
-    beside_images = UnreleasedFile(tmp_path)
+    beside_images = UnreleasedList(tmp_path)
     for _ in range(2):
         with pytest.raises(Damaged, match="Restore it"):
             UnreleasedStudies(tmp_path / "list", beside_images)
@@ -211,7 +211,7 @@ async def test_a_damaged_list_of_unreleased_studies_releases_nothing(tmp_path):
 
 
 async def test_a_start_unites_the_lists_of_unreleased_studies_only_if_one_has_changed(tmp_path):
-    home, beside_images = tmp_path / "list", UnreleasedFile(tmp_path)
+    home, beside_images = tmp_path / "list", UnreleasedList(tmp_path)
 
     async def start():
         unreleased = UnreleasedStudies(home, beside_images)
@@ -241,8 +241,8 @@ async def test_a_release_reaches_replication_after_a_crash(nord, pacs):
     sued = await nord.mesh.member("Sued", nord, **COPYING)
     pacs.add("1.1")
     await migrate(nord.service.migration)
-    book = nord.service.copies.store._con
-    await until(lambda: book.execute("SELECT wanted FROM studies").fetchall() == [(-1,)])
+    table = nord.service.copies.store._con
+    await until(lambda: table.execute("SELECT wanted FROM studies").fetchall() == [(-1,)])
     nord.service.restrictions.unreleased.release()
     await nord.stop()
     await nord.start()

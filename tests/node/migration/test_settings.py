@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.migration.settings import Settings
 
 MONDAY_NOON = time.mktime((2027, 1, 11, 12, 0, 0, 0, 0, -1))

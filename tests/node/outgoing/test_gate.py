@@ -13,23 +13,23 @@ import pydicom
 import pytest
 import trio
 
-from meshpacs.acting_user import ActingUser, act_for
 from meshpacs.archive.metadata import read_lines
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.errors import MeshError
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.scu.c_get_move import RetrieveOrder, get, move
 from meshpacs.dicom.scu.requestor import AeEndpoint
-from meshpacs.errors import MeshError
-from meshpacs.mesh.notes.study_notes import Act
+from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.protocol.messages import Chunk, WantChunks
-from meshpacs.mesh.transfer.metadata_client import request_metadata
-from meshpacs.node.corrections.demographics import typed_values
+from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.replication.disk_export import DiskExport
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.sharing.shares import NewShare
 from tests.dicom.running_server import FakeAeRegistry, running_server
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.replication.test_replicator import COPYING, kept, until
 from tests.node.whole_nodes import LocalNode, local_mesh, study
@@ -226,7 +226,7 @@ async def test_every_way_out_is_restricted_corrected_and_audited(
             assert await both.audited() == []
             await both.nord.service.restrictions.lift("7")
             store = both.sued.service.erasures._store
-            await until(lambda: all(map(store.book.notes.all, (Act.CORRECT, Act.END))))
+            await until(lambda: all(map(store.table.notes.all, (Act.CORRECT, Act.END))))
         found = await take()
         assert getattr(found, "PatientName", found) == name
         opened = [(ACCESSED, "")] if way in ("patient_export", "link_download") else []

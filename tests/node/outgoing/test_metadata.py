@@ -4,15 +4,15 @@ import json
 
 import pytest
 
-from meshpacs.errors import PeerFault, Unavailable
-from meshpacs.fetch_results import NoHolderFound
+from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.mesh.fetching import metadata_client
+from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.protocol.messages import FoundMetadata, Missing, Unsupported
-from meshpacs.mesh.transfer import metadata_client
-from meshpacs.mesh.transfer.metadata_client import request_metadata
 from meshpacs.node.health.views import PeerState
 from meshpacs.query.query import Status
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
-from tests.mesh.transfer.memory_link import pipe
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.memory_link import pipe
 from tests.node.whole_nodes import local_mesh, wait_for_state
 
 

@@ -3,7 +3,7 @@
 import trio
 
 from meshpacs.node.outgoing import metadata_preparation
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
 
 

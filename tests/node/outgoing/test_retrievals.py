@@ -5,10 +5,10 @@ import json
 import pytest
 import trio
 
-from meshpacs.acting_user import ActingUser, act_for
-from meshpacs.fetch_results import NoHolderFound
-from meshpacs.mesh.transfer.fetch_plan import FetchPlan
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.mesh.fetching.fetch_plan import FetchPlan
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
 
 
@@ -107,7 +107,7 @@ async def test_an_image_that_has_arrived_has_metadata_before_its_series_is_whole
     async def never(*_):
         await trio.sleep_forever()
 
-    monkeypatch.setattr("meshpacs.mesh.transfer.fetch.Fetch._finish", never)
+    monkeypatch.setattr("meshpacs.mesh.fetching.fetch.Fetch._finish", never)
     async with local_mesh(tmp_path) as mesh:
         nord, sued = await two_clinics(mesh, tmp_path)
         retrievals = nord.service.retrievals

@@ -3,12 +3,12 @@
 import pytest
 import trio
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, Level, first_text
-from meshpacs.errors import LocalFault
-from meshpacs.mesh.notes.study_notes import STOPPABLE_S
-from meshpacs.node.notes.store import NoteStore
+from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S
+from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.query import Query
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
 
 

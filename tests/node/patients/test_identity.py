@@ -6,15 +6,15 @@ from pathlib import Path
 import pytest
 import trio
 
+from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.limits import MAX_IDS_OF_PERSON
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import Level
-from meshpacs.errors import Damaged, LocalFault
-from meshpacs.fetch_results import NoHolderFound
-from meshpacs.limits import MAX_IDS_OF_PERSON
 from meshpacs.node.patients.identity import KNOWN_S, Patients, parse_patient_id
-from meshpacs.node.patients.links import PatientLinks
+from meshpacs.node.patients.linked_patients import PatientLinks
 from meshpacs.node.patients.person import Person, patient_in
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.patient_id import PatientId
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query
 from tests.dataset.small_files import instance, tag_of

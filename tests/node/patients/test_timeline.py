@@ -2,8 +2,8 @@
 
 import pytest
 
-from meshpacs.errors import Unavailable
-from meshpacs.node.corrections.demographics import typed_values
+from meshpacs.common.errors import Unavailable
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
 from tests.node.whole_nodes import local_mesh

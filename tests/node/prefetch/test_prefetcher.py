@@ -10,12 +10,12 @@ from xml.etree import ElementTree as ET
 import pytest
 import trio
 
+from meshpacs.common.errors import MeshError
+from meshpacs.common.limits import GIB
 from meshpacs.dataset.attributes import PATIENT_ID, Level
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.worklist_day import appointments, day_json
 from meshpacs.dicom.scp.worklist_entries import Entry, cancel_entry, save_entry
-from meshpacs.errors import MeshError
-from meshpacs.limits import GIB
 from meshpacs.mesh.transport import pacer
 from meshpacs.node.audit.xml_messages import xml_message
 from meshpacs.node.prefetch import prefetcher

@@ -4,7 +4,7 @@ import pytest
 import trio
 import trio.testing
 
-from meshpacs.fetch_results import NoHolderFound
+from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.repair import manifest_recovery
 from tests.node.whole_nodes import LocalNode, local_mesh, study, wait_for_state

@@ -11,17 +11,17 @@ from types import SimpleNamespace
 import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
-from meshpacs.errors import Unavailable
-from meshpacs.members import Member, Role
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.members import Member, Role
 from meshpacs.mesh.engine_driver import Clock
 from meshpacs.mesh.replication.presence import ALWAYS, pack_hours
 from meshpacs.node.core.member_requests import MemberRequests
 from meshpacs.node.core.study_events import StudyEvents
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.replication.study_rules import StudyRules
-from tests.mesh.replication.mesh_of_books import NOW
-from tests.mesh.transfer.fetch_nodes import STUDY, FetchNode, FetchNodes
-from tests.mesh.transfer.memory_link import pipe
+from tests.mesh.fetching.fetch_nodes import STUDY, FetchNode, FetchNodes
+from tests.mesh.fetching.memory_link import pipe
+from tests.mesh.replication.mesh_of_tables import NOW
 
 
 class CopyingNode(FetchNode):

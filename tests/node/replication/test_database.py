@@ -1,7 +1,7 @@
 """The store of copies stays fast with many studies."""
 
-from meshpacs.ids import Digest, NodeId
-from meshpacs.mesh.protocol.messages import PromisedStudy
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.replication.database import CopyStore
 
 NODE, STUDIES = NodeId(bytes(32)), 500
@@ -12,7 +12,7 @@ async def test_a_page_of_own_studies_does_not_read_all_of_them(tmp_path):
 
     def read_page(con):
         for number in range(STUDIES):
-            store.book.hold_own(PromisedStudy(f"1.{number:03}", NODE, Digest(bytes(32)), 1, 1), 0)
+            store.table.hold_own(LeasedStudy(f"1.{number:03}", NODE, Digest(bytes(32)), 1, 1), 0)
         con.set_progress_handler(lambda: steps.append(None), 1)
         return store.own_studies("1.007", 2)
 

@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import NodeId
-from meshpacs.members import Member, Role
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.members import Member, Role
 from meshpacs.node.core.home import Home
 from meshpacs.node.replication.disk_export import DiskExport
 from meshpacs.node.replication.disk_folder import KEY_FILE

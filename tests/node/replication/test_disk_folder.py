@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from meshpacs.errors import Damaged, LocalFault
-from meshpacs.ids import Digest, NodeId
-from meshpacs.instances import content_root, leaf
-from meshpacs.limits import LEAF_BYTES
+from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.instances import content_root, leaf
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.node.core.home import Home
 from meshpacs.node.replication import disk_format as disk_study

@@ -5,14 +5,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshpacs.disk import DiskFull
-from meshpacs.errors import LocalFault, MeshError, PeerFault, fault_within
-from meshpacs.ids import Digest
-from meshpacs.instances import InstanceEntry
+from meshpacs.common.disk import DiskFull
+from meshpacs.common.errors import LocalFault, MeshError, PeerFault, fault_within
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.mesh.fetching.manifest import Manifest
+from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.protocol.messages import AskSpace, OfferAnswer
-from meshpacs.mesh.transfer.manifest import Manifest
-from meshpacs.mesh.transfer.manifest_store import VerifiedManifests
 from meshpacs.node.replication import disk_export, disk_import
 from meshpacs.node.replication.disk_folder import CopyFolder
 from meshpacs.node.replication.disk_format import StudyHead, write_study

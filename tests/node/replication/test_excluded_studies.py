@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from meshpacs.node.outgoing.gate import CopyHolder, LocalUser, OtherMember
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.replication.test_replicator import copied
 
 

@@ -3,7 +3,7 @@
 import trio
 
 from meshpacs.node.replication.hourly_contacts import CONTACT_S
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.replication.copying_nodes import eventually
 
 
@@ -33,19 +33,19 @@ async def test_a_copy_that_is_lost_while_promises_are_renewed_is_reported_at_onc
     await anna.stop()
     (anna.folder / "copies.sqlite").unlink()  # so that bert names all its copies
     bert.settings.copies_space_gib = 0  # and gets no new one
-    book, lost = bert.parts.store.book, []
-    promises = book.promises
+    table, lost = bert.parts.store.table, []
+    leases = table.leases
 
     def lose(*group):
         """Lose the copy when it has just been named."""
-        named = promises(*group)
+        named = leases(*group)
         if named and not lost:
             lost.append(STUDY)
             bert.parts.store.forget_own(STUDY)
             bert.parts.contacts.renew_now(anna.node)
         return named
 
-    book.promises = lose
+    table.leases = lose
     await nodes.restart(anna)
     await eventually(lambda: lost)
     await trio.sleep(60)

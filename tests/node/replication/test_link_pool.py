@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from meshpacs.errors import Unavailable
-from meshpacs.ids import Digest, NodeId
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.ids import Digest, NodeId
 from meshpacs.mesh.protocol.messages import Leaves, WantLeaves
 from meshpacs.node.replication.link_pool import IDLE_S, CopyLinks
 

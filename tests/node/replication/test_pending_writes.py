@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.errors import Unavailable
+from meshpacs.common.errors import Unavailable
 from meshpacs.node.replication import pending_writes as pending_notes
 from meshpacs.node.replication.pending_writes import PendingNotes
 

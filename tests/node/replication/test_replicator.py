@@ -4,12 +4,12 @@ import pytest
 import trio
 
 from meshpacs.archive.contents import Contents
-from meshpacs.errors import Damaged, Unavailable
+from meshpacs.common.errors import Damaged, Unavailable
 from meshpacs.mesh.replication import (
-    coordinator_book,
-    copy_book,
-    copy_records,
-    holder_book,
+    coordinator_leases,
+    holder_leases,
+    lease_rows,
+    lease_table,
     presence,
 )
 from meshpacs.node.core.study_events import RemovedStudy
@@ -17,7 +17,7 @@ from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.query.query import Ball, Status
 from tests.dataset.small_files import stored_file
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.replication.copying_nodes import eventually
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, wait_for_state
 
@@ -144,8 +144,8 @@ async def test_a_clinic_gives_and_takes_no_copies_until_they_are_switched_on(tmp
 @pytest.fixture
 def short_days(monkeypatch):
     """Promises hold for four hours, and members are gone after three."""
-    for module in (copy_book, copy_records, coordinator_book, holder_book):
-        monkeypatch.setattr(module, "PROMISE_S", 4 * 3600)
+    for module in (lease_table, lease_rows, coordinator_leases, holder_leases):
+        monkeypatch.setattr(module, "LEASE_S", 4 * 3600)
         monkeypatch.setattr(module, "STILL_KEPT_S", 2 * 3600)
     monkeypatch.setattr(presence, "GONE_HOURS", 3)
     return {"look_s": 300, "offer_s": 300, "renew_s": 0, "prove_s": 0}
@@ -417,5 +417,5 @@ async def test_a_study_deleted_by_its_owner_is_reported_when_its_last_copy_is_lo
     await nodes.restart(bert)
     await eventually(lambda: STUDY in anna.copying.lost)
     assert [copy.confirmed_us for copy in (await anna.copying.leases(STUDY)).copies] == [0]
-    anna.parts.store.book.forget_lost(1 << 39)
+    anna.parts.store.table.forget_lost(1 << 39)
     assert (await anna.copying.overview()).lost_studies == (STUDY,)

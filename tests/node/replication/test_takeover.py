@@ -1,6 +1,6 @@
 """What was fetched from a clinic that has left the mesh gets copies, too."""
 
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.replication.copying_nodes import eventually
 
 

@@ -3,13 +3,13 @@
 import pytest
 import trio
 
-from meshpacs.errors import LocalFault
-from meshpacs.mesh.notes.study_notes import Act, unseal
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.patient_id import PatientId
+from meshpacs.mesh.signed_notes.study_notes import Act, unseal
 from meshpacs.node.audit.audit_log import patient_of
-from meshpacs.node.corrections.demographics import typed_values
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.outgoing.gate import OtherMember
 from meshpacs.node.restrictions.views import MovedStudy
-from meshpacs.patient_id import PatientId
 from tests.dataset.small_files import dataset, instance
 from tests.dataset.small_files import store as c_store
 from tests.node.backup.test_backup import lose_and_restore, save
@@ -35,7 +35,7 @@ def store(node):
 
 
 def notes(node, act):
-    return store(node).book.notes.all(act)
+    return store(node).table.notes.all(act)
 
 
 def held(node, uid=FIRST):
@@ -99,7 +99,7 @@ async def test_a_study_stays_restricted_until_all_its_restricted_ids_are_lifted(
         view = await restrictions.lift("7")
         assert (view.studies, view.still_restricted) == (1, ("7^^^NORD",))
         assert await withheld(nord) == {FIRST}
-        assert len(store(nord).book.notes.restrictions(store(nord).digest(FIRST))) == 1
+        assert len(store(nord).table.notes.restrictions(store(nord).digest(FIRST))) == 1
 
 
 async def test_a_former_id_restricts_until_the_new_one_is_lifted_also_after_a_restore(tmp_path):

@@ -3,11 +3,11 @@
 import pytest
 import trio
 
-from meshpacs.acting_user import ActingUser, act_for
 from meshpacs.archive.metadata import read_lines
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.problems import Health
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Level
-from meshpacs.errors import LocalFault, MeshError
-from meshpacs.mesh.notes.study_notes import Act
 from meshpacs.mesh.protocol.answers import Rows
 from meshpacs.mesh.protocol.codec import unpack
 from meshpacs.mesh.protocol.messages import (
@@ -20,11 +20,11 @@ from meshpacs.mesh.protocol.messages import (
     WantMetadata,
     WantRows,
 )
-from meshpacs.node.corrections.demographics import typed_values
-from meshpacs.problems import Health
+from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.query import Query
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.replication.test_replicator import COPYING, kept, until
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, uids
 
@@ -151,7 +151,7 @@ async def test_a_restriction_survives_the_restore_of_an_older_backup(tmp_path, m
         notes = nord.home.notes.read_bytes()
         await nord.start()
         await nord.service.restrictions.restrict("7")
-        await until(lambda: len(sued.service.erasures._store.book.notes.all(Act.RESTRICT)) == 2)
+        await until(lambda: len(sued.service.erasures._store.table.notes.all(Act.RESTRICT)) == 2)
         await nord.stop()
         nord.home.notes.write_bytes(notes)
         nord.home.restrictions_file.unlink()
@@ -165,7 +165,7 @@ async def test_a_restriction_survives_the_restore_of_an_older_backup(tmp_path, m
         await nord.start()
         await nord.service.restrictions.catch_up()
         assert not await nord.service.restrictions.all()
-        known = sued.service.erasures._store.book.notes
+        known = sued.service.erasures._store.table.notes
         await until(lambda: all(map(known.ends, known.all(Act.RESTRICT) + known.all(Act.PATIENT))))
 
 
@@ -264,7 +264,7 @@ async def test_a_study_that_is_restricted_no_longer_is_shared_again_after_an_eme
         assert sued.service.restrictions.borrowed()
         digest = sued.service.erasures._store.digest(STUDY)
         await nord.service.restrictions.lift("7")
-        await until(lambda: not sued.service.erasures._store.book.notes.restrictions(digest))
+        await until(lambda: not sued.service.erasures._store.table.notes.restrictions(digest))
         await sued.service.emergencies._remove_borrowed()
         assert not sued.service.restrictions.borrowed()
         (match,) = (await nord.find()).matches

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from meshpacs.archive.s3.home_files import BucketAddress, S3Files
-from meshpacs.errors import LocalFault, MeshError
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.folder import INDEX
 from meshpacs.node.backup.old_home import OldHome

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
-from meshpacs.mesh.transfer import bulk_server
+from meshpacs.mesh.fetching import bulk_server
 from meshpacs.node.service import NodeService
 from meshpacs.query.merge import QueryResult
 from meshpacs.query.query import Query

@@ -7,14 +7,14 @@ from datetime import date
 
 import pytest
 
-from meshpacs.node.corrections.demographics import typed_values
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.search.study_search import find_text, search_all_clinics, search_own_archive
 from meshpacs.query.order import COLUMNS, position_of
 from meshpacs.query.query import Order, Status
 from meshpacs.query.typed_search import read_search
 from tests.dataset import small_files
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, uids, wait_for_state
 
 SEARCH = read_search("Anna Muster", (), date(2026, 12, 23))

@@ -5,7 +5,7 @@ import pytest
 from meshpacs.archive.text import index
 from meshpacs.dataset.attributes import Level
 from meshpacs.node.core.routes import Body
-from meshpacs.node.corrections.demographics import typed_values
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.search.routes import ROUTES
 from meshpacs.node.search.text_indexing import TextIndexing
 from meshpacs.query.query import Query, Status

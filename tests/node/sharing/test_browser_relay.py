@@ -2,8 +2,8 @@
 
 import pytest
 
-from meshpacs.addresses import IceServer
-from meshpacs.errors import Unavailable
+from meshpacs.common.addresses import IceServer
+from meshpacs.common.errors import Unavailable
 from tests.node.whole_nodes import local_mesh
 
 BROWSER, ICE = "192.0.2.7", (IceServer("turn:turn.example.org"),)

@@ -4,10 +4,10 @@ import zlib
 
 import msgpack
 
-from meshpacs.ids import short
+from meshpacs.common.ids import short
+from meshpacs.mesh.fetching.manifest import read_body, read_signed
 from meshpacs.mesh.membership.keys import read_chain
-from meshpacs.mesh.transfer.manifest import read_body, read_signed
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.corrections.test_study_corrections import send
 from tests.node.whole_nodes import local_mesh, study
 

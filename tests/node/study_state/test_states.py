@@ -2,12 +2,12 @@
 
 import pytest
 
+from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.fetch_results import StudyLost
 from meshpacs.dataset.attributes import PATIENT_ID, Level, first_text
-from meshpacs.errors import Damaged, LocalFault
-from meshpacs.fetch_results import StudyLost
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.query.query import Query
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.backup.test_backup import lose_and_restore, replace_archive_disk, save
 from tests.node.replication.test_replicator import COPYING, damage, kept, until
 from tests.node.whole_nodes import local_mesh

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.query.query import Status
 from meshpacs_sim.churn.models import OnOff

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.graphs import snap
 
 DIRECTED = b"""# Directed graph (each unordered pair of nodes is saved once): some.txt

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from benchmarks import simulator_baselines
-from meshpacs.ids import SECOND
+from meshpacs.common.ids import SECOND
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs.query.query import Ball, Everyone
 from meshpacs_sim.graphs import graph as exact

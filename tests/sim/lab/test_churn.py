@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import Run, Scenario, run
 from meshpacs_sim.lab.run_inputs import RunInputs
 

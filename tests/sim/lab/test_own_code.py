@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import Scenario, Sweep, run, runner, sweep, sweeps
 
 TINY = Scenario.of(

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from scipy import stats
 
-from meshpacs.ids import SECOND
+from meshpacs.common.ids import SECOND
 from meshpacs_sim.lab import Scenario, run
 from meshpacs_sim.lab.run_inputs import RunInputs
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import Run, Scenario, load, run, runner, sweep
 from meshpacs_sim.lab.run_folders import write_files
 from meshpacs_sim.lab.scenario import differences

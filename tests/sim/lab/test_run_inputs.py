@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import run
 from meshpacs_sim.lab.description import described
 from meshpacs_sim.lab.grid import Grid, SweepTable

@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.mesh.protocol.admission_control import BURST
 from meshpacs_sim.graphs import graph
 from meshpacs_sim.lab import Content, Measure, Mesh, Run, Scenario, load, run, runner

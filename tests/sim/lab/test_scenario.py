@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import run
 from meshpacs_sim.lab.description import page, tables
 from meshpacs_sim.lab.run_inputs import RunInputs

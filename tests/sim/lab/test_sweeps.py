@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import Content, Measure, Mesh, Scenario, sweep, sweeps
 from meshpacs_sim.lab.grid import Grid, SweepTable
 from meshpacs_sim.lab.run_inputs import RunInputs

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND
 from meshpacs_sim.churn.schedule import schedule
 from meshpacs_sim.lab import Scenario, run
 from meshpacs_sim.lab.grid import Grid, SweepTable

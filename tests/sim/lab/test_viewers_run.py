@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND
 from meshpacs_sim.lab import Run, Scenario, run, runner
 from meshpacs_sim.reports.report import html_of
 from meshpacs_sim.reports.result_groups import ResultFolder

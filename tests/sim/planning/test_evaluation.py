@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs_sim.cli import main
-from meshpacs_sim.output import table_plots
+from meshpacs_sim.figures import table_plots
 from meshpacs_sim.planning import report, tables
 from meshpacs_sim.planning.bandwidth_use import bandwidth_uses, copies_from, warnings_of
 from meshpacs_sim.planning.evaluation import Evaluation, evaluate

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli.scenario import shipped_files
 from meshpacs_sim.lab import toml_tables
 from meshpacs_sim.planning.plan import Plan

@@ -5,7 +5,7 @@ from statistics import mean
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.churn.models import DAY, HOUR, MINUTE
 from meshpacs_sim.lab import Scenario, run
 from meshpacs_sim.workload import models

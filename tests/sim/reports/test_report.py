@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab.run_folders import write_files
 from meshpacs_sim.lab.scenario import Mesh
 from meshpacs_sim.reports.report import html_of, report

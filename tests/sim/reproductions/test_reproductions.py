@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli import main
 from meshpacs_sim.graphs.random_graphs import regular
 from meshpacs_sim.reproductions import (

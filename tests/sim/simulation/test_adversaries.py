@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import pytest
 
-from meshpacs.ids import MILLISECOND, SECOND
+from meshpacs.common.ids import MILLISECOND, SECOND
 from meshpacs.mesh.protocol.messages import Closed, Got, Part
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.query.query import Ball, Everyone, Scope

@@ -7,8 +7,8 @@ from itertools import pairwise
 import pytest
 
 import meshpacs_sim.__main__ as command
-from meshpacs.ids import MILLISECOND, SECOND, Micros
-from meshpacs.limits import MAX_OUTBOX_BYTES, MAX_OUTBOX_MESSAGES, RESERVED_OUTBOX_MESSAGES
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros
+from meshpacs.common.limits import MAX_OUTBOX_BYTES, MAX_OUTBOX_MESSAGES, RESERVED_OUTBOX_MESSAGES
 from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import Got, Message, Part, Ping
 from meshpacs.mesh.protocol.prng import draw

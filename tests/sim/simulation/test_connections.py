@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.ids import SECOND
+from meshpacs.common.ids import SECOND
 from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import Ping
 from meshpacs.mesh.protocol.settings import Settings

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from meshpacs.ids import MILLISECOND, SECOND, Micros
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.mesh.protocol.messages import Part
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.query.query import Ball, CompletenessReport, Status

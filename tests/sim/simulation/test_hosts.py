@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.members import Member, Role
+from meshpacs.common.members import Member, Role
 from meshpacs.query.query import Query
 from meshpacs_sim.simulation.fake_archive import (
     FAMILIES,

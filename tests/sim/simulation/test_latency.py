@@ -7,8 +7,8 @@ from statistics import NormalDist, mean, median
 
 import pytest
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import MILLISECOND
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import MILLISECOND
 from meshpacs_sim.graphs import topologies
 from meshpacs_sim.simulation import distributions
 from meshpacs_sim.simulation.latency import (

@@ -5,9 +5,9 @@ from itertools import pairwise
 
 import pytest
 
-from meshpacs.ids import MILLISECOND, SECOND, NodeId
-from meshpacs.limits import MAX_OUTBOX_MESSAGES, RESERVED_OUTBOX_MESSAGES
-from meshpacs.members import Role
+from meshpacs.common.ids import MILLISECOND, SECOND, NodeId
+from meshpacs.common.limits import MAX_OUTBOX_MESSAGES, RESERVED_OUTBOX_MESSAGES
+from meshpacs.common.members import Role
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.messages import Hello, Part, Ping, Pong
 from meshpacs_sim.graphs import topologies

@@ -6,7 +6,7 @@ from collections import Counter
 import numpy as np
 import pytest
 
-from meshpacs.ids import SECOND
+from meshpacs.common.ids import SECOND
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.query.query import Ball as BallScope
 from meshpacs.query.query import Everyone as EveryoneScope

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.graphs import topologies
 from meshpacs_sim.lab import Run, Scenario, run
 from meshpacs_sim.lab.description import described

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from meshpacs.ids import MILLISECOND, SECOND
+from meshpacs.common.ids import MILLISECOND, SECOND
 from meshpacs_sim.simulation.latency import Constant
 from meshpacs_sim.strategies import shared_study
 from meshpacs_sim.strategies.shared_study import (

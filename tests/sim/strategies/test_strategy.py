@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
+from meshpacs.common.ids import Digest, NodeId, QueryId
 from meshpacs.dataset.attributes import Level
-from meshpacs.ids import Digest, NodeId, QueryId
 from meshpacs.mesh.protocol.answers import OVERHEAD, SIZES, AskBody
 from meshpacs.mesh.protocol.codec import encode, pack
 from meshpacs.mesh.protocol.messages import Ask, Cancel, Closed, Got, Part

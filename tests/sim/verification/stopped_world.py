@@ -2,7 +2,7 @@
 
 from typing import TypeVar
 
-from meshpacs.ids import SECOND
+from meshpacs.common.ids import SECOND
 from meshpacs.mesh.protocol.messages import Ask
 from meshpacs.query.query import Ball
 from meshpacs_sim.graphs import topologies

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from meshpacs.ids import SECOND, QueryId
+from meshpacs.common.ids import SECOND, QueryId
 from meshpacs.mesh.protocol.answers import AskBody
 from meshpacs.mesh.protocol.codec import pack, unpack
 from meshpacs.mesh.protocol.messages import Ask, Part, Recall

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from meshpacs.mesh.replication import copy_records, placement
-from meshpacs.mesh.replication.copy_book import CopyBook
-from meshpacs.mesh.replication.offer_book import OfferBook
+from meshpacs.mesh.replication import lease_rows, placement
+from meshpacs.mesh.replication.lease_table import LeaseTable
+from meshpacs.mesh.replication.offer_table import OfferTable
 from meshpacs_sim import __main__ as command
 from meshpacs_sim.verification.copy_histories import FAULTS, run_copy_history
 from meshpacs_sim.verification.copy_rules import BrokenRule
@@ -33,8 +33,8 @@ def test_the_command_runs_histories(capsys):
 
 
 BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
-    "a copy is removed before its promise has ended": (
-        CopyBook,
+    "a copy is removed before its lease has ended": (
+        LeaseTable,
         "stop_renewing",
         "SET leaving = 1",
         "SET leaving = 1, until_s = 0",
@@ -42,8 +42,8 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         ("full",),
         0,
     ),
-    "a copy is promised before it is complete": (
-        OfferBook,
+    "a copy is leased before it is complete": (
+        OfferTable,
         "copy_failed",
         "wait_s = ",
         "self.copy_made(failed, failed.study, now_s)\n    wait_s = ",
@@ -51,8 +51,8 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         ("delete", "partition"),
         0,
     ),
-    "the decider agrees to every removal": (
-        CopyBook,
+    "the coordinator agrees to every removal": (
+        LeaseTable,
         "release",
         "if self._leased_others(number, holder, now_s) >= self.least:",
         "if True:",
@@ -60,8 +60,8 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         ("full", "partition"),
         0,
     ),
-    "the decider wants one copy too few": (
-        CopyBook,
+    "the coordinator wants one copy too few": (
+        LeaseTable,
         "release",
         ">= self.least",
         ">= self.least - 1",
@@ -70,7 +70,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         0,
     ),
     "copies of an older state allow removals": (
-        CopyBook,
+        LeaseTable,
         "_leased_others",
         "copies.root = studies.root AND ",
         "",
@@ -79,7 +79,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         7,
     ),
     "copies without proof allow removals": (
-        CopyBook,
+        LeaseTable,
         "_leased_others",
         " AND NOT leaving AND NOT failed",
         " AND NOT leaving",
@@ -88,7 +88,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         8,
     ),
     "nobody notices a lost copy": (
-        CopyBook,
+        LeaseTable,
         "differences",
         "if own[group] != digests[group]",
         "if False",
@@ -97,7 +97,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         1,
     ),
     "copies at members that are gone count": (
-        CopyBook,
+        LeaseTable,
         "_update",
         "in allowed)\n            for copy in present",
         "in allowed)\n            for copy in copies",
@@ -107,7 +107,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
     ),
     "nobody decides if the origin is gone": (
         placement,
-        "decider",
+        "coordinator_of",
         "if origin not in gone or not present:",
         "if True:",
         "EveryStudyHasCopies",
@@ -115,7 +115,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         5,
     ),
     "an older state is reported as held": (
-        OfferBook,
+        OfferTable,
         "answer_offers",
         "copy == (study.root, 0)",
         "copy is not None",
@@ -124,7 +124,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         0,
     ),
     "holders do not learn of each other": (
-        CopyBook,
+        LeaseTable,
         "set_holders",
         "if holders:",
         "if False:",
@@ -133,7 +133,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         0,
     ),
     "lost studies are offered forever": (
-        CopyBook,
+        LeaseTable,
         "forget_lost",
         "+holder != ? AND leaving",
         "+holder != ? AND leaving = 2",
@@ -150,7 +150,7 @@ faults and the seed of the history."""
 def test_each_planted_bug_breaks_its_rule(bug, monkeypatch):
     owner, name, old, new, rule, faults, seed = BUGS[bug]
     changed = edited(getattr(owner, name), old, new)
-    monkeypatch.setattr(copy_records if owner is placement else owner, name, changed)
+    monkeypatch.setattr(lease_rows if owner is placement else owner, name, changed)
     with pytest.raises(BrokenRule) as caught:
         run_copy_history(seed, only=faults)
     assert caught.value.rule == rule, str(caught.value)

@@ -40,8 +40,8 @@ def test_copies_that_nobody_has_promised_are_not_enough(world):
     world.least = 2
     origin, holder = world.hosts[:2]
     study = leased_study(UID, origin.node, 1)
-    origin.book.hold_own(study, world.now_s)
-    holder.book.hold_copy(study, [origin.node], world.now_s)
+    origin.table.hold_own(study, world.now_s)
+    holder.table.hold_copy(study, [origin.node], world.now_s)
     with pytest.raises(BrokenRule, match="LeasesAreRenewed"):
         check_liveness(world)
 

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from meshpacs.mesh.notes import erasure_steps
-from meshpacs.mesh.notes.study_notes import StudyNotes
+from meshpacs.mesh.signed_notes import erasure_steps
+from meshpacs.mesh.signed_notes.study_notes import StudyNotes
 from meshpacs_sim.verification import erasure_hosts
 from meshpacs_sim.verification.copy_histories import run_copy_history
 from meshpacs_sim.verification.copy_rules import BrokenRule
@@ -33,7 +33,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, str, int]] = {
     "hidden copies are deleted at once": (
         erasure_steps,
         "hidden_step",
-        "now_s >= delete_s(book, erasures, now_s)",
+        "now_s >= delete_s(table, erasures, now_s)",
         "True",
         "ErasuresCanBeStopped",
         "crash",

@@ -12,8 +12,8 @@ from typing import cast
 
 import pytest
 
-from meshpacs.ids import MILLISECOND, SECOND, MeshId, NodeId
-from meshpacs.members import Member
+from meshpacs.common.ids import MILLISECOND, SECOND, MeshId, NodeId
+from meshpacs.common.members import Member
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.membership.keys import Identity, Keys
 from meshpacs.mesh.membership.roster import Roster

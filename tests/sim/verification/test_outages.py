@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from meshpacs.ids import SECOND
+from meshpacs.common.ids import SECOND
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs_sim import __main__ as command
 from meshpacs_sim.graphs.graph import graph

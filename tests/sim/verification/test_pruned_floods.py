@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.ids import SECOND
+from meshpacs.common.ids import SECOND
 from meshpacs.mesh.protocol.pruning import FULL_EVERY
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs_sim.graphs import topologies

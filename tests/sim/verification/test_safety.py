@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from meshpacs.ids import SECOND, QueryId
+from meshpacs.common.ids import SECOND, QueryId
 from meshpacs.mesh.protocol.deduplication import ReplayFilter, SeenQueries
 from meshpacs.mesh.protocol.effects import DeliverFinal, DeliverRows, Effect, Send, SendDirect
 from meshpacs.mesh.protocol.flood import Flood

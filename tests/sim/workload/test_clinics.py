@@ -10,8 +10,8 @@ from statistics import mean, median
 
 import pytest
 
-from meshpacs.errors import LocalFault
-from meshpacs.ids import SECOND
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND
 from meshpacs_sim.graphs import topologies
 from meshpacs_sim.simulation import distributions, faults
 from meshpacs_sim.simulation.fake_archive import PATIENT_ID, GrowingArchive, by_name, every_study

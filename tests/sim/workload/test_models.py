@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import Scenario, run
 from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.workload import models

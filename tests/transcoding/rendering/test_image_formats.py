@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from meshpacs.common.errors import Refused
 from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE, JPEGS, WAVELETS
-from meshpacs.errors import Refused
 from meshpacs.transcoding.frames import FrameIndex
 from meshpacs.transcoding.jobs import LENGTH, Region, Rendering, Window
 from meshpacs.transcoding.transfer_syntax import can_render, check_size, inflate

@@ -9,12 +9,12 @@ import trio
 from pydicom import Dataset, dcmread
 from pydicom.data import get_testdata_file
 
+from meshpacs.common.ids import NodeId
 from meshpacs.dataset.attributes import Level
-from meshpacs.ids import NodeId
 from meshpacs.query.query import MemberAnswer, Query, Status
 from meshpacs.web.dicomweb.app import dicomweb_app
 from meshpacs.web.tokens import TokenRole
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.sample_views import FOUND
 from tests.node.whole_nodes import local_mesh

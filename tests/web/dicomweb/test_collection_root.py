@@ -1,11 +1,11 @@
 """DICOMweb below `/collections/NAME` serves that collection, and nothing else."""
 
+from meshpacs.common.patient_id import PatientId
 from meshpacs.node.outgoing.gate import CollectionReader
-from meshpacs.node.reviews.reviews import Subject
-from meshpacs.patient_id import PatientId
+from meshpacs.node.research.reviews.reviews import Subject
 from meshpacs.web.users import UserRole
-from tests.node.collections.lab import ct, research, store, until
-from tests.node.datasets.laboratory import released, segmentation, stow
+from tests.node.research.collections.lab import ct, research, store, until
+from tests.node.research.datasets.laboratory import released, segmentation, stow
 from tests.web.page.browser import Browser
 
 ROOT, ORIGINAL = "/collections/lungs", "1.2.826.0.1.1"

@@ -8,8 +8,8 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
-from meshpacs.errors import LocalFault, PeerFault
 from meshpacs.node.incoming.receiver import InstanceReceiver, open_temporary_archive
 from meshpacs.node.migration.settings import Settings
 from meshpacs.node.migration.source import Part

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from tests.interop.orthanc_or_skip import orthanc_or_skip
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import local_mesh, uids
 from tests.web.dicomweb.web_client import web_client
 

@@ -4,7 +4,7 @@ import pytest
 import requests
 from dicomweb_client.api import DICOMwebClient
 
-from meshpacs.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId
 from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh
 from tests.web.dicomweb.web_client import WebClient, web_client

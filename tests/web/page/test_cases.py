@@ -4,8 +4,8 @@ import html
 import re
 
 from meshpacs.web.users import UserRole
-from tests.node.collections.lab import store, until
-from tests.node.teaching.community import ROOT, chest, community, striped
+from tests.node.research.collections.lab import store, until
+from tests.node.research.teaching.community import ROOT, chest, community, striped
 from tests.web.page.browser import Browser
 
 

@@ -2,10 +2,10 @@
 
 import re
 
-from meshpacs.node.datasets import series as gallery
+from meshpacs.node.research.datasets import series as gallery
 from meshpacs.web.users import UserRole
-from tests.node.collections.lab import TERMS, research
-from tests.node.datasets.laboratory import released, segmentation, stow
+from tests.node.research.collections.lab import TERMS, research
+from tests.node.research.datasets.laboratory import released, segmentation, stow
 from tests.web.page.browser import Browser
 from tests.web.page.test_text_stays_text import HTML, Forms
 

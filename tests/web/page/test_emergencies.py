@@ -3,7 +3,7 @@
 import re
 
 from meshpacs.web.users import UserRole
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from meshpacs.mesh.transfer.fetch import Fetch
+from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.web.users import UserRole
 from tests.node.attachments.test_attachments import PDF
 from tests.node.whole_nodes import local_mesh, uids

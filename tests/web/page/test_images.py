@@ -7,7 +7,7 @@ import pytest
 import trio
 from pydicom.data import get_testdata_file
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.query.merge import Match
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.sample_views import FOUND, NORD, RECORD, STUDY, SUED

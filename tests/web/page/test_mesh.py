@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.node.monitoring.views import HopView, QueryPathView
+from meshpacs.node.health.history_views import HopView, QueryPathView
 from meshpacs.query.query import Status
 from meshpacs.web.page.mesh_drawing import MOST_DRAWN, Clinic, draw
 from meshpacs.web.page.texts import languages, texts_in

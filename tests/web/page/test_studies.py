@@ -5,8 +5,8 @@ import zipfile
 
 import pytest
 
-from meshpacs.limits import MAX_HEADER_BYTES
-from tests.mesh.transfer.fetch_nodes import instance
+from meshpacs.common.limits import MAX_HEADER_BYTES
+from tests.mesh.fetching.fetch_nodes import instance
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(300)]
 

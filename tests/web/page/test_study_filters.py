@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from meshpacs.cli.commands.user import user
-from meshpacs.disk import write_secret
+from meshpacs.common.disk import write_secret
 from meshpacs.web.users import UserRole, add_user
 from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh

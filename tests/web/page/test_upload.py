@@ -8,7 +8,7 @@ import pytest
 
 from meshpacs.node.patients.identity import parse_patient_id
 from meshpacs.web.users import UserRole
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 

@@ -5,12 +5,12 @@ import re
 
 import pytest
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID, Level
-from meshpacs.errors import LocalFault
 from meshpacs.query.query import Query
 from meshpacs.web.sharing.admin_routes import ShareBody, ShareRequests
 from meshpacs.web.sharing.shares import Shares
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh
 

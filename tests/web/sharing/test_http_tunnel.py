@@ -9,7 +9,7 @@ from starlette.applications import Starlette
 from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
-from meshpacs.errors import PeerFault, Unavailable
+from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.web.sharing.http_tunnel import (
     MOST_REQUESTS,
     PIECE_BYTES,

@@ -8,10 +8,10 @@ import msgpack
 import pytest
 
 import meshpacs
-from meshpacs.ids import Digest, MeshId
-from meshpacs.instances import InstanceEntry
+from meshpacs.common.ids import Digest, MeshId
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.mesh.fetching.manifest import MANIFEST_CONTEXT, draft, write_body
 from meshpacs.mesh.membership.keys import Identity
-from meshpacs.mesh.transfer.manifest import MANIFEST_CONTEXT, draft, write_body
 
 pytestmark = [pytest.mark.slow, pytest.mark.live]
 

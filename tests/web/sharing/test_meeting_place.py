@@ -7,7 +7,7 @@ import pytest
 import trio
 from starlette.applications import Starlette
 
-from meshpacs.errors import Unavailable
+from meshpacs.common.errors import Unavailable
 from meshpacs.web.page.view_base import PageWriter
 from meshpacs.web.sharing.meeting_place import MAX_MESSAGE_BYTES, MeetingPlace
 from tests.node.whole_nodes import local_mesh

@@ -9,7 +9,7 @@ import pydicom
 import pytest
 from pydicom.data import get_testdata_file
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.web.sharing.presentation_states import Annotation, as_file, presentation_states
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")

@@ -4,8 +4,8 @@ import hmac
 
 import pytest
 
-from meshpacs.errors import PeerFault
-from meshpacs.ids import NodeId
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import NodeId
 from meshpacs.web.sharing.sealed_channel import (
     VIEWER,
     LinkSecret,

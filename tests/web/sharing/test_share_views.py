@@ -8,7 +8,7 @@ import pytest
 from meshpacs.web.app import web_app
 from meshpacs.web.sharing.app import Sharing
 from meshpacs.web.users import UserRole
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 

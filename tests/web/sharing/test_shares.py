@@ -2,8 +2,8 @@
 
 import pytest
 
-from meshpacs.errors import Damaged, LocalFault
-from meshpacs.ids import SECOND, NodeId
+from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.web.sharing.sealed_channel import share_id
 from meshpacs.web.sharing.shares import NewShare, Shares, ShareState
 from tests.web.sharing.handshake import secret_of

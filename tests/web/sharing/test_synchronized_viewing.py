@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from meshpacs.errors import PeerFault
+from meshpacs.common.errors import PeerFault
 from meshpacs.web.sharing.http_tunnel import unpack
 from meshpacs.web.sharing.shared_study import Viewing
 from meshpacs.web.sharing.shares import Share

@@ -11,8 +11,8 @@ import pytest
 import trio
 import trio.testing
 
-from meshpacs.disk import disk_fault
-from meshpacs.limits import LEAF_BYTES
+from meshpacs.common.disk import disk_fault
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.node.audit.messages import Event
 from meshpacs.web.sharing import viewers
 from meshpacs.web.sharing.http_tunnel import pack_event

@@ -6,7 +6,7 @@ from typing import Any
 
 import trio
 
-from meshpacs.errors import Unavailable
+from meshpacs.common.errors import Unavailable
 from meshpacs.web.sharing.http_tunnel import Kind, pack, unpack
 from tests.web.sharing.handshake import ViewerHandshake, secret_of
 

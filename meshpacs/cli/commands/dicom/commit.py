@@ -94,7 +94,7 @@ def _reference(file: Path) -> tuple[str, str]:
     import pydicom
     from pydicom.errors import InvalidDicomError
 
-    from meshpacs.errors import LocalFault
+    from meshpacs.common.errors import LocalFault
 
     tags = ["SOPClassUID", "SOPInstanceUID"]
     try:

@@ -164,10 +164,10 @@ def move(
     """
     import trio
 
+    from meshpacs.common.errors import LocalFault
     from meshpacs.dicom.protocol.statuses import MOVE_DESTINATION_UNKNOWN, SUCCESS
     from meshpacs.dicom.scu.c_get_move import RetrieveResult
     from meshpacs.dicom.scu.c_get_move import move as c_move
-    from meshpacs.errors import LocalFault
 
     remote = find_remote_ae(ae, called, calling, home, use_tls=use_tls)
     order = _order(keys, level)
@@ -207,10 +207,10 @@ def _order(words: tuple[str, ...], level: str | None) -> "RetrieveOrder":
     Raises:
         LocalFault: a key cannot be used here, or one is missing.
     """
+    from meshpacs.common.errors import LocalFault
     from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, LEVELS, UNIQUE_KEYS, Level
     from meshpacs.dataset.dicom_json import keyword_of
     from meshpacs.dicom.scu.c_get_move import RetrieveOrder
-    from meshpacs.errors import LocalFault
     from meshpacs.query.parser import parse_keys
 
     pairs = [word if "=" in word else f"StudyInstanceUID={word}" for word in words]

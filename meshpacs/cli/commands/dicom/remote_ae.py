@@ -50,11 +50,11 @@ def find_remote_ae(
         LocalFault: the AE is not listed, its title is missing, or TLS is wanted and this node
             has no key.
     """
-    from meshpacs.addresses import parse_address
+    from meshpacs.common.addresses import parse_address
+    from meshpacs.common.errors import LocalFault
     from meshpacs.dicom.ae_registry import read_ae_registry
     from meshpacs.dicom.scu.requestor import AeEndpoint
     from meshpacs.dicom.tls_key_store import missing_key_error, read_credentials
-    from meshpacs.errors import LocalFault
 
     click.get_current_context().with_resource(errors_only())
     title, prefer = ae, ""
@@ -99,8 +99,8 @@ def find_remote_ae(
 
 def check_title(title: str) -> None:
     """Raise LocalFault if a text cannot be an AE title."""
-    from meshpacs.addresses import AE_TITLE_RULE, is_ae_title
-    from meshpacs.errors import LocalFault
+    from meshpacs.common.addresses import AE_TITLE_RULE, is_ae_title
+    from meshpacs.common.errors import LocalFault
 
     if not is_ae_title(title):
         raise LocalFault(f"{title!r} is not an AE title.", AE_TITLE_RULE)

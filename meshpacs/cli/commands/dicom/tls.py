@@ -69,10 +69,10 @@ def issue(name: str, folder: Path, hosts: tuple[str, ...], *, as_json: bool, hom
     NAME is its AE title. Copy the three files in FOLDER to the AE: NAME.key,
     NAME.pem and authority.pem. The node keeps no copy of the key, and trusts the certificate.
     """
+    from meshpacs.common.disk import write_durably, write_secret
+    from meshpacs.common.errors import LocalFault
     from meshpacs.dicom import tls_key_store
     from meshpacs.dicom.x509_certificates import make_certificate, read_certificates
-    from meshpacs.disk import write_durably, write_secret
-    from meshpacs.errors import LocalFault
 
     home.require_node()
     _check_name(name)
@@ -120,8 +120,8 @@ def trust(name: str, file: Path, *, as_json: bool, home: Home) -> None:
     FILE can also be the certificate of an authority that signs for several AEs; choose any
     other name for it. A certificate that was trusted as NAME before is replaced.
     """
+    from meshpacs.common.errors import LocalFault
     from meshpacs.dicom.x509_certificates import read_certificates, select_trusted
-    from meshpacs.errors import LocalFault
 
     home.require_node()
     _check_name(name)
@@ -140,9 +140,9 @@ def trust(name: str, file: Path, *, as_json: bool, home: Home) -> None:
 @home_option
 def remove(name: str, *, as_json: bool, home: Home) -> None:
     """Stop trusting the certificate of NAME. Open connections are not closed."""
+    from meshpacs.common.disk import sync_folder
+    from meshpacs.common.errors import LocalFault
     from meshpacs.dicom import tls_key_store
-    from meshpacs.disk import sync_folder
-    from meshpacs.errors import LocalFault
 
     home.require_node()
     trusted = tls_key_store.read_trusted(home)
@@ -166,7 +166,7 @@ def list_(*, as_json: bool, home: Home) -> None:
 
 
 def _check_name(name: str) -> None:
-    from meshpacs.errors import LocalFault
+    from meshpacs.common.errors import LocalFault
 
     if not 1 <= len(name) <= 64 or not name.isprintable() or name != name.strip():
         raise LocalFault(f"{name!r} cannot be used as a name.", "Use its AE title, such as CT1.")
@@ -174,9 +174,9 @@ def _check_name(name: str) -> None:
 
 def _write_trusted(home: Home, name: str, certificates: Iterable["Certificate"]) -> None:
     """Save certificates alone: a private key in the same file is not copied."""
+    from meshpacs.common.disk import make_folder, write_durably
     from meshpacs.dicom.tls_key_store import trusted_file
     from meshpacs.dicom.x509_certificates import as_pem
-    from meshpacs.disk import make_folder, write_durably
 
     make_folder(home.dicom_tls)
     make_folder(home.dicom_tls / "trusted")

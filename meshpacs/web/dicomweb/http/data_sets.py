@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import msgspec
 from starlette.requests import Request
 
-from meshpacs.limits import LEAF_BYTES
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.web.dicomweb.http.media_types import accepted_media
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from meshpacs.web.dicomweb.http.native_model import dicom_xml, xml_pieces

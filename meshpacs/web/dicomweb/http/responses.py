@@ -6,9 +6,9 @@ from urllib.parse import quote
 from starlette.requests import Request
 from starlette.responses import JSONResponse
 
-from meshpacs.fetch_results import NoHolderFound
-from meshpacs.ids import NodeId
-from meshpacs.instances import InstanceEntry
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.query.query import CompletenessReport, Status
 from meshpacs.web.error_responses import error_json
 from meshpacs.web.proxy import PUBLIC_URL

@@ -7,11 +7,11 @@ others when somebody asks for further pages.
 
 from dataclasses import replace
 
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.ids import SECOND
+from meshpacs.common.limits import MAX_WEB_MATCHES, MAX_WEB_OFFSET
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dicom.scp.c_find import FIND_WAIT_S, NEARLINE, ONLINE, own_archive_failed, with_issuer
-from meshpacs.errors import Unavailable
-from meshpacs.ids import SECOND
-from meshpacs.limits import MAX_WEB_MATCHES, MAX_WEB_OFFSET
 from meshpacs.node.patients.person import Person
 from meshpacs.query.matching import universal
 from meshpacs.web.dicomweb.qido.page_cache import SearchAnswer, pack_match, unpack_match

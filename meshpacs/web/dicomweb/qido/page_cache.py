@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 import trio
 
+from meshpacs.common.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCH_BYTES, MAX_KEPT_SEARCHES
 from meshpacs.dataset.attributes import Record
-from meshpacs.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCH_BYTES, MAX_KEPT_SEARCHES
 
 MATCHES_PER_BLOCK = 100
 """Matches that are compressed together. Reading one page decompresses at most one block more."""

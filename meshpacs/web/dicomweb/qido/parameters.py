@@ -5,6 +5,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from urllib.parse import quote
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_WEB_MATCHES, MAX_WEB_OFFSET
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     SERIES_INSTANCE_UID,
@@ -20,8 +22,6 @@ from meshpacs.dataset.attributes import (
     levels_to,
 )
 from meshpacs.dataset.dicom_json import JsonAttribute, dicom_json
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_WEB_MATCHES, MAX_WEB_OFFSET
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import Predicate
 from meshpacs.query.merge import QueryResult

@@ -9,8 +9,8 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
+from meshpacs.common.errors import only_fault
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
-from meshpacs.errors import only_fault
 from meshpacs.web.admin_json import cancel_on_disconnect
 from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http.data_sets import (

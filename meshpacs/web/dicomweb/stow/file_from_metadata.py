@@ -11,6 +11,8 @@ from functools import partial
 from itertools import accumulate
 from typing import Any
 
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import KIB, MAX_ATTACHMENT_BYTES, MIB
 from meshpacs.dataset.encoding import (
     ITEM,
     LONG_VRS,
@@ -21,10 +23,8 @@ from meshpacs.dataset.encoding import (
 )
 from meshpacs.dataset.part10 import check_uid, make_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, SYNTAX_KEYWORDS, UNCOMPRESSED_SYNTAXES, VIDEOS
-from meshpacs.errors import Reason, Refused
 from meshpacs.json_xml.json_reader import BulkElement, read_json
 from meshpacs.json_xml.keywords import attributes, tag_of
-from meshpacs.limits import KIB, MAX_ATTACHMENT_BYTES, MIB
 from meshpacs.transcoding.jobs import PHOTO_SIZE
 from meshpacs.web.dicomweb.stow.pictures import (
     SIGNATURES,

@@ -12,12 +12,12 @@ from urllib.parse import urljoin
 import msgspec
 import trio
 
+from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused
+from meshpacs.common.limits import MAX_STORED_METADATA_BYTES, MAX_STORED_PARTS, MIB
 from meshpacs.dicom.protocol.statuses import STORE_CANNOT_UNDERSTAND, STORE_STATUSES
 from meshpacs.dicom.scp.accepted_association import refusal_comment
-from meshpacs.errors import LocalFault, MeshError, Reason, Refused
 from meshpacs.json_xml.bounds import check_json
 from meshpacs.json_xml.xml_reader import read_xml
-from meshpacs.limits import MAX_STORED_METADATA_BYTES, MAX_STORED_PARTS, MIB
 from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.transcoding.jobs import Photo
 from meshpacs.web.dicomweb.http.multipart import Event, PartBegins, PartData, PartEnds

@@ -8,10 +8,10 @@ import struct
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MIB
 from meshpacs.dataset.byte_stream import Read
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS
-from meshpacs.errors import Reason, Refused
-from meshpacs.limits import MIB
 from meshpacs.transcoding.transfer_syntax import CODING_STYLE, NEAR_LOSSLESS, is_lossy, segment
 
 HEADER_BYTES = MIB

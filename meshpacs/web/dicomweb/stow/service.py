@@ -8,12 +8,12 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import Message
 
+from meshpacs.common.errors import LocalFault, Refused
+from meshpacs.common.limits import MAX_STORED_PARTS
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dicom.association_driver import SILENCE_S
 from meshpacs.dicom.protocol.statuses import STORE_CANNOT_UNDERSTAND, STORE_STATUSES
 from meshpacs.dicom.scp.accepted_association import refusal_comment
-from meshpacs.errors import LocalFault, Refused
-from meshpacs.limits import MAX_STORED_PARTS
 from meshpacs.node.incoming.receiver import DISCARD_S, InstanceReceiver
 from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.web.callers import CALLER, Caller

@@ -5,11 +5,11 @@ import re
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.uids import UNCOMPRESSED_SYNTAXES, VIDEOS, syntax_keyword
-from meshpacs.errors import LocalFault
-from meshpacs.instances import InstanceEntry
 from meshpacs.node.outgoing.frames import InstanceFrames
-from meshpacs.node.outgoing.retrieve import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.web.dicomweb.http.media_types import accepted_media
 from meshpacs.web.dicomweb.http.responses import not_acceptable
 from meshpacs.web.dicomweb.served import Served

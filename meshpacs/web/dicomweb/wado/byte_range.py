@@ -9,12 +9,12 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp
 
+from meshpacs.common.errors import LocalFault, Reason, Refused
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.dataset.byte_stream import InflatedWindow, Read
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
-from meshpacs.errors import LocalFault, Reason, Refused
-from meshpacs.instances import InstanceEntry
 from meshpacs.json_xml.json_writer import find_bulk_value
-from meshpacs.limits import LEAF_BYTES
 from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.transcoding.element_writer import in_byte_order
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter

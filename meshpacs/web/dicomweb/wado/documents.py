@@ -9,9 +9,9 @@ import trio
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.uids import ENCAPSULATED_PDF
-from meshpacs.errors import LocalFault
-from meshpacs.instances import InstanceEntry
 from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.web.dicomweb.http.media_types import accepted_media
 from meshpacs.web.dicomweb.http.responses import not_acceptable

@@ -7,6 +7,9 @@ from functools import partial
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import LEAF_BYTES, MAX_FRAMES_PER_REQUEST
 from meshpacs.dataset.uids import (
     EXPLICIT_LITTLE,
     SYNTAX_KEYWORDS,
@@ -14,11 +17,8 @@ from meshpacs.dataset.uids import (
     VIDEOS,
     syntax_keyword,
 )
-from meshpacs.errors import LocalFault
-from meshpacs.instances import InstanceEntry
-from meshpacs.limits import LEAF_BYTES, MAX_FRAMES_PER_REQUEST
 from meshpacs.node.outgoing.frames import InstanceFrames
-from meshpacs.node.outgoing.retrieve import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.web.content_encoding import compressed_on_request
 from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter

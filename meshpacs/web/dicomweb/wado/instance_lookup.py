@@ -8,10 +8,10 @@ import trio
 from starlette.requests import Request
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from meshpacs.errors import LocalFault, MeshError, Unavailable, only_fault
-from meshpacs.fetch_results import NoHolderFound
-from meshpacs.instances import InstanceEntry
-from meshpacs.node.outgoing.retrieve import RetrievedInstances
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable, only_fault
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.query.delivery import is_uid
 from meshpacs.web.admin_json import cancel_on_disconnect
 from meshpacs.web.callers import CALLER

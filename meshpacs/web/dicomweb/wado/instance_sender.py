@@ -7,12 +7,12 @@ import structlog
 import trio
 from starlette.requests import Request
 
+from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.dataset.part10 import make_file_meta
-from meshpacs.errors import MeshError, Unavailable
-from meshpacs.instances import InstanceEntry
-from meshpacs.limits import LEAF_BYTES
 from meshpacs.node.outgoing.data_set import Piece, piece_size
-from meshpacs.node.outgoing.retrieve import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from meshpacs.web.dicomweb.http.responses import instance_path, root_address, warning_header
 from meshpacs.web.dicomweb.operations import DICOM

@@ -7,12 +7,12 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, syntax_keyword
 from meshpacs.dicom.scu.c_store import syntaxes_for
-from meshpacs.errors import LocalFault
-from meshpacs.instances import InstanceEntry
-from meshpacs.limits import MAX_CONVERTED_BYTES
-from meshpacs.node.outgoing.retrieve import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
 from meshpacs.web.dicomweb.http.responses import missing_members, not_acceptable

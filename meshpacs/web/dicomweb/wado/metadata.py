@@ -7,8 +7,8 @@ import trio
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
-from meshpacs.errors import Unavailable
-from meshpacs.limits import LEAF_BYTES
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.web.dicomweb.http.data_sets import ACCEPT_A_MODEL, DataSetWriter, data_set_writer
 from meshpacs.web.dicomweb.http.responses import (
     missing_members,

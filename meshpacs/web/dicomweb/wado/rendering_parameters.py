@@ -4,8 +4,8 @@ import re
 from collections.abc import Mapping
 from typing import get_args
 
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_PICTURE_PIXELS
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_PICTURE_PIXELS
 from meshpacs.transcoding.jobs import DEFAULT_QUALITY, Region, Rendering, Window, WindowFunction
 from meshpacs.web.dicomweb.operations import Parameter
 

@@ -9,8 +9,8 @@ from urllib.parse import urlencode
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_PICTURE_PIXELS
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_PICTURE_PIXELS
 from meshpacs.web.dicomweb.operations import DICOM, Parameter
 from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.instances import retrieve_instances

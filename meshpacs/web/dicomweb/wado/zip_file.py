@@ -5,10 +5,10 @@ from datetime import UTC, datetime
 import trio
 from starlette.types import ASGIApp
 
+from meshpacs.common.instances import InstanceEntry, exported_name
 from meshpacs.dataset.part10 import make_file_meta
-from meshpacs.instances import InstanceEntry, exported_name
 from meshpacs.node.export.packing import zip_stream
-from meshpacs.node.outgoing.retrieve import RetrievedInstances
+from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances
 
 ZIP = "application/zip"

@@ -11,7 +11,7 @@ import pytest
 from meshpacs.dicom.ae_registry import SERVICES, RemoteAe, read_ae_registry
 from testbed.nodes import free_ports
 from tests.cli.installed_program import ANYWHERE, meshpacs, up
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.web.asgi_client import no_such_host
 
 

@@ -23,7 +23,7 @@ from testbed.nodes import free_ports, wait_listening
 from tests.cli.installed_program import ANYWHERE, meshpacs, up
 from tests.dicom.running_server import running_server
 from tests.dicom.scp.test_c_get_move import KnownAes
-from tests.mesh.transfer.fetch_nodes import instance
+from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.fake_node_service import FakeNodeService
 
 REAL = Path(pydicom.__file__).parent / "data" / "test_files"

@@ -2,7 +2,7 @@
 
 import json
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.query.delivery import SubOperationCounts
 from tests.cli.served_node import served
 from tests.node.fake_node_service import FakeNodeService

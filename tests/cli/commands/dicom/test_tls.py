@@ -14,7 +14,7 @@ from meshpacs.dicom.x509_certificates import as_pem, read_certificates
 from testbed.nodes import free_ports, wait_listening
 from tests.cli.installed_program import ANYWHERE, Live, meshpacs, up
 from tests.dicom.running_server import tool
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 
 TLS = ("--dicom-tls-port", "0")
 

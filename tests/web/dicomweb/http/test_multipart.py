@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.web.dicomweb.http.multipart import (
     MAX_HEADERS_BYTES,
     MultipartReader,

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from meshpacs.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCHES
+from meshpacs.common.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCHES
 from meshpacs.web.dicomweb.qido import page_cache as kept_searches
 from meshpacs.web.dicomweb.qido.page_cache import (
     KeptSearches,

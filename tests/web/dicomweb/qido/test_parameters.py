@@ -2,9 +2,9 @@
 
 import pytest
 
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_WEB_MATCHES
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
-from meshpacs.errors import LocalFault
-from meshpacs.limits import MAX_WEB_MATCHES
 from meshpacs.query.matching import matches
 from meshpacs.web.dicomweb.qido.parameters import order_key, read_search, write_match
 

@@ -7,7 +7,7 @@ from pydicom import dcmread
 from pydicom.data import get_testdata_file
 from pydicom.encaps import generate_frames
 
-from meshpacs.limits import MAX_STORED_METADATA_BYTES
+from meshpacs.common.limits import MAX_STORED_METADATA_BYTES
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from tests.node.whole_nodes import local_mesh
 from tests.web.dicomweb.web_client import web_client

@@ -10,7 +10,7 @@ from pydicom import dcmread, uid
 from pydicom.data import get_testdata_file
 from pydicom.encaps import generate_frames
 
-from meshpacs.errors import Refused
+from meshpacs.common.errors import Refused
 from meshpacs.json_xml.keywords import attributes
 from meshpacs.transcoding.transfer_syntax import can_render
 from meshpacs.web.dicomweb.stow.file_from_metadata import BulkPart, make_file

@@ -7,12 +7,12 @@ import trio
 from pydicom import Dataset, dcmread
 from starlette.requests import Request
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.web.dicomweb.http.multipart import MultipartReader, MultipartWriter
 from meshpacs.web.dicomweb.stow import service as stow_rs
 from meshpacs.web.dicomweb.stow.service import _read_body
 from meshpacs.web.tokens import TokenRole
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh, uids
 from tests.web.dicomweb.web_client import web_client
 

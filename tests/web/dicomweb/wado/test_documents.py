@@ -6,7 +6,7 @@ import pytest
 from pydicom import dcmread
 
 from meshpacs.web.dicomweb.wado.documents import DOCUMENT_TYPES
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.web.dicomweb.wado.test_rendered import address, file, needs_pixel, parts, saved, served
 
 URI = f"/wado?requestType=WADO&studyUID={STUDY}&seriesUID={STUDY}.1&objectUID={STUDY}.1.1"

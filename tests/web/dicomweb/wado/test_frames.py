@@ -8,12 +8,12 @@ from pydicom import dcmread
 from pydicom.data import get_testdata_file
 from pydicom.encaps import encapsulate, generate_frames
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, SYNTAX_KEYWORDS
-from meshpacs.errors import LocalFault
 from meshpacs.transcoding.transfer_syntax import installed
 from meshpacs.web.dicomweb.http.media_types import parse_accept
 from meshpacs.web.dicomweb.wado.frames import FrameFormat, choose_format, read_frame_list
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
 from tests.web.dicomweb.web_client import web_client
 

@@ -6,15 +6,15 @@ import pydicom
 import pytest
 import requests
 
+from meshpacs.common.errors import Damaged
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, IMPLICIT_LITTLE
-from meshpacs.errors import Damaged
-from meshpacs.fetch_results import NoHolderFound
-from meshpacs.ids import Digest
-from meshpacs.instances import InstanceEntry
 from meshpacs.web.dicomweb.http.media_types import parse_accept
 from meshpacs.web.dicomweb.wado.instances import accepted_syntaxes
 from tests.dataset.small_files import dataset, store
-from tests.mesh.transfer.fetch_nodes import CT, STUDY, instance
+from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.sample_views import REPORT
 from tests.node.whole_nodes import local_mesh

@@ -9,7 +9,7 @@ from pydicom import Dataset, dcmread
 from pydicom.data import get_testdata_file
 
 from meshpacs.json_xml import json_writer
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
 from tests.web.dicomweb.wado.test_rendered import address, file, served
 from tests.web.dicomweb.web_client import web_client

@@ -9,12 +9,12 @@ import pytest
 from pydicom.data import get_testdata_file
 from pydicom.encaps import encapsulate
 
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.uids import ENCAPSULATED_PDF, EXPLICIT_LITTLE
-from meshpacs.ids import Digest
-from meshpacs.instances import InstanceEntry
 from meshpacs.transcoding.transfer_syntax import can_render
 from meshpacs.web.dicomweb.wado.rendered import representative
-from tests.mesh.transfer.fetch_nodes import CT, STUDY, instance
+from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.whole_nodes import local_mesh
 from tests.web.dicomweb.web_client import web_client

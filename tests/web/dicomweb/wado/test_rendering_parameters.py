@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.errors import LocalFault
+from meshpacs.common.errors import LocalFault
 from meshpacs.transcoding.jobs import Region, Rendering, Window
 from meshpacs.web.dicomweb.wado.rendering_parameters import read_rendering
 

@@ -6,7 +6,7 @@ import zipfile
 import pytest
 import requests
 
-from tests.mesh.transfer.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.whole_nodes import local_mesh
 from tests.web.dicomweb.wado.test_instances import COMPRESSED, PLAIN, data_set

@@ -1,0 +1,313 @@
+"""Imports files into the archive.
+
+An import reads some files at a time in a few threads, because it mostly waits for the disk. Each
+thread stores a group of files with one commit. Every file has an outcome. An import can be stopped
+between two files, and importing the same files again changes nothing.
+"""
+
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import trio
+
+from meshpacs.archive.archive import Archive
+from meshpacs.archive.file_import.media_reader import Media, MediaFile, UnreadableSource
+from meshpacs.archive.file_import.views import ImportOutcome, ImportStatus, ImportSummary
+from meshpacs.archive.index.writer import StoreResult
+from meshpacs.archive.writers.instance_writer import InstanceWriter
+from meshpacs.common.disk import DiskFull
+from meshpacs.common.errors import MeshError, Reason, Refused, Unavailable
+from meshpacs.common.ids import Digest
+
+WORKERS = 4
+"""Threads of one import. On two busy cores 4 were 1.5 to 2 times as fast as 1, and 8 no faster than
+4 (measured)."""
+
+GROUP_FILES = 16
+GROUP_BYTES = 4 * 1024 * 1024
+"""Files that one thread stores with one commit, and their bytes."""
+
+CLOSE_S = 3.0
+"""Seconds that the current files have to be finished when an import is stopped; the node may take 5
+to stop. Files that are not finished then are not stored."""
+
+SKIPPED = frozenset({Reason.NOT_DICOM, Reason.DICOMDIR, Reason.LEFT_OUT})
+"""Reasons for which a file is skipped and not refused: it is no instance, or none to publish."""
+
+
+@dataclass(frozen=True, slots=True)
+class Handling:
+    """How one file is imported."""
+
+    own: bool = True
+    """False for a copy of another clinic's instance."""
+    issuer: str = ""
+    """For a Patient ID without one, unless the import has one."""
+    check: Callable[[str, str, Digest], None] | None = None
+    """Gets Study and SOP Instance UID and root before the instance is stored; raises `Refused`."""
+
+
+Screen = Callable[[Path], Handling]
+"""Looks at the path of a file before it is read. Raises `Refused` to leave it out."""
+
+
+@dataclass(frozen=True, slots=True)
+class ImportedFile:
+    """The outcome of one file."""
+
+    name: str
+    """For the user who imports, not for logs; a zip file's member is `file.zip!member`."""
+    taken: ImportStatus
+    size_bytes: int = 0
+    reason: Reason | None = None
+    """Why it was refused or skipped."""
+    what: str = ""
+    mend: str = ""
+    result: StoreResult | None = None
+    """The result of storing it, unless it was refused or skipped."""
+
+
+@dataclass(slots=True)
+class ImportCounts:
+    """Files so far, by outcome."""
+
+    seen: int = 0
+    stored: int = 0
+    unchanged: int = 0
+    conflict: int = 0
+    refused: int = 0
+    skipped: int = 0
+    left_out: int = 0
+    bytes: int = 0
+    """Size of the files stored."""
+
+    def add(self, outcome: ImportedFile) -> None:
+        """Count one file."""
+        self.seen += 1
+        name = outcome.taken.value
+        setattr(self, name, getattr(self, name) + 1)
+        self.left_out += outcome.reason is Reason.LEFT_OUT
+        if outcome.taken is ImportStatus.STORED:
+            self.bytes += outcome.size_bytes
+
+
+class Import:
+    """One import of some paths. Iterate once; `close` the iterator to stop between two files."""
+
+    def __init__(
+        self,
+        archive: Archive,
+        paths: Iterable[Path],
+        *,
+        issuer: str = "",
+        screen: Screen = lambda _: Handling(),
+        workers: int = WORKERS,
+    ) -> None:
+        """The import starts when it is iterated. `issuer` is for Patient IDs without one."""
+        self._archive = archive
+        self._issuer = issuer
+        self._screen = screen
+        self._paths = [Path(path) for path in paths]
+        self._workers = workers
+        self._stopped = False
+        self.tally = ImportCounts()
+
+    def __iter__(self) -> Iterator[ImportedFile]:
+        """The outcome of each file; see `groups`."""
+        with closing(self.groups()) as groups:
+            for group in groups:
+                yield from group
+
+    def groups(self) -> Generator[Sequence[ImportedFile]]:
+        """Outcomes of the files, those together that share a commit, as soon as they are stored.
+
+        A full or failing disk refuses single files, because the next one may fit.
+
+        Raises:
+            MeshError: the archive is missing or closed, or its index damaged. Files reported
+                before are stored.
+        """
+        self._archive.check_folder()
+        pool = ThreadPoolExecutor(self._workers, thread_name_prefix="import")
+        pending: set[Future[list[ImportedFile]]] = set()
+        with Media(avoid=self._archive.folder) as media:
+            try:
+                for found in _group(media.find(self._paths)):
+                    if isinstance(found, UnreadableSource):
+                        yield self._count([refused_file(found.name, found.fault)])
+                        continue
+                    pending.add(pool.submit(self._store, found, [*map(self._handling, found)]))
+                    # Only as many as keep the threads busy, so that the import can stop soon.
+                    while len(pending) >= 2 * self._workers:
+                        done, pending = wait(pending, return_when=FIRST_COMPLETED)
+                        for future in done:
+                            yield self._count(future.result())
+                while pending:
+                    done, pending = wait(pending, return_when=FIRST_COMPLETED)
+                    for future in done:
+                        yield self._count(future.result())
+            finally:
+                self._stopped = True
+                pool.shutdown(wait=True, cancel_futures=True)
+
+    def _count(self, group: Sequence[ImportedFile]) -> Sequence[ImportedFile]:
+        for outcome in group:
+            self.tally.add(outcome)
+        return group
+
+    def _handling(self, source: MediaFile) -> Handling | Refused:
+        try:
+            return Handling() if source.zip_file else self._screen(Path(source.name))
+        except Refused as refusal:
+            return refusal
+
+    def _write(
+        self, source: MediaFile, how: Handling, writer: InstanceWriter
+    ) -> StoreResult | None:
+        """Write a file; returns the result if the archive has it already."""
+        chunks = source.chunks()
+        if issuer := self._issuer or how.issuer:
+            chunks = self._archive.with_issuer(chunks, issuer)
+        for chunk in chunks:
+            writer.write(chunk)
+        unchanged = writer.finish()
+        if unchanged is None and how.check is not None and writer.written is not None:
+            header = writer.written.header
+            how.check(header.study_uid, header.sop_uid, writer.written.content.root)
+        return unchanged
+
+    def _store(
+        self, group: Sequence[MediaFile], handlings: Sequence[Handling | Refused]
+    ) -> list[ImportedFile]:
+        """Store a group of files with one commit; fewer if the import is stopped meanwhile."""
+        outcomes: list[ImportedFile | None] = []
+        """None for a file that waits for the commit."""
+        finished: list[InstanceWriter] = []
+        with ExitStack() as writers:
+            for source, how in zip(group, handlings, strict=True):
+                if self._stopped:
+                    break
+                if isinstance(how, Refused):
+                    outcomes.append(_outcome(source, how))
+                    continue
+                try:
+                    writer = self._archive.write_instance(
+                        own=how.own, came_from="import", is_new=how.own
+                    )
+                    unchanged = self._write(source, how, writers.enter_context(writer))
+                except (Refused, Unavailable) as fault:
+                    # Not the fault itself: its traceback keeps what was read last in memory.
+                    outcomes.append(_outcome(source, fault))
+                    continue
+                outcomes.append(None if unchanged is None else _outcome(source, unchanged))
+                if unchanged is None:
+                    finished.append(writer)
+            results = iter(self._archive.commit_together(finished))
+            return [
+                _outcome(source, next(results)) if outcome is None else outcome
+                for source, outcome in zip(group, outcomes, strict=False)
+            ]
+
+
+def _group(
+    found: Iterable[MediaFile | UnreadableSource],
+) -> Iterator[Sequence[MediaFile] | UnreadableSource]:
+    """Group files for one commit. A group has files of one zip file only, so that few are open."""
+    group: list[MediaFile] = []
+    size = 0
+    for one in found:
+        if isinstance(one, UnreadableSource):
+            yield one
+            continue
+        full = len(group) >= GROUP_FILES or size + one.size_bytes > GROUP_BYTES
+        if group and (full or one.zip_file != group[-1].zip_file):
+            yield group
+            group, size = [], 0
+        group.append(one)
+        size += one.size_bytes
+    if group:
+        yield group
+
+
+def _outcome(source: MediaFile, result: StoreResult | MeshError) -> ImportedFile:
+    name, size = source.name, source.size_bytes
+    match result:
+        case StoreResult():
+            return ImportedFile(name, ImportStatus(result.outcome.value), size, result=result)
+        case Refused():
+            return refused_file(name, result, size)
+        case _:
+            reason = Reason.NO_ROOM if isinstance(result, DiskFull) else Reason.DISK
+            return ImportedFile(name, ImportStatus.REFUSED, size, reason, result.what, result.mend)
+
+
+def refused_file(name: str, fault: Refused, size: int = 0) -> ImportedFile:
+    """The outcome of a file that is no instance, or was refused."""
+    status = ImportStatus.SKIPPED if fault.reason in SKIPPED else ImportStatus.REFUSED
+    return ImportedFile(name, status, size, fault.reason, fault.what, fault.mend)
+
+
+def outcome_of(imported: ImportedFile) -> ImportOutcome:
+    """One file's outcome for the admin API and commands."""
+    reason = f"{imported.what} {imported.mend}".strip()
+    return ImportOutcome(imported.name, imported.taken, reason, imported.size_bytes)
+
+
+def summary_of(counts: ImportCounts, *, finished: bool) -> ImportSummary:
+    """The counts for the admin API and commands."""
+    return ImportSummary(
+        seen=counts.seen,
+        stored=counts.stored,
+        unchanged=counts.unchanged,
+        conflicts=counts.conflict,
+        refused=counts.refused,
+        skipped=counts.skipped,
+        bytes=counts.bytes,
+        finished=finished,
+        left_out=counts.left_out,
+    )
+
+
+class RunningImport:
+    """An import that runs in worker threads, group by group, for a trio task."""
+
+    def __init__(self, source: Import, restricted: Callable[[], int | None] = lambda: None) -> None:
+        """The import starts when it is iterated. `restricted` is for the summary."""
+        self._source = source
+        self._restricted = restricted
+        self._groups: Generator[Sequence[ImportedFile]] | None = None
+        self._finished = False
+
+    @property
+    def summary(self) -> ImportSummary:
+        """Counts of the files so far, by outcome."""
+        summary = summary_of(self._source.tally, finished=self._finished)
+        return replace(summary, restricted=self._restricted())
+
+    def __aiter__(self) -> AsyncIterator[Sequence[ImportOutcome]]:
+        """The outcome of each file, in groups; see `Import.groups`."""
+        return self
+
+    async def __anext__(self) -> Sequence[ImportOutcome]:
+        """The next group.
+
+        Raises:
+            MeshError: the index is damaged, or the archive closed. Files reported before are
+                stored.
+        """
+        if self._groups is None:
+            self._groups = self._source.groups()
+        group = await trio.to_thread.run_sync(next, self._groups, None)
+        if group is None:
+            self._finished = True
+            raise StopAsyncIteration
+        return [outcome_of(imported) for imported in group]
+
+    async def aclose(self) -> None:
+        """Stop between two files, after the current ones are finished."""
+        if self._groups is not None:
+            with trio.move_on_after(CLOSE_S, shield=True):
+                await trio.to_thread.run_sync(self._groups.close, abandon_on_cancel=True)

@@ -1,0 +1,98 @@
+"""Recognizes the files of another node's home or backup, which an import must not take for new."""
+
+import os
+from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import Path
+
+from meshpacs.archive.files.blob_store import BlobName
+from meshpacs.archive.files.image_folders import BESIDE_BLOBS, HOME_FILE
+from meshpacs.common.errors import LocalFault
+
+BACKUP_RECORD = "backup.json"
+
+TEMPORARY = ".coming-"
+"""The prefix of a temporary archive's folder. Its instances are new ones."""
+
+
+@dataclass(frozen=True, slots=True)
+class ArchiveFile:
+    """A file that a node has stored."""
+
+    name: BlobName | None
+    home: Path | None = None
+    """The home or backup folder; None if the file was copied out of it."""
+    kind: str = "blobs"
+    """Its folder in the archive, such as `fetched` or `hidden`; `removed` in a backup."""
+
+
+def is_home(folder: Path) -> bool:
+    """Whether a folder is a node's home, or a backup."""
+    try:
+        return any((folder / marker).is_file() for marker in ("mesh.json", BACKUP_RECORD))
+    except OSError:
+        return False
+
+
+class ArchiveFiles:
+    """Recognizes such files during one import."""
+
+    def __init__(self, own_home: Path) -> None:
+        """Files of `own_home` count as copied out of it."""
+        self._own_home = own_home.resolve()
+        self._find_home = lru_cache(maxsize=1024)(self._home_of)
+
+    def recognize(self, path: Path) -> ArchiveFile | None:
+        """What a file is to the node that has stored it; None if no node has."""
+        name = BlobName.parse(path.name, fetched=False)
+        if (found := self._find_home(path.parent)) is not None:
+            home, kind = found
+            return ArchiveFile(name, None if (home / HOME_FILE).exists() else home, kind)
+        if name is None or any(part.startswith(TEMPORARY) for part in path.parts):
+            return None
+        return ArchiveFile(name)
+
+    def check_is_new(self, path: Path, fix: str) -> None:
+        """Check that a file is not in another node's archive, where its decisions are not at hand.
+
+        Raises:
+            LocalFault: it is.
+        """
+        if (found := self._find_home(path.parent)) is not None:
+            raise LocalFault(
+                f"{found[0]} is the home or backup of a node. Its images must be imported with "
+                "its erasures, restrictions and corrections.",
+                fix,
+            )
+
+    def has_other_home(self, path: Path) -> bool:
+        """Whether a path is another home or a backup, or in the archive of one."""
+        if is_home(path):
+            return path.resolve() != self._own_home
+        return self._find_home(path / "blobs") is not None
+
+    def _home_of(self, folder: Path) -> tuple[Path, str] | None:
+        """The other home or backup in whose archive a folder is, and the kind of the folder."""
+        for path in (folder.absolute(), folder.resolve()):
+            for home in path.parents:
+                top, *below = path.relative_to(home).parts
+                if top in ("blobs", *BESIDE_BLOBS) and (named := self._named_home(home)):
+                    return named, _kind([top, *below])
+                if top in ("archive", "removed") and is_home(home):
+                    if home.resolve() == self._own_home:
+                        return None
+                    return home.resolve(), _kind(below) if top == "archive" and below else top
+        return None
+
+    def _named_home(self, folder: Path) -> Path | None:
+        """The home of a folder that `archive.images` has named; the folder if that is gone."""
+        try:
+            home = Path(os.fsdecode((folder / HOME_FILE).read_bytes())).resolve()
+        except (OSError, ValueError):
+            return None
+        return home if is_home(home) and home != self._own_home else folder.resolve()
+
+
+def _kind(parts: list[str]) -> str:
+    """The kind of a path in an archive. A `blobs/` on a disk of its own has the other folders."""
+    return next((part for part in parts[:2] if part in BESIDE_BLOBS), parts[0])

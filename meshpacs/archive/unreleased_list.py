@@ -1,0 +1,66 @@
+"""`UnreleasedList`: lists beside the images which of their studies are not released.
+
+The images may outlive the home, and be newer than its backup. The file may be on a share, so it is
+no database: each line is a Study Instance UID as a JSON string.
+"""
+
+import hashlib
+import json
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from meshpacs.common.disk import (
+    disk_faults,
+    open_private,
+    sync_file,
+    sync_folder,
+    write_all,
+    write_durably,
+)
+
+UNRELEASED_FILE = "unreleased.txt"
+
+ABSENT = FileNotFoundError, NotADirectoryError
+
+
+class UnreleasedList:
+    """For one thread at a time. A change is durable when its method returns."""
+
+    def __init__(self, blobs: Path, check_folder: Callable[[], None] = lambda: None) -> None:
+        """`check_folder` raises an error if nothing may be written there."""
+        self.path = blobs / UNRELEASED_FILE
+        self._check_folder = check_folder
+
+    def __iter__(self) -> Iterator[str]:
+        with disk_faults(self.path), suppress(*ABSENT), self.path.open("rb") as file:
+            for line in file:
+                with suppress(ValueError):  # a crash has cut it off, before any image was stored
+                    if line.startswith(b'"'):
+                        yield json.loads(line)
+
+    def digest(self) -> bytes:
+        """Of the file's bytes; empty if there is no file."""
+        with disk_faults(self.path), suppress(*ABSENT), self.path.open("rb") as file:
+            return hashlib.file_digest(file, "sha256").digest()
+        return b""
+
+    def add(self, study_uid: str) -> None:
+        self._check_folder()
+        with disk_faults(self.path), open_private(self.path, "ab") as file:
+            write_all(file, _line(study_uid))
+            sync_file(file.fileno())
+            sync_folder(self.path.parent)
+
+    def replace(self, study_uids: Iterable[str]) -> None:
+        self._check_folder()
+        lines = bytearray()
+        for uid in study_uids:
+            lines += _line(uid)
+        with disk_faults(self.path):
+            write_durably(self.path, bytes(lines))
+
+
+def _line(study_uid: str) -> bytes:
+    """It begins with the line break, because the line before may be unfinished."""
+    return b"\n" + json.dumps(study_uid).encode()

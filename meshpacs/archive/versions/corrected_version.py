@@ -1,0 +1,174 @@
+"""Corrects the patient demographics of a study with values that a user has typed.
+
+The result are the same rules as those of a study that was sent again (stored_corrections.py).
+"""
+
+import sqlite3
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from functools import cache
+
+from meshpacs.archive.context import Storage
+from meshpacs.archive.index.database import IndexTransaction
+from meshpacs.archive.index.instance_header import Header
+from meshpacs.archive.index.stored_corrections import (
+    IDENTITY,
+    MOST_RULES,
+    SCOPES,
+    Correction,
+    Rule,
+    find_rule,
+    in_order,
+    stored_correction,
+)
+from meshpacs.archive.index.writer import now_us
+from meshpacs.archive.versions.active_version import Difference
+from meshpacs.archive.versions.comparison import common_source
+from meshpacs.archive.versions.conflicts import store_correction
+from meshpacs.archive.versions.reindexing import read_headers, reindex_study
+from meshpacs.common.errors import LocalFault
+from meshpacs.dataset.attributes import Record
+from meshpacs.transcoding.corrections import merged, text_values
+
+
+@dataclass(frozen=True, slots=True)
+class PatientCorrection:
+    """A correction of the patient of a study."""
+
+    study_uid: str
+    values: Mapping[int, str] | None
+    """The new values by tag; None withdraws all corrections."""
+    selects: Callable[[Record], bool]
+    """Whether an image, as it is shown at present, is corrected."""
+    came_from: str
+    """The correcting member's id in hexadecimal digits."""
+    scope: int = 0
+    """The place in `SCOPES`: which images that arrive later are corrected, too."""
+
+
+@dataclass(frozen=True, slots=True)
+class CorrectedImages:
+    """How a correction changes a study."""
+
+    images: int
+    """The number of images that change."""
+    differences: tuple[Difference, ...]
+    """`used` is the value after the correction, `other` the one before."""
+
+
+def preview_correction(storage: Storage, wanted: PatientCorrection) -> CorrectedImages:
+    """Say what a correction changes.
+
+    Raises:
+        LocalFault: the images say too many different things of their patient.
+    """
+    headers = read_headers(storage, wanted.study_uid)
+    with storage.index.reading() as con:
+        return _changes(con, wanted, headers, "")[1]
+
+
+def correct_patient(storage: Storage, wanted: PatientCorrection) -> CorrectedImages:
+    """Correct a study; returns what has changed.
+
+    Raises:
+        LocalFault: the images say too many different things of their patient.
+        MeshError: the disk is full or failing. Nothing was changed.
+    """
+    source = common_source(storage, wanted.study_uid)
+
+    def change(tx: IndexTransaction, headers: Mapping[int, Header]) -> CorrectedImages:
+        correction, changes = _changes(tx.con, wanted, headers, source)
+        if changes.images and correction:
+            store_correction(tx, wanted.study_uid, correction, wanted.came_from)
+        elif changes.images:  # `use_versions` can use it again
+            tx.con.execute(
+                "UPDATE corrections SET applies = 0, at_us = ?, published = 0 WHERE study_uid = ?",
+                (now_us(), wanted.study_uid),
+            )
+        return changes
+
+    return reindex_study(storage, wanted.study_uid, change)
+
+
+def _changes(
+    con: sqlite3.Connection, wanted: PatientCorrection, headers: Mapping[int, Header], source: str
+) -> tuple[Correction, CorrectedImages]:
+    """The study's correction afterwards, and what changes."""
+    before = stored_correction(con, wanted.study_uid)
+    files = [header.record for header in headers.values()]
+    selected = [record for record in files if wanted.selects(_shown(record, before))]
+    others = [record for record in files if not wanted.selects(_shown(record, before))]
+    if wanted.values is None:
+        needed = {find_rule(before, record) for record in others}
+        after = tuple(r for r in before if r in needed or not any(map(r.applies_to, selected)))
+    else:
+        after = _with_values(before, wanted.values, selected, others, wanted.scope, source)
+        if all(_is_void(find_rule(after, record)) for record in files):
+            after = ()
+    found = [_differences(_shown(each, before), _shown(each, after)) for each in selected]
+    differences = dict.fromkeys(difference for each in found for difference in each)
+    return after, CorrectedImages(sum(map(bool, found)), tuple(differences))
+
+
+def _shown(record: Record, correction: Correction) -> Record:
+    """The corrected record of an image whose file has this record."""
+    rule = find_rule(correction, record)
+    return record if rule is None else {**record, **rule.values}
+
+
+def _differences(before: Record, after: Record) -> tuple[Difference, ...]:
+    return tuple(
+        Difference(tag, after.get(tag, ()), before.get(tag, ()))
+        for tag in sorted(before.keys() | after.keys())
+        if before.get(tag, ()) != after.get(tag, ())
+    )
+
+
+def _with_values(
+    before: Correction,
+    values: Mapping[int, str],
+    selected: Iterable[Record],
+    others: Iterable[Record],
+    scope: int,
+    source: str,
+) -> Correction:
+    """The correction that also gives the selected images the new values, and no others.
+
+    The newest rule counts, also in earlier releases. So a rule is narrowed to a series or an
+    instance if it would take the place of one that has to stay.
+    """
+    changed, staying = [], list(others)
+    for record in selected:
+        known, shown = find_rule(before, record), _shown(record, before)
+        if _differences(shown, {**record, **_rule(record, known, values, scope).values}):
+            changed.append((record, known))
+        elif known is not None and known.scope:
+            staying.append(record)
+    fits = cache(lambda rule: not any(find_rule((rule,), each) for each in staying))
+    rules: dict[bytes, Rule] = {}
+    for record, known in changed:
+        narrower = (_rule(record, known, values, each) for each in range(scope, len(SCOPES)))
+        rule = next(each for each in narrower if each.scope == len(SCOPES) - 1 or fits(each))
+        rules[rule.old] = rule
+    if len(rules) > MOST_RULES:
+        raise LocalFault(
+            f"The images would have to be corrected in {len(rules)} ways.",
+            f"Up to {MOST_RULES} can be corrected. Correct the study at the modality.",
+        )
+    newest = in_order(rules.values(), at_us=now_us(), source=source)
+    return (*newest, *(rule for rule in before if rule.old not in rules))[:MOST_RULES]
+
+
+def _rule(record: Record, known: Rule | None, values: Mapping[int, str], scope: int) -> Rule:
+    """The rule that adds new values to the one that applies to an image."""
+    tags = {*IDENTITY, *values, *SCOPES[scope]}
+    old = {tag: "\\".join(map(str, record.get(tag, ()))) for tag in tags}
+    return Rule(
+        merged(known.old if known else b"", text_values(old)),
+        merged(known.new if known else b"", text_values(values)),
+    )
+
+
+def _is_void(rule: Rule | None) -> bool:
+    """Whether a rule leaves images as they were received."""
+    return rule is None or merged(rule.old, rule.new) == rule.old

@@ -1,0 +1,146 @@
+"""Stores instances from a backup as they were: own or fetched, visible or inactive, and as old.
+
+An import would take them for new ones, which this clinic owns and no earlier erasure covers.
+"""
+
+import os
+from collections.abc import Collection, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from meshpacs.archive.context import Storage
+from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName
+from meshpacs.archive.index.database import IndexTransaction
+from meshpacs.archive.index.reader import find_content
+from meshpacs.archive.index.writer import StoreOutcome, add_content, add_row
+from meshpacs.archive.versions.reindexing import reindex_study
+from meshpacs.archive.writers.instance_writer import InstanceWriter
+from meshpacs.common.disk import open_private
+from meshpacs.common.errors import Refused
+from meshpacs.common.ids import Micros
+
+
+@dataclass(frozen=True, slots=True)
+class SavedInstance:
+    """An instance as the index had it."""
+
+    name: BlobName
+    sop_uid: str
+    own: bool
+    arrived_us: Micros
+    active: bool = True
+    settled: bool = False
+    """It is inactive, and that was decided."""
+    number: int = 0
+    """Its content's row. Of two versions the newer has the higher one."""
+    came_from: str = ""
+
+
+class SavedCorrection(NamedTuple):
+    """A row of the table `corrections`."""
+
+    correction: bytes
+    applies: int
+    came_from: str
+    at_us: Micros
+    published: int
+
+
+def restore_correction(storage: Storage, study_uid: str, saved: SavedCorrection) -> None:
+    """Store a study's correction, unless the archive has one."""
+    if storage.index.fetch_one("SELECT 1 FROM corrections WHERE study_uid = ?", study_uid):
+        return
+    insert = (
+        "INSERT OR IGNORE INTO corrections"
+        " (study_uid, correction, applies, came_from, at_us, published) VALUES (?, ?, ?, ?, ?, ?)"
+    )
+    reindex_study(storage, study_uid, lambda tx, _: tx.con.execute(insert, (study_uid, *saved)))
+
+
+def has_content(storage: Storage, name: BlobName) -> bool:
+    """Whether a visible or inactive instance has this content."""
+    with storage.index.reading() as con:
+        found = find_content(con, name.root, name.transfer_syntax)
+        return found is not None and bool(
+            con.execute(
+                "SELECT 1 FROM instances WHERE content = ?1"
+                " UNION ALL SELECT 1 FROM conflicts WHERE content = ?1",
+                (found.number,),
+            ).fetchone()
+        )
+
+
+def was_deleted(storage: Storage, name: BlobName) -> bool:
+    """Whether a content was removed on purpose, and not stored and lost again since."""
+    return bool(
+        storage.index.fetch_one(
+            "SELECT 1 FROM deletions WHERE root = ?1 AND transfer_syntax = ?2"
+            " AND NOT EXISTS (SELECT 1 FROM losses WHERE root = ?1)",
+            name.root,
+            name.transfer_syntax,
+        )
+    )
+
+
+def restore_instances(
+    storage: Storage, files: Mapping[SavedInstance, Path]
+) -> Collection[SavedInstance]:
+    """Store instances of one study in one transaction; returns those whose files are intact.
+
+    Raises:
+        MeshError: the archive's disk is full or failing. Nothing was stored.
+    """
+    writers: dict[SavedInstance, InstanceWriter] = {}
+    with ExitStack() as stack:
+        for saved in sorted(files, key=lambda each: each.number):
+            writer = stack.enter_context(InstanceWriter(storage, own=saved.own))
+            if _copy(files[saved], saved.name, writer):
+                writers[saved] = writer
+        if writers:
+            storage.index.write(lambda tx: _add(storage, tx, writers))
+        for writer in writers.values():
+            writer.stored = True
+    return writers.keys()
+
+
+def _copy(path: Path, name: BlobName, writer: InstanceWriter) -> bool:
+    """Write a file durably. False: it is unreadable or damaged, or was stored meanwhile."""
+    try:
+        with open_private(path, "rb") as file:
+            modified_ns = os.fstat(file.fileno()).st_mtime_ns
+            while piece := file.read(COPY_BYTES):
+                writer.write(piece)
+        unchanged = writer.finish()
+    except (OSError, Refused):  # the writer raises other errors for the archive's disk
+        writer.discard()
+        return False
+    if unchanged or writer.written is None or writer.written.content.root != name.root:
+        writer.discard()
+        return False
+    writer.make_durable()
+    # A rebuilt index takes the order of duplicate instances from these times.
+    os.utime(writer.written.file, ns=(modified_ns, modified_ns))
+    return True
+
+
+def _add(
+    storage: Storage, tx: IndexTransaction, writers: Mapping[SavedInstance, InstanceWriter]
+) -> None:
+    rows = [
+        (saved, writer.written.header, add_content(tx, storage.blobs, writer.written))
+        for saved, writer in writers.items()
+        if writer.written is not None
+    ]
+    for saved, header, content in sorted(rows, key=lambda row: not row[0].active):
+        outcome = add_row(tx, header, content, own=saved.own, came_from=saved.came_from)
+        table = "conflicts" if outcome is StoreOutcome.CONFLICT else "instances"
+        tx.con.execute(
+            f"UPDATE {table} SET arrived_us = ? WHERE sop_uid = ? AND content = ?",  # noqa: S608
+            (saved.arrived_us, header.sop_uid, content),
+        )
+        if saved.settled and outcome is StoreOutcome.CONFLICT:
+            tx.con.execute(
+                "INSERT OR IGNORE INTO settled VALUES (?, ?, 0)", (header.sop_uid, saved.name.root)
+            )

@@ -1,0 +1,129 @@
+"""Network addresses, written `host:port` with IPv6 in brackets, AE titles, and ICE servers."""
+
+import ipaddress
+import re
+from dataclasses import dataclass, field
+
+from meshpacs.common.errors import LocalFault
+
+PRIVATE_NETWORKS = tuple(
+    map(ipaddress.ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"))
+)
+
+EXAMPLE = "Write HOST:PORT, such as 192.0.2.7:7117 or [2001:db8::7]:7117."
+
+
+def parse_address(text: str, *, any_port: bool = False) -> tuple[str, int]:
+    """Split `host:port`. The host has no brackets; port 0 is allowed only with `any_port`.
+
+    Raises:
+        LocalFault: the text is not `host:port`.
+    """
+    host, colon, digits = text.rpartition(":")
+    if not colon or not digits.isascii() or not digits.isdigit():
+        raise LocalFault(f"{text!r} has no port.", EXAMPLE)
+    port = int(digits)
+    if port > 65_535 or (port == 0 and not any_port):
+        raise LocalFault(f"{text!r} has a port that is not within 1 to 65535.", EXAMPLE)
+    if host.startswith("[") and host.endswith("]"):
+        host = host[1:-1]
+        if not _is_ipv6(host):
+            raise LocalFault(f"{text!r} has no IPv6 address within its brackets.", EXAMPLE)
+    elif ":" in host:
+        raise LocalFault(f"{text!r} needs brackets around its IPv6 address.", EXAMPLE)
+    if not host or any(character.isspace() or character in "/@[]?#" for character in host):
+        raise LocalFault(f"{text!r} has no host.", EXAMPLE)
+    return plain_host(host), port
+
+
+def is_address(text: str) -> bool:
+    """Whether the text is `host:port`."""
+    try:
+        parse_address(text)
+    except LocalFault:
+        return False
+    return True
+
+
+def plain_host(host: str) -> str:
+    """The host; if it is an IPv4 address or network, without zeros before its numbers.
+
+    Some modalities show such zeros. The operating system would read 192.168.010.020 as octal
+    numbers, and connect to 192.168.8.16.
+    """
+    is_ipv4 = re.fullmatch(r"[0-9]{1,3}(?:\.[0-9]{1,3}){3}(?:/[0-9]+)?", host)
+    return re.sub(r"\b0+(?=[0-9])", "", host) if is_ipv4 else host
+
+
+def write_address(host: str, port: int) -> str:
+    """Join host and port, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this host can reach the host. Of names, only localhost counts."""
+    if host.lower() == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
+def is_private(host: str) -> bool:
+    """Whether this is an IPv4 address of a local network (RFC 1918). A name is none."""
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return any(address in network for network in PRIVATE_NETWORKS)
+
+
+def subscriber_network(host: str) -> str:
+    """The address or network that belongs to one subscriber, to count connections by.
+
+    That is an IPv4 address or an IPv6 /64 network (RFC 6177). Anything else is returned unchanged.
+    """
+    try:
+        found = ipaddress.ip_address(host.partition("%")[0])
+    except ValueError:
+        return host
+    if isinstance(found, ipaddress.IPv4Address):
+        return str(found)
+    if found.ipv4_mapped is not None:  # from a listener for both address families
+        return str(found.ipv4_mapped)
+    return str(ipaddress.ip_network((int(found), 64), strict=False))
+
+
+def is_wildcard(host: str) -> bool:
+    """Whether the host means every address of a host, so that nobody can connect to it."""
+    try:
+        return ipaddress.ip_address(host).is_unspecified
+    except ValueError:
+        return False
+
+
+def _is_ipv6(host: str) -> bool:
+    try:
+        ipaddress.IPv6Address(host)
+    except ValueError:
+        return False
+    return True
+
+
+AE_TITLE_RULE = "It has 1 to 16 characters of ASCII, no backslash and no spaces at its ends."
+
+
+def is_ae_title(text: str) -> bool:
+    """Whether the text is a valid AE title (PS3.5 6.2)."""
+    plain = text.isascii() and text.isprintable() and text == text.strip()
+    return plain and "\\" not in text and 1 <= len(text) <= 16
+
+
+@dataclass(frozen=True, slots=True)
+class IceServer:
+    """A STUN or TURN server that browser and clinic can use for a direct connection (RFC 7065)."""
+
+    url: str
+    username: str = ""
+    credential: str = field(default="", repr=False)

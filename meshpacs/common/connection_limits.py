@@ -1,0 +1,231 @@
+"""Limits the connections to a listener: those that are not identified yet, and all others.
+
+Identified means that a caller has proved who it is, such as with a token or an accepted
+association. Honest callers do that in their first packet, so they are unidentified for milliseconds
+only, however slow their line.
+
+A new connection never waits for old ones. When there are too many, the oldest one of the source
+with the most connections is closed. So whoever opens many connections from one address closes their
+own, and no unidentified connection closes an identified one.
+"""
+
+import errno
+import math
+import os
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+
+import structlog
+import trio
+
+from meshpacs.common.addresses import subscriber_network, write_address
+from meshpacs.common.limits import (
+    MAX_ADMIN_CLIENTS,
+    MAX_ASSOCIATIONS,
+    MAX_UNIDENTIFIED_ADMIN_CLIENTS,
+    MAX_UNIDENTIFIED_DICOM_CALLERS,
+    MAX_UNIDENTIFIED_OVERLOADED,
+    MAX_UNIDENTIFIED_WEB_CLIENTS,
+    MAX_WEB_CLIENTS,
+)
+
+log = structlog.get_logger()
+
+OVERLOADED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
+"""Errors of accept(2) when no further socket can be opened; the same as in trio."""
+
+PAUSE_S = 0.1
+"""Time until the next attempt after such an error; the same as in trio."""
+
+OVERLOADED_S = 60.0
+"""Time after such an error in which few unidentified connections are kept. Otherwise they would
+take each file that becomes free, and the archive could open none."""
+
+LOG_INTERVAL_S = 60.0
+"""Minimum time between two log lines about such errors."""
+
+
+@dataclass(eq=False, slots=True)
+class LimitedConnection:
+    """One connection that counts for a limit."""
+
+    source: str
+    """The address or network that it is counted for."""
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    """Cancelled to close the connection. The task that serves it must enter this scope."""
+    displaced: bool = False
+    """Whether it was closed because there were too many."""
+    group: dict["LimitedConnection", None] | None = None
+    """The connections that it is counted with, oldest first."""
+
+
+class ConnectionLimiter:
+    """Accepts connections from some listeners and limits their number."""
+
+    def __init__(self, unidentified: int, identified: int, *, reserve: bool = False) -> None:
+        """Set the maximum number of connections of both kinds.
+
+        With `reserve`, a file is kept open whose handle a caller gets when no other is left.
+        """
+        self._wants_reserve = reserve
+        self._reserve: int | None = None
+        self._max_unidentified = unidentified
+        self._max_identified = identified
+        self._unidentified: dict[LimitedConnection, None] = {}
+        self._identified: dict[LimitedConnection, None] = {}
+        self._logged_s = -LOG_INTERVAL_S
+        self._overloaded_until_s = -math.inf
+
+    async def accept(
+        self,
+        listeners: Sequence[trio.abc.Listener[trio.SocketStream]],
+        serve: Callable[[trio.SocketStream], Awaitable[None]],
+        *,
+        connections: trio.Nursery,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        """Accept until cancelled. Each connection is served, then closed, in `connections`.
+
+        `serve` must not raise.
+        """
+        try:
+            async with trio.open_nursery() as nursery:
+                for listener in listeners:
+                    nursery.start_soon(self._accept, listener, serve, connections)
+                task_status.started()
+        finally:
+            self._close_reserve()
+
+    def _open_reserve(self) -> None:
+        if self._wants_reserve and self._reserve is None:
+            with suppress(OSError):
+                self._reserve = os.open(os.devnull, os.O_RDONLY)
+
+    def _close_reserve(self) -> bool:
+        """Free the reserved handle; returns whether there was one."""
+        reserve, self._reserve = self._reserve, None
+        if reserve is not None:
+            os.close(reserve)
+        return reserve is not None
+
+    async def _accept(
+        self,
+        listener: trio.abc.Listener[trio.SocketStream],
+        serve: Callable[[trio.SocketStream], Awaitable[None]],
+        connections: trio.Nursery,
+    ) -> None:
+        async with listener:
+            self._open_reserve()
+            while True:
+                try:
+                    stream = await listener.accept()
+                except OSError as error:
+                    if error.errno not in OVERLOADED:
+                        raise
+                    # Linux reports this also if nobody waits. Nothing need be closed then.
+                    if (
+                        isinstance(listener, trio.SocketListener)
+                        and not listener.socket.is_readable()
+                    ):
+                        await trio.lowlevel.wait_readable(listener.socket)
+                        continue
+                    self._log_overload(error)
+                    if self._close_reserve():
+                        continue
+                    self._overloaded_until_s = trio.current_time() + OVERLOADED_S
+                    _close_one(self._unidentified)
+                    while len(self._unidentified) > MAX_UNIDENTIFIED_OVERLOADED:
+                        _close_one(self._unidentified)
+                    await trio.sleep(PAUSE_S)
+                else:
+                    connections.start_soon(_serve_and_close, serve, stream)
+                    self._open_reserve()
+
+    def _log_overload(self, error: OSError) -> None:
+        now = trio.current_time()
+        if now - self._logged_s >= LOG_INTERVAL_S:
+            self._logged_s = now
+            log.warning(
+                "connections_not_accepted",
+                cause=os.strerror(error.errno or 0),
+                strangers=len(self._unidentified),
+            )
+
+    @contextmanager
+    def enter(self, address: str) -> Iterator[LimitedConnection]:
+        """Count a connection from `host:port` until the context ends, first as unidentified."""
+        host = address.rpartition(":")[0].strip("[]")
+        connection = LimitedConnection(subscriber_network(host) or address)
+        limit = self._max_unidentified
+        if trio.current_time() < self._overloaded_until_s:
+            limit = min(limit, MAX_UNIDENTIFIED_OVERLOADED)
+        _add(connection, self._unidentified, limit)
+        try:
+            yield connection
+        finally:
+            _remove(connection)
+
+    def known(self, connection: LimitedConnection) -> None:
+        """Count a connection as identified from now on."""
+        _remove(connection)
+        _add(connection, self._identified, self._max_identified)
+
+
+def _add(connection: LimitedConnection, group: dict[LimitedConnection, None], limit: int) -> None:
+    if len(group) >= limit:
+        _close_one(group)
+    group[connection] = None
+    connection.group = group
+
+
+def _remove(connection: LimitedConnection) -> None:
+    if connection.group is not None:
+        connection.group.pop(connection, None)
+        connection.group = None
+
+
+def _close_one(group: dict[LimitedConnection, None]) -> None:
+    """Close the oldest connection of the source with the most connections."""
+    sources = Counter(connection.source for connection in group)
+    most = max(sources.values(), default=0)
+    for connection in group:
+        if sources[connection.source] == most:
+            _remove(connection)
+            connection.displaced = True
+            connection.scope.cancel()
+            return
+
+
+async def _serve_and_close(
+    serve: Callable[[trio.SocketStream], Awaitable[None]], stream: trio.SocketStream
+) -> None:
+    try:
+        await serve(stream)
+    finally:
+        await trio.aclose_forcefully(stream)
+
+
+def peer_address(stream: trio.SocketStream) -> str:
+    """`host:port` of the other side, or `unknown` if it has disconnected already."""
+    try:
+        name = stream.socket.getpeername()
+    except OSError:
+        return "unknown"
+    return write_address(name[0], name[1])
+
+
+def admin_connection_limiter() -> ConnectionLimiter:
+    """The limits of the admin API, which must be able to say that the handles are used up."""
+    return ConnectionLimiter(MAX_UNIDENTIFIED_ADMIN_CLIENTS, MAX_ADMIN_CLIENTS, reserve=True)
+
+
+def web_connection_limiter() -> ConnectionLimiter:
+    """The limits of DICOMweb."""
+    return ConnectionLimiter(MAX_UNIDENTIFIED_WEB_CLIENTS, MAX_WEB_CLIENTS)
+
+
+def dicom_connection_limiter() -> ConnectionLimiter:
+    """The limits of the DICOM listeners, with and without TLS together."""
+    return ConnectionLimiter(MAX_UNIDENTIFIED_DICOM_CALLERS, MAX_ASSOCIATIONS)

@@ -1,0 +1,123 @@
+"""Members of a mesh, and what their roles allow (docs/protocol.md 1.3)."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import lru_cache
+
+from meshpacs.common.ids import Digest, NodeId
+
+
+class Role(StrEnum):
+    """The role of a member. The receiver of a message enforces it."""
+
+    MEMBER = "member"
+    """Queries, answers, stores and forwards."""
+    CUSTODIAN = "custodian"
+    """Forwards queries. Reserved for storing encrypted copies."""
+    RELAY = "relay"
+    """Only forwards queries."""
+    RESEARCHER = "researcher"
+    """Neither queries nor forwards. Counts cohorts, and gets pseudonymised collections."""
+    OBSERVER = "observer"
+    """Neither queries nor forwards. Monitors the mesh."""
+
+
+FORWARDING_ROLES = frozenset({Role.MEMBER, Role.CUSTODIAN, Role.RELAY})
+ANSWERING_ROLES = frozenset({Role.MEMBER})
+QUERYING_ROLES = frozenset({Role.MEMBER})
+
+CURRENT_SINCE = (0, 3)
+"""The first release that knows pruned floods, handovers, erasures of instances, and others'
+`copies.members`."""
+
+
+@lru_cache
+def version_number(version: str) -> tuple[int, ...]:
+    """A version of meshpacs, for comparisons; empty if it is unknown."""
+    return tuple(int(part) for part in re.findall(r"\d+", version)[:3])
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """One member, as known to all members."""
+
+    node: NodeId
+    name: str
+    role: Role
+    addresses: tuple[str, ...] = ()
+    """`host:port`, from its newest record, best first."""
+    version: str = ""
+    destinations: tuple[str, ...] = ()
+    """Titles of the AEs that it sends to for other members (12.1)."""
+    hours: bytes = b""
+    """When it is usually online (10.1). Empty: it neither takes nor gives copies."""
+    away_until_s: int = 0
+    """Unix time until which it is away, as announced."""
+    relays: tuple[NodeId, ...] = ()
+    """Members through which it can be called, because nobody can dial it (14)."""
+    relaying: bool = False
+    """Whether it is a relay for others."""
+    retired: bool = False
+    """A founder has said that it will leave (1.2)."""
+    meeting_place: str = ""
+    """The web address at which it connects browsers with clinics (15.2)."""
+
+    @property
+    def outdated(self) -> bool:
+        """Whether its release is older than `CURRENT_SINCE`."""
+        return () < version_number(self.version) < CURRENT_SINCE
+
+    @property
+    def carries(self) -> bool:
+        """Whether this member forwards queries."""
+        return self.role in FORWARDING_ROLES
+
+    @property
+    def answers(self) -> bool:
+        """Whether this member has an archive and answers queries."""
+        return self.role in ANSWERING_ROLES
+
+
+class MemberList:
+    """The current members of the mesh, according to the roster. Only the engine changes it."""
+
+    def __init__(self, node: NodeId, members: Mapping[NodeId, Member], head: Digest) -> None:
+        """`node` is this node; `head` is the digest of the roster."""
+        self.node = node
+        self.members = members
+        self.head = head
+        self._answerers: int | None = None
+
+    def change(self, members: Mapping[NodeId, Member], head: Digest) -> None:
+        """Replace the members after a change of the roster."""
+        self.members, self.head, self._answerers = members, head, None
+
+    @property
+    def answerer_count(self) -> int:
+        """Number of members that answer queries. Cached until the roster changes."""
+        if self._answerers is None:
+            self._answerers = sum(member.answers for member in self.members.values())
+        return self._answerers
+
+    def __len__(self) -> int:
+        return len(self.members)
+
+    def __contains__(self, node: NodeId) -> bool:
+        return node in self.members
+
+    @property
+    def answering(self) -> bool:
+        """Whether this node itself answers queries."""
+        return self.answers(self.node)
+
+    def answers(self, node: NodeId) -> bool:
+        """Whether this member answers queries."""
+        member = self.members.get(node)
+        return member is not None and member.answers
+
+    def carries(self, node: NodeId) -> bool:
+        """Whether queries may be sent over a link between this node and `node`."""
+        own, other = self.members.get(self.node), self.members.get(node)
+        return own is not None and own.carries and other is not None and other.carries

@@ -1,0 +1,141 @@
+"""Text files that users type, or save with an editor or a spreadsheet.
+
+They come as UTF-8 or UTF-16, with or without a byte-order mark, and with the line ends of any
+system. All of them are read alike. Other encodings are refused, because guessing one can change
+names without notice.
+"""
+
+import re
+import tomllib
+from io import BufferedReader, BytesIO, TextIOWrapper
+from pathlib import Path
+from typing import Any
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_TYPED_BYTES
+
+_OTHER_FORMATS = {
+    b"PK\x03\x04": "a workbook or another zip file",
+    b"\xd0\xcf\x11\xe0": "a document of Microsoft Office",
+    b"{\\rtf": "a formatted document (RTF)",
+}
+"""By their first bytes: what an editor or spreadsheet saves if nobody chooses the format."""
+
+_TYPOGRAPHIC_QUOTES = frozenset("“”„‟«»‘’‚")
+_NUMBER_WITH_COMMA = re.compile(r"=\s*[0-9]+,[0-9]")
+_BARE_WORD = re.compile(r"=\s*[^\W\d]")
+
+
+def encoding_of(start: bytes, file: str) -> str:
+    """The encoding of a text file that begins with these bytes; `file` is for error messages.
+
+    Raises:
+        LocalFault: it is no text file.
+    """
+    for magic, what in _OTHER_FORMATS.items():
+        if start.startswith(magic):
+            raise LocalFault(
+                f"{file} is {what}, not a text file.", "Save it as plain text; a table as CSV."
+            )
+    if start.startswith((b"\xff\xfe", b"\xfe\xff")):
+        return "utf-16"
+    # Without a mark, the zeros of ASCII characters tell UTF-16 and its byte order.
+    if start[1:2] == b"\0" and start[:1] != b"\0":
+        return "utf-16-le"
+    if start[:1] == b"\0" and start[1:2] != b"\0":
+        return "utf-16-be"
+    return "utf-8-sig"
+
+
+def text_lines(file: BufferedReader, name: str) -> TextIOWrapper:
+    """The text of an open file, for files that are read line by line.
+
+    Bytes that are not valid become U+FFFD: in a comment they do no harm, in a value they are
+    refused with it.
+
+    Raises:
+        LocalFault: it is no text file.
+    """
+    encoding = encoding_of(file.peek(8)[:8], name)
+    return TextIOWrapper(file, encoding=encoding, errors="replace")
+
+
+def read_text(file: Path) -> str:
+    """The whole text of a file, with the line ends of Unix.
+
+    Raises:
+        LocalFault: the file cannot be read, or is no text in UTF-8 or UTF-16.
+    """
+    try:
+        with file.open("rb") as opened:
+            raw = opened.read(MAX_TYPED_BYTES + 1)
+    except FileNotFoundError:
+        raise LocalFault(f"{file} does not exist.", "Name a file that exists.") from None
+    except OSError as error:
+        raise LocalFault(
+            f"{file} cannot be read: {error.strerror or error}.", "Name a readable file."
+        ) from error
+    if len(raw) > MAX_TYPED_BYTES:
+        raise LocalFault(f"{file} has more than {MAX_TYPED_BYTES:,} bytes.", "Name another file.")
+    encoding = encoding_of(raw, str(file))
+    try:
+        return TextIOWrapper(BytesIO(raw), encoding=encoding).read()
+    except UnicodeError as error:
+        line = 1
+        if isinstance(error, UnicodeDecodeError) and encoding == "utf-8-sig":
+            line += raw.count(b"\n", 0, error.start)
+        raise LocalFault(
+            f"{file}, line {line}: a character is not in UTF-8.",
+            "Save the file with the encoding UTF-8.",
+        ) from error
+
+
+def parse_toml(text: str, file: str) -> dict[str, Any]:
+    """The tables of a TOML text; `file` is for error messages.
+
+    Raises:
+        LocalFault: it is not TOML. The message names the line, and the cause if it is a common one.
+    """
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise LocalFault(f"{file} is not TOML: {error}.", _remedy(str(error), text)) from error
+
+
+def in_toml_terms(message: str) -> str:
+    """An error message of msgspec without its path, with TOML's terms instead of Python's types."""
+    message = re.sub(r" - at `\$.*`$", "", message)
+    message = re.sub(r"`(\w+)(?: \| null)?`", lambda found: _TERMS.get(found[1], found[1]), message)
+    message = re.sub(r"Object contains unknown field (\w+)", r"the key \1 is not known", message)
+    message = re.sub(r"Object missing required field (\w+)", r"the key \1 is missing", message)
+    return message.replace("Expected", "expected")
+
+
+_TERMS = {
+    "str": "text in quotes",
+    "array": "a list in brackets",
+    "object": "a table",
+    "int": "a whole number",
+    "float": "a number",
+    "bool": "true or false",
+}
+
+
+def _remedy(message: str, text: str) -> str:
+    """The remedy for a line that is not TOML."""
+    number = message.rpartition("(at line ")[2].partition(",")[0]
+    lines = text.split("\n")
+    line = lines[int(number) - 1] if number.isdigit() and int(number) <= len(lines) else ""
+    if _TYPOGRAPHIC_QUOTES & set(line):
+        return 'Write straight quotation marks ("), not typographic ones.'
+    if "\N{NO-BREAK SPACE}" in line:
+        return "Replace the no-break space in that line by a space."
+    if line.startswith("```"):
+        return "Remove the lines that begin with ```."
+    if "\\" in line:
+        return "Write / instead of \\ in the names of files."
+    if _NUMBER_WITH_COMMA.search(line):
+        return "Write numbers without commas: 2000 or 2_000 for thousands, 0.5 for decimals."
+    if _BARE_WORD.search(line):
+        return "Write text in quotation marks, and true and false in lower case."
+    return "Correct that line."

@@ -1,0 +1,396 @@
+"""Sends instances to members that request them over a bulk link (PROTOCOL 9.3).
+
+The requests are answered in their order. One task reads the next few megabytes while another sends.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from enum import Enum
+from functools import partial
+from itertools import islice
+from types import MappingProxyType
+from typing import Any, Protocol
+
+import structlog
+import trio
+
+from meshpacs.archive.index.search import Position
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable, ungrouped
+from meshpacs.common.ids import Digest, NodeId, short
+from meshpacs.common.limits import (
+    LEAF_BYTES,
+    MAX_BULK_LINKS,
+    MAX_BULK_LINKS_PER_MEMBER,
+    MAX_WANTS_PER_REQUEST,
+)
+from meshpacs.common.members import Member, Role
+from meshpacs.compression.codecs import Codec
+from meshpacs.compression.compressor import Codecs, Compressor
+from meshpacs.mesh.fetching.manifest import StudyManifests
+from meshpacs.mesh.protocol.answers import Rows
+from meshpacs.mesh.protocol.codec import pack
+from meshpacs.mesh.protocol.messages import (
+    Chunk,
+    CompressedChunk,
+    FoundMetadata,
+    FoundRows,
+    Leaves,
+    LinkPurpose,
+    Manifests,
+    Message,
+    Missing,
+    WantChunks,
+    WantLeaves,
+    WantManifests,
+    WantMetadata,
+    WantRows,
+)
+from meshpacs.mesh.transport.encrypted_stream import WRITE_BYTES
+from meshpacs.mesh.transport.link import MessageChannel
+from meshpacs.query.query import Query
+
+log = structlog.get_logger()
+
+Buffer = bytes | bytearray | memoryview
+
+REQUESTS_WAITING = 16
+"""Requests that can wait on one link. Then the link is not read."""
+
+READ_BATCH_CHUNKS = 256
+"""Chunks read from the disk at once, if instances are tiny."""
+
+MAX_PACKED_ROWS_BYTES = 2 * LEAF_BYTES
+"""Rows in one message. They fit into a frame with its other fields."""
+
+MOST_CODECS = 32
+
+STALL_S = 20.0
+"""Seconds without a requested byte after which the other side counts as lost. A slow disk needs
+less, and a fetch with other holders should not wait longer."""
+
+COPY_STALL_S = 600.0
+"""The same for copies: time for several links to send a chunk each at the lowest speed."""
+
+IDLE_S = 120.0
+"""Seconds until an idle link is closed. A fetch with faster holders may pause for a while."""
+
+
+class Unreadable(Enum):
+    """Stands for a chunk that is here, and may be readable later."""
+
+    NOW = "now"
+
+
+FoundChunk = Buffer | Unreadable | None
+
+
+class BulkLink(MessageChannel, Protocol):
+    """A link with a known peer."""
+
+    @property
+    def purpose(self) -> LinkPurpose:
+        """BULK, or COPIES."""
+
+    @property
+    def peer(self) -> NodeId:
+        """The member at the other end, as the handshake proved."""
+
+
+class LeafSource(Protocol):
+    """The part of this node's archive that one member may read."""
+
+    user: str
+    """For whom the member reads, as its last request has said."""
+
+    async def manifests(self, study: str) -> StudyManifests: ...
+
+    async def rows(self, query: Query, after: Position) -> "PackedPage":
+        """The next matches after a position."""
+
+    async def metadata(self, study: str, series: str) -> bytes:
+        """The compressed metadata of a series."""
+
+    async def leaves(self, root: Digest) -> bytes:
+        """The leaf digests of a content; empty if it is not here."""
+
+    async def chunks(self, wanted: Sequence[tuple[Digest, int]]) -> Sequence[FoundChunk]:
+        """The first of these chunks, as many as fit into a batch. None: not here, or damaged."""
+
+
+@dataclass(frozen=True, slots=True)
+class PackedPage:
+    """Some rows that match a query, packed for messages."""
+
+    packed: tuple[bytes, ...]
+    """Each a packed `Rows` that fits into a frame."""
+    end: Position
+    """Where the next page begins; `START` if there is none."""
+    truncated: bool
+    """Whether a row was left out because it fits into no frame."""
+
+
+Handlers = Mapping[type, Callable[[NodeId, Any], Awaitable[Message]]]
+"""The handlers of a member's other requests, by type."""
+
+
+class BulkServer:
+    """Answers members on bulk links, and limits their number."""
+
+    def __init__(
+        self,
+        members: Callable[[], Mapping[NodeId, Member]],
+        report_fault: Callable[[NodeId, str], None],
+        source_for: Callable[[BulkLink], AbstractContextManager[LeafSource]],
+        handlers: Handlers,
+        codecs: Codecs | None = None,
+    ) -> None:
+        """`members` returns the present members, `source_for` what may be read over a link."""
+        self._members = members
+        self._blame = report_fault
+        self._source_for = source_for
+        self._handlers = handlers
+        self._codecs = codecs
+        self._served: defaultdict[LinkPurpose, Counter[NodeId]] = defaultdict(Counter)
+        """Number of links, counted apart so that copies never keep a user's fetch out."""
+
+    async def serve(self, link: BulkLink, *, is_paced: bool = False) -> None:
+        """Answer one member until its link ends. Nothing that a member does raises an error."""
+        peer = link.peer
+        member = self._members().get(peer)
+        if member is None or member.role is not Role.MEMBER:
+            log.warning("bulk_refused", peer=short(peer), reason="not of role member")
+            return
+        served = self._served[link.purpose]
+        if served.total() >= MAX_BULK_LINKS or served[peer] >= MAX_BULK_LINKS_PER_MEMBER:
+            log.warning("bulk_refused", peer=short(peer), reason="too many at once")
+            return
+        served[peer] += 1
+        try:
+            stall_s = COPY_STALL_S if is_paced or link.purpose is LinkPurpose.COPIES else STALL_S
+            others = {kind: partial(handler, peer) for kind, handler in self._handlers.items()}
+            with self._source_for(link) as source:
+                await answer_requests(link, source, stall_s, others, self._codecs)
+        except PeerFault as fault:
+            self._blame(peer, fault.what)
+        except Unavailable as lost:
+            log.info("bulk_ended", peer=short(peer), cause=lost.what)
+        except MeshError as fault:
+            log.warning("bulk_failed", peer=short(peer), cause=type(fault).__name__)
+        finally:
+            served -= Counter((peer,))  # also removes members without links
+
+
+# ---------------------------------------------------------------- requests of one link
+
+
+_Others = Mapping[type, Callable[[Any], Awaitable[Message]]]
+
+
+@dataclass(slots=True)
+class _Activity:
+    """When the last request came or the last answer was sent."""
+
+    last_s: float = field(default_factory=trio.current_time)
+    open: int = 0
+    """Requests that are not answered completely."""
+
+    def note(self) -> None:
+        self.last_s = trio.current_time()
+
+
+async def answer_requests(
+    link: MessageChannel,
+    source: LeafSource,
+    stall_s: float = STALL_S,
+    others: _Others = MappingProxyType({}),
+    codecs: Codecs | None = None,
+) -> None:
+    """Answer one member until its link ends, or is idle or stalled for long.
+
+    `others` answers requests that are not for images or rows. Without the node's `codecs`
+    only zstd is used.
+
+    Raises:
+        Unavailable: the link has ended.
+        PeerFault: a request is invalid.
+        MeshError: the source cannot be read.
+    """
+    activity, compressor = _Activity(), Compressor(codecs or Codecs())
+    request_in, requests = trio.open_memory_channel[Message](REQUESTS_WAITING)
+    answer_in, answers = trio.open_memory_channel[list[Message]](0)
+    with ungrouped():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_end_when_idle, activity, stall_s, nursery.cancel_scope)
+            nursery.start_soon(_read_answers, source, requests, answer_in, others, compressor)
+            nursery.start_soon(_send_answers, link, answers, activity)
+            while True:
+                message = await link.receive()
+                _check(message, others)
+                activity.open += 1
+                activity.note()
+                await request_in.send(message)
+
+
+def _check(message: Message, others: _Others) -> None:
+    match message:
+        case WantChunks(codecs=codecs) if len(codecs) > MOST_CODECS:
+            raise PeerFault(f"A request names {len(codecs)} codecs; {MOST_CODECS} are allowed.")
+        case WantManifests(studies=wanted) | WantLeaves(roots=wanted) | WantChunks(ranges=wanted):
+            if not 0 < len(wanted) <= MAX_WANTS_PER_REQUEST:
+                raise PeerFault(
+                    f"A request has {len(wanted)} elements; "
+                    f"1 to {MAX_WANTS_PER_REQUEST} are allowed."
+                )
+        case WantRows() | WantMetadata():
+            pass
+        case _:
+            if type(message) not in others:
+                raise PeerFault(f"A {type(message).__name__} came on a bulk link.")
+
+
+async def _end_when_idle(activity: _Activity, stall_s: float, scope: trio.CancelScope) -> None:
+    stalled_s = 3 * stall_s
+    while True:
+        now_s = trio.current_time()
+        end_s = activity.last_s + (stalled_s if activity.open else IDLE_S)
+        if end_s <= now_s:
+            scope.cancel()
+            return
+        # Wake up earlier than that, because a request shortens the time.
+        await trio.sleep_until(min(end_s, now_s + min(stalled_s, IDLE_S)))
+
+
+async def _read_answers(
+    source: LeafSource,
+    requests: trio.MemoryReceiveChannel[Message],
+    answers: trio.MemorySendChannel[list[Message]],
+    others: _Others,
+    compressor: Compressor,
+) -> None:
+    async for message in requests:
+        match message:
+            case WantManifests(request, studies, user):
+                source.user = user
+                for study in studies:
+                    for part in _manifest_messages(request, study, await source.manifests(study)):
+                        await answers.send([part])
+            case WantLeaves(request, roots):
+                for root in roots:
+                    await answers.send([Leaves(request, root, await source.leaves(root))])
+            case WantChunks(request, ranges, offered, link_bytes_s):
+                leaves = _RequestedChunks(ranges)
+                while wanted := leaves.next():
+                    batch = list(leaves.answers(request, await source.chunks(wanted)))
+                    if compressor.gains(offered, link_bytes_s):
+                        for answer in batch:  # each leaves as soon as it is compressed
+                            await answers.send([await _compressed(answer, message, compressor)])
+                    else:
+                        await answers.send(batch)
+            case WantRows(request, query, after):
+                await answers.send(_row_messages(request, await source.rows(query, after)))
+            case WantMetadata(request, study, series, user):
+                source.user = user
+                data = await source.metadata(study, series)
+                for at in range(0, len(data), LEAF_BYTES):
+                    more = at + LEAF_BYTES < len(data)
+                    await answers.send([FoundMetadata(request, data[at : at + LEAF_BYTES], more)])
+            case _:
+                await answers.send([await others[type(message)](message)])
+        await answers.send([])  # the end of a request
+
+
+async def _compressed(answer: Message, request: WantChunks, compressor: Compressor) -> Message:
+    if isinstance(answer, Chunk):
+        codec, data = await compressor.compress(answer.data, request.codecs, request.link_bytes_s)
+        if codec is not Codec.NONE:
+            return CompressedChunk(answer.request, answer.root, answer.index, codec, bytes(data))
+    return answer
+
+
+def _row_messages(request: int, page: PackedPage) -> list[Message]:
+    *first, last = page.packed or (pack(Rows(())),)
+    return [
+        *(FoundRows(request, rows, more=True) for rows in first),
+        FoundRows(request, last, more=False, end=page.end, truncated=page.truncated),
+    ]
+
+
+def _manifest_messages(request: int, study: str, known: StudyManifests) -> Iterator[Manifests]:
+    """The manifests in messages that fit into a frame. The last one has `held`."""
+    ready: list[bytes] = []
+    free = LEAF_BYTES
+    for signed in known.signed:
+        at = 0
+        while len(signed) - at > free:
+            yield Manifests(
+                request, study, (*ready, signed[at : at + free]), more=True, unfinished=True
+            )
+            ready, at, free = [], at + free, LEAF_BYTES
+        ready.append(signed[at:])
+        free -= len(signed) - at
+    yield Manifests(request, study, tuple(ready), more=False, held=known.held)
+
+
+class _RequestedChunks:
+    """The chunks of one request, batch by batch. A missing one ends its range."""
+
+    def __init__(self, ranges: Sequence[tuple[Digest, int, int]]) -> None:
+        self._missing: set[int] = set()
+        """Numbers of the ranges with a missing chunk."""
+        self._pending: list[tuple[int, Digest, int]] = []
+        """Number of the range, root, index."""
+        self._rest = self._leaves(ranges)
+
+    def _leaves(
+        self, ranges: Sequence[tuple[Digest, int, int]]
+    ) -> Iterator[tuple[int, Digest, int]]:
+        for number, (root, first, count) in enumerate(ranges):
+            index = first
+            while index < first + count and number not in self._missing:
+                yield number, root, index
+                index += 1
+
+    def next(self) -> list[tuple[Digest, int]]:
+        """The chunks to read next; empty at the end."""
+        self._pending = [leaf for leaf in self._pending if leaf[0] not in self._missing]
+        self._pending += islice(self._rest, READ_BATCH_CHUNKS - len(self._pending))
+        return [(root, index) for _, root, index in self._pending]
+
+    def answers(self, request: int, found: Sequence[FoundChunk]) -> Iterator[Message]:
+        """The answers for the first chunks that `next` has returned."""
+        done, self._pending = self._pending[: len(found)], self._pending[len(found) :]
+        for (number, root, index), data in zip(done, found, strict=True):
+            if number in self._missing:
+                continue
+            if data is None or data is Unreadable.NOW:
+                self._missing.add(number)
+                yield Missing(request, root, unreadable=data is Unreadable.NOW)
+            else:
+                yield Chunk(request, root, index, data)
+
+
+async def _send_answers(
+    link: MessageChannel, answers: trio.MemoryReceiveChannel[list[Message]], activity: _Activity
+) -> None:
+    async for batch in answers:
+        for messages in _writes(batch):
+            await link.send(*messages)
+            activity.note()
+        activity.open -= not batch
+
+
+def _writes(batch: Sequence[Message]) -> Iterator[list[Message]]:
+    """The messages of a batch, about a chunk in each write, so that activity is noted often."""
+    messages: list[Message] = []
+    free = WRITE_BYTES
+    for message in batch:
+        size = len(message.data) if isinstance(message, Chunk) else 0
+        if messages and size > free:
+            yield messages
+            messages, free = [], WRITE_BYTES
+        messages.append(message)
+        free -= size
+    if messages:
+        yield messages

@@ -1,0 +1,476 @@
+"""One fetch: finds the holders of a study, gets its instances, and makes them visible (PROTOCOL 9).
+
+A fetch ends in one of three ways:
+
+- Everything is here, and becomes visible.
+- Some instances are only at nodes that cannot be reached, or no holder has sent them correctly. The
+  others become visible, and the study is marked as partial.
+- A holder was lost that had instances which nobody else has, and did not return in time. Nothing
+  becomes visible, but what has come stays staged. The error says what is missing, and who had it.
+"""
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cache
+
+import structlog
+import trio
+
+from meshpacs.archive.writers.staging import Stage
+from meshpacs.common.errors import MeshError, Refused, Unavailable, ungrouped
+from meshpacs.common.fetch_results import FetchDone, FetchProgress, NoHolderFound, StudyLost
+from meshpacs.common.ids import Digest, NodeId, short
+from meshpacs.common.instances import InstanceEntry, leaf_count
+from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.mesh.fetching.bulk_client import Bulk, HolderSessions, StudyTransfer
+from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S, STALL_S
+from meshpacs.mesh.fetching.fetch_plan import COPY_WINDOW_BYTES, WINDOW_BYTES, FetchPlan
+from meshpacs.mesh.fetching.fetch_services import FetchServices, Located
+from meshpacs.mesh.fetching.manifest import StudyManifests, union
+from meshpacs.mesh.fetching.manifest_store import VerifiedManifests, contents_of
+from meshpacs.mesh.fetching.selection import Selection
+from meshpacs.mesh.fetching.stage_writer import StageWriter
+from meshpacs.mesh.fetching.viewing import Viewing
+from meshpacs.query.query import CompletenessReport
+
+log = structlog.get_logger()
+
+MANIFESTS_S = 10.0
+"""Seconds to wait for the holders' manifests before leaves are requested. A holder that answers
+later is still used."""
+
+MISSING_SHOWN = 100
+
+
+@dataclass(slots=True)
+class _Goal:
+    """The instances to fetch, according to the manifests."""
+
+    entries: tuple[InstanceEntry, ...]
+    """The selected entries; of conflicts the winners."""
+    others: tuple[InstanceEntry, ...]
+    """Contents that lost a conflict, and become inactive versions."""
+    wanted: tuple[InstanceEntry, ...]
+    """Those of both that are not in the archive."""
+    stages: dict[bool, tuple[str, Stage]]
+    """Name and stage, by whether it is for `others`."""
+    size_bytes: int = 0
+    """Size of `entries`. Cached, because progress is polled often."""
+
+
+class Fetch:
+    """One running fetch, for all callers with the same selection."""
+
+    def __init__(
+        self,
+        selection: Selection,
+        services: FetchServices,
+        holders: Sequence[NodeId] | None = None,
+        *,
+        is_copy: bool = False,
+    ) -> None:
+        """Without `holders` a query finds them. Nobody waits for a copy, so it is slower."""
+        self.selection = selection
+        self.is_copy = is_copy
+        self.stored: list[InstanceEntry] = []
+        """Instances that are verified and staged, in the order in which they became so."""
+        self.done: FetchDone | None = None
+        self.fault: MeshError | None = None
+        self.ended = trio.Event()
+        self.scope = trio.CancelScope()
+        self.changed = trio.Event()
+        """Set, and replaced, at every change."""
+        self.callers = 0
+        self.runs_to_end = False
+        """Whether it continues without callers."""
+        self.selected: trio.Event | None = None
+        """With this, the fetch gets the manifests, and then waits until `selection` is final."""
+        self._viewing: Viewing | None = None
+        self._plan: FetchPlan | None = None
+        self.on_size: Callable[[int], Awaitable[None]] | None = None
+        """Called with the size of all contents before any is requested. An error ends the fetch."""
+        self.window_bytes = COPY_WINDOW_BYTES if is_copy else WINDOW_BYTES
+        """Bytes that are requested ahead from each holder."""
+        self._services = services
+        self._holders = holders
+        self._located = Located((), ())
+        self._goal = _Goal((), (), (), {})
+        self._present = (0, 0)
+        """Selected instances that were in the archive or staged before, and their bytes."""
+        self._received: Counter[NodeId] = Counter()
+        """Number of instances by holder."""
+        self._sessions = HolderSessions(
+            selection.study_uid,
+            services.bulk,
+            self._check,
+            services.report_fault,
+            self._note_change,
+            COPY_STALL_S if is_copy else STALL_S,
+            0.0 if is_copy else services.return_s,
+            services.codecs,
+        )
+
+    @property
+    def progress(self) -> FetchProgress:
+        """Instances and bytes so far."""
+        goal, received = self._goal, self._sessions.bytes
+        instances, size = self._present
+        return FetchProgress(
+            instances=min(instances + len(self.stored), len(goal.entries)),
+            instances_total=len(goal.entries),
+            bytes=min(size + received.total(), goal.size_bytes),
+            bytes_total=goal.size_bytes,
+            by_member=dict(received),
+            waiting_for={self._services.name(n): why for n, why in self._sessions.needed().items()},
+        )
+
+    @property
+    def report(self) -> CompletenessReport | None:
+        """The members that were asked for the study; None if the holders were known."""
+        return self._located.report
+
+    @property
+    def entries(self) -> tuple[InstanceEntry, ...]:
+        """The selected entries; empty until the manifests are here."""
+        return self._goal.entries
+
+    @property
+    def present(self) -> tuple[InstanceEntry, ...]:
+        """The selected entries that were in the archive before."""
+        wanted = contents_of(self._goal.wanted)
+        return tuple(e for e in self._goal.entries if (e.sop_uid, e.content) not in wanted)
+
+    def is_copy_over(self, links: Bulk) -> bool:
+        return self.is_copy and self._services.bulk == links
+
+    @contextmanager
+    def viewed(self, sop_uid: str, order: Sequence[str] = ()) -> Iterator[None]:
+        """Fetch this instance first while a viewer waits for it, then its neighbours in `order`."""
+        self._viewing = self._viewing or Viewing()
+        self._viewing.note_request(sop_uid, order)
+        self._follow_viewers()
+        try:
+            yield
+        finally:
+            self._viewing.awaited.remove(sop_uid)
+
+    def _follow_viewers(self) -> None:
+        if self._viewing is not None and self._plan is not None:
+            self._plan.prefer(self._viewing.first(self._goal.entries))
+            self._fit_window()
+
+    def _fit_window(self) -> None:
+        if self._viewing is not None and self._plan is not None:
+            most = max(self._plan.wire_bytes.values(), default=0)
+            self._plan.window_bytes = self._viewing.window_bytes(trio.current_time(), most)
+
+    # ------------------------------------------------------------ the steps
+
+    async def run(self) -> None:
+        """Fetch. Afterwards either `done` or `fault` is set."""
+        began_s = trio.current_time()
+        try:
+            with ungrouped(), self.scope:
+                self.done = await self._run(began_s)
+        except MeshError as fault:
+            self.fault = fault
+        finally:
+            if self.done is None and self.fault is None:
+                self.fault = Unavailable("The fetch was stopped.", "What has come stays staged.")
+            self.ended.set()
+            self._note_change()
+        if self.scope.cancelled_caught:  # nobody waits for it any more, which is no failure
+            log.info("fetch_stopped", study=self.selection.study_uid)
+        elif self.fault is not None:
+            log.info("fetch_failed", study=self.selection.study_uid, cause=self.fault.what)
+
+    async def _run(self, began_s: float) -> FetchDone:
+        if self._holders is None:
+            self._located = await self._services.locate(self.selection.study_uid)
+        else:
+            self._located = Located(tuple(self._holders), ())
+        sessions = self._sessions
+        async with trio.open_nursery() as nursery:
+            sessions.connecting = dict.fromkeys(self._located.holders)
+            for holder in self._located.holders:
+                nursery.start_soon(sessions.run, holder)
+            with trio.move_on_after(MANIFESTS_S):
+                await self._wait_until(lambda: not sessions.connecting)
+            await self._wait_until(lambda: not sessions.needed())
+            if self.selected is not None:
+                await self.selected.wait()
+            await self._set_goal()
+            if self._goal.wanted:
+                if self.on_size is not None:
+                    aside = sum(entry.size_bytes for entry in self._goal.others)
+                    await self.on_size(self._goal.size_bytes + aside)
+                await self._transfer(nursery)
+            nursery.cancel_scope.cancel()
+        return await self._finish(began_s)
+
+    async def _check(self, received: StudyManifests, holder: NodeId) -> VerifiedManifests:
+        check = self._services.manifest_store.check
+        return await trio.to_thread.run_sync(check, self.selection.study_uid, received, holder)
+
+    async def _set_goal(self) -> None:
+        received = [m for _, each in self._sessions.manifests.values() for m in each.manifests]
+        archive = self._services.archive
+
+        def work() -> tuple[_Goal, tuple[int, int]]:
+            uid = self.selection.study_uid
+            self._services.manifest_store.recover_own(
+                uid, [signed.signed for signed, _ in self._sessions.manifests.values()]
+            )
+            study = union((*self._services.manifest_store.kept(uid), *received))
+            self._services.correct(uid, study.origins.keys())
+            stored, listed = archive.study_entries(uid), {e.sop_uid for e in study.entries}
+            # After the index was built anew, manifests are missing, but what is here can be given.
+            unlisted = (entry for entry in stored if entry.sop_uid not in listed)
+            entries = self.selection.of((*study.entries, *unlisted))
+            others = self.selection.of(e for c in study.conflicts for e in c.others)
+            here = contents_of(stored)
+            here |= {(c.sop_uid, c.aside) for c in archive.conflicts()}
+            wanted = tuple(e for e in (*entries, *others) if (e.sop_uid, e.content) not in here)
+            missing = contents_of(wanted)
+            present = [e.size_bytes for e in entries if (e.sop_uid, e.content) not in missing]
+            size = sum(entry.size_bytes for entry in entries)
+            goal = _Goal(entries, others, wanted, {}, size)
+            for aside, some in ((False, entries), (True, others)):
+                if contents_of(some) & missing:
+                    name = self.selection.stages[aside]
+                    goal.stages[aside] = name, archive.stage(name, uid)
+            return goal, (len(present), sum(present))
+
+        self._goal, self._present = await trio.to_thread.run_sync(work)
+        if not self._goal.entries:
+            self._check_not_lost()
+            raise self._nobody_has_it()
+        self._note_change()
+
+    async def _transfer(self, nursery: trio.Nursery) -> None:
+        goal, sessions = self._goal, self._sessions
+        others = contents_of(goal.others)
+
+        def stage_of(entry: InstanceEntry) -> Stage:
+            return goal.stages[(entry.sop_uid, entry.content) in others][1]
+
+        present = await trio.to_thread.run_sync(self._resume, stage_of)
+        plan = FetchPlan(goal.wanted, present, window_bytes=self.window_bytes)
+        self._plan = plan
+        writer = StageWriter(
+            [stage for _, stage in goal.stages.values()],
+            stage_of,
+            nursery,
+            sessions.on_leaf,
+            self._on_instance,
+            cache(self._services.name),  # it is asked for each leaf
+            lambda: (
+                plan.coming and not (self._viewing and self._viewing.awaited)
+            ),  # no batches then
+        )
+        try:
+            entries = {entry.root: entry for entry in reversed(goal.wanted)}
+            sessions.start(StudyTransfer(plan, writer, entries, nursery))
+            self._follow_viewers()
+            await self._wait_until(
+                lambda: (
+                    writer.idle
+                    and (
+                        plan.done or (plan.stuck and not (sessions.connecting or sessions.needed()))
+                    )
+                )
+            )
+        finally:
+            nursery.cancel_scope.cancel()
+            await writer.aclose()
+
+    def _resume(self, stage_of: Callable[[InstanceEntry], Stage]) -> set[Digest]:
+        """Find the instances that an earlier fetch has staged. Runs in a worker thread.
+
+        Raises:
+            DiskFull: there is not enough space for the others.
+        """
+        goal, uid = self._goal, self.selection.study_uid
+        staged = contents_of(e for _, stage in goal.stages.values() for e in stage.entries())
+        present: set[Digest] = set()
+        missing_bytes = 0
+        for entry in goal.wanted:
+            if (entry.sop_uid, entry.content) in staged:
+                self.stored.append(entry)
+                present.add(entry.root)
+                continue
+            missing_bytes += entry.size_bytes
+            if leaf_count(entry.size_bytes) > 1:  # some of its leaves may be on the disk
+                partial_bytes = stage_of(entry).partial(entry.root) * LEAF_BYTES
+                missing_bytes -= min(partial_bytes, entry.size_bytes)
+        instances, size = self._present
+        self._present = instances, size + sum(entry.size_bytes for entry in self.stored)
+        if missing_bytes:
+            self._services.archive.require_space(
+                missing_bytes, f"what is lacking of the study {uid}"
+            )
+        return present
+
+    def _on_instance(self, entry: InstanceEntry, holder: NodeId, refused: Refused | None) -> None:
+        if refused is None:
+            self.stored.append(entry)
+            self._received[holder] += 1
+        else:
+            log.warning("fetched_refused", sop=entry.sop_uid, reason=refused.reason)
+            origins = {
+                manifest.origin
+                for _, verified in self._sessions.manifests.values()
+                for manifest in verified.manifests
+                if entry in manifest.entries
+            }
+            for origin in sorted(origins):
+                self._services.report_fault(
+                    origin, f"Its manifest has an instance that cannot be stored: {refused.what}"
+                )
+        self._note_change()
+
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            await self.changed.wait()
+
+    def _note_change(self) -> None:
+        self._fit_window()
+        self.changed.set()
+        self.changed = trio.Event()
+
+    # ------------------------------------------------------------ the end
+
+    async def _finish(self, began_s: float) -> FetchDone:
+        goal, sessions = self._goal, self._sessions
+        archive, uid = self._services.archive, self.selection.study_uid
+        staged = contents_of(self.stored)
+        missing = tuple(e for e in goal.wanted if (e.sop_uid, e.content) not in staged)
+        if missing:
+            self._check_missing(missing)
+        received = [manifests.signed for manifests, _ in sessions.manifests.values()]
+        partial = bool(missing) or not self.selection.whole
+
+        def work() -> tuple[int, int]:
+            # Manifests first. After a crash in between they list instances that are not here, which
+            # is allowed, while other nodes could not count instances that no manifest lists.
+            for fork in self._services.manifest_store.keep(uid, received):
+                log.warning("manifest_forked", origin=short(fork.origin), version=fork.version)
+                trio.from_thread.run_sync(self._services.report_fault, fork.origin, fork.what)
+            conflicts = 0
+            for _, (name, _) in sorted(goal.stages.items()):
+                conflicts += len(archive.adopt(name, partial=partial).conflicts)
+            listed, others = contents_of(goal.entries), contents_of(goal.others)
+            conflicts -= archive.follow_manifests(uid, listed, others)
+            return conflicts, len(self.selection.of(archive.study_entries(uid)))
+
+        conflicts, visible = await trio.to_thread.run_sync(work)
+        done = FetchDone(
+            study_uid=uid,
+            instances=visible,
+            bytes=sessions.bytes.total(),
+            from_members=dict(sorted(self._received.items())),
+            already_here=not goal.wanted,
+            partial=partial,
+            missing=tuple(sorted({entry.sop_uid for entry in missing}))[:MISSING_SHOWN],
+            missing_total=len(missing),
+            conflicts=conflicts,
+            took_us=round((trio.current_time() - began_s) * 1_000_000),
+            unheard=tuple(sorted({*self._located.unheard, *sessions.unreached})),
+            names=dict(self._services.names()),
+        )
+        log.info(
+            "fetch_done",
+            study=done.study_uid,
+            instances=done.instances,
+            fetched=len(self.stored),
+            bytes=done.bytes,
+            missing=done.missing_total,
+            conflicts=done.conflicts,
+            holders=len(sessions.manifests),
+            took_ms=done.took_us // 1000,
+        )
+        return done
+
+    def _check_missing(self, missing: tuple[InstanceEntry, ...]) -> None:
+        """Raise if a later attempt may get the missing instances, or if nothing has come."""
+        contents = contents_of(missing)
+        lost = {
+            holder: why
+            for holder, why in self._sessions.lost.items()
+            if contents_of(self._sessions.manifests[holder][1].held) & contents
+        }
+        count = f"{len(missing)} of {len(self._goal.wanted)} instances"
+        if unable := [
+            self._services.name(holder)
+            for holder, roots in self._sessions.unreadable.items()
+            if any(entry.root in roots for entry in missing)
+        ]:
+            raise Unavailable(
+                f"{count} could not be fetched: {', '.join(unable)} cannot read them from the S3 "
+                "store now.",
+                "Fetch again later. If it lasts, ask that clinic: its status says why.",
+            )
+        if lost:
+            raise Unavailable(
+                f"{count} could not be fetched: lost {self._names(lost)} on the way.",
+                "What has come is staged and will not be sent again; fetch once more when "
+                "they are back.",
+            )
+        if not self.stored and not self._present[0]:
+            self._check_not_lost()
+            unreached = self._sessions.unreached
+            who = f"; not reached: {self._names(unreached)}" if unreached else ""
+            raise Unavailable(
+                f"{count} could not be fetched: nobody who can be reached holds them{who}.",
+                "See `meshpacs peers`; fetch once more when the others are back.",
+            )
+
+    def _check_not_lost(self) -> None:
+        """Raise if no member has the study, and one says that it has lost it."""
+        located = self._located
+        members = () if located.report is None or located.holders else located.report.members
+        if lost_at := [self._services.name(each.node) for each in members if each.lost]:
+            raise StudyLost(
+                f"The study {self.selection.study_uid} was lost at {', '.join(lost_at)}, and no "
+                "clinic that answered has it.",
+                "It must be restored from a backup there, or sent again.",
+                silent=len(lost_at) + len(located.unheard),
+            )
+
+    def _nobody_has_it(self) -> NoHolderFound:
+        located = self._located
+        unlisted = {
+            holder: "its index was built anew"
+            for holder, (received, _) in self._sessions.manifests.items()
+            if not received.signed
+        }
+        if unlisted:
+            return NoHolderFound(
+                f"The study {self.selection.study_uid} is at {self._names(unlisted)}, but its list "
+                "of images is missing.",
+                "It is restored from the other clinics: fetch again once all of them are online.",
+                silent=len(unlisted),
+            )
+        silent = dict.fromkeys(located.unheard, "no answer") | self._sessions.unreached
+        if not silent:
+            return NoHolderFound(
+                f"No clinic shows the study {self.selection.study_uid}, or the requested part of "
+                "it. All other clinics have answered.",
+                "Copy a Study Instance UID that `meshpacs find` shows. `meshpacs copies STUDY_UID` "
+                "says whether a study is erased or restricted.",
+                silent=0,
+            )
+        return NoHolderFound(
+            f"No member that can be reached has the study {self.selection.study_uid}; "
+            f"not heard: {self._names(silent)}.",
+            "See `meshpacs peers`; fetch once more when they are back.",
+            silent=len(silent),
+        )
+
+    def _names(self, holders: Mapping[NodeId, str]) -> str:
+        """Names and reasons, for messages."""
+        return ", ".join(
+            f"{self._services.name(node)} ({why.rstrip('.')})" for node, why in holders.items()
+        )

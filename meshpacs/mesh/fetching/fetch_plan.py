@@ -1,0 +1,466 @@
+"""Decides which leaves to request from which holder, without I/O (PROTOCOL 9.3).
+
+The caller sends the requests that `next_wants` returns, verifies and writes what arrives, and
+reports the result to the plan.
+
+Contents are requested in the order of the entries, after the preferred ones. Each holder has a
+window of requested bytes and gets the next leaves that no other holder was asked for. So several
+holders share a study, and large contents too, in runs of a few leaves. (With one holder for each
+content, a single slide image of 4 GiB would come from one holder alone.)
+
+The leaves of a content can be verified only with its *leaf list*, which has their digests and is
+requested first if there are several. After a wrong leaf or list the holder is not asked for that
+content again, and after `MAX_WRONG` of them it is dropped.
+
+Leaves requested from a slow holder stay with it until the caller, which has a clock, drops it.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from heapq import heappop, heappush
+
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.instances import InstanceEntry, leaf_count
+from meshpacs.common.limits import LEAF_BYTES, MAX_WANTS_PER_REQUEST
+
+RUN_LEAVES = 4
+"""Leaves of one content requested from one holder in a row. Others get the next ones."""
+
+SPREAD_LEAVES = 64
+"""Leaves after the first missing one that can be requested. A resumed fetch keeps only the leaves
+before the first missing one, so a crash can lose so many."""
+
+WINDOW_BYTES = 8 * 1024 * 1024
+"""Bytes requested from one holder: at a round trip of 100 ms these are 80 MB/s."""
+
+WINDOW_CHUNKS = 2_048
+"""Leaves requested from one holder, if instances are tiny."""
+
+COPY_WINDOW_BYTES = 1024 * 1024
+"""The same for copies: what can still come after a user's fetch has begun. At 20 Mbit/s this
+takes 0.4 s."""
+
+BATCH_BYTES = 4 * 1024 * 1024
+"""Free bytes in a window before the next request: what a holder reads from its disk at once. A
+small window is filled up sooner, or the link would be idle for a round trip each time."""
+
+MOST_WINDOW_FACTOR = 4
+"""Windows count bytes on the wire. For compressed leaves they grow up to so many times."""
+
+WINDOW_STEP = 0.5
+"""They grow slowly, because what is requested cannot use a codec that is ready a moment later."""
+
+LISTS = 64
+"""Leaf lists requested from one holder."""
+
+LIST_BYTES = 4 * 1024 * 1024
+"""Bytes of leaf lists requested from one holder: two of the largest, for 64 GiB each."""
+
+LOOK_AHEAD = 128
+"""Contents that are skipped in one search for leaves to request, because they wait for a list."""
+
+MAX_WRONG = 3
+"""Wrong leaves and lists after which a holder is dropped. A bad disk can cause a single one."""
+
+
+@dataclass(slots=True)
+class PartialContent:
+    """A content that is being fetched."""
+
+    position: int
+    root: Digest
+    size_bytes: int
+    count: int = field(init=False)
+    """Number of leaves."""
+    prefix: int = 0
+    """Number of leaves before the first missing one."""
+    beyond: set[int] = field(default_factory=set)
+    """Leaves that are here, after the first missing one."""
+    listed: bool = False
+    """Whether the leaf list is here or not needed."""
+    list_from: NodeId | None = None
+    """The holder from which the leaf list is requested."""
+    asked: dict[int, NodeId] = field(default_factory=dict)
+    """Leaves that are requested or not verified yet, and their holders."""
+    holders: set[NodeId] = field(default_factory=set)
+    """Never iterated, because its order differs between processes."""
+
+    def __post_init__(self) -> None:
+        self.count = leaf_count(self.size_bytes)
+        self.listed = self.count == 1
+
+    @property
+    def whole(self) -> bool:
+        """Whether every leaf is here."""
+        return self.prefix == self.count
+
+    @property
+    def settled(self) -> bool:
+        """Whether each leaf is here or requested."""
+        return self.prefix + len(self.beyond) + len(self.asked) == self.count
+
+    def lacks(self, index: int) -> bool:
+        """Whether this leaf exists and is not here."""
+        return self.prefix <= index < self.count and index not in self.beyond
+
+    def add(self, index: int) -> None:
+        """Note that a leaf is here."""
+        self.asked.pop(index, None)
+        self.beyond.add(index)
+        while self.prefix in self.beyond:
+            self.beyond.remove(self.prefix)
+            self.prefix += 1
+
+    def leaf_bytes(self, index: int) -> int:
+        """The size of one leaf; the last may be shorter."""
+        return min(LEAF_BYTES, self.size_bytes - index * LEAF_BYTES)
+
+    def free_run(self) -> range:
+        """The first leaves in a row that are not requested, at most `RUN_LEAVES`."""
+        end = min(self.count, self.prefix + SPREAD_LEAVES)
+        first = next((i for i in range(self.prefix, end) if self._free(i)), end)
+        last = first
+        while last < min(end, first + RUN_LEAVES) and self._free(last):
+            last += 1
+        return range(first, last)
+
+    def _free(self, index: int) -> bool:
+        return index not in self.asked and index not in self.beyond
+
+
+@dataclass(slots=True)
+class _Holder:
+    node: NodeId
+    queue: list[int] = field(default_factory=list)
+    """A heap of positions of contents that may have leaves to request; some are out of date."""
+    flight: dict[tuple[Digest, int], int] = field(default_factory=dict)
+    """Requested leaves and their sizes."""
+    flight_bytes: int = 0
+    lists: dict[Digest, int] = field(default_factory=dict)
+    """Requested leaf lists and their sizes."""
+    wrong: int = 0
+    factor: float = 1.0
+    """How many times smaller its last leaves were on the wire."""
+    came_bytes: int = 0
+    wire_bytes: int = 0
+    """Both since `factor` was set."""
+
+    def may_list(self, size_bytes: int) -> bool:
+        """Whether another leaf list can be requested."""
+        if not self.lists:
+            return True
+        return len(self.lists) < LISTS and sum(self.lists.values()) + size_bytes <= LIST_BYTES
+
+
+@dataclass(frozen=True, slots=True)
+class Wants:
+    """A request to a holder: first the leaf lists, then ranges of leaves."""
+
+    lists: tuple[Digest, ...] = ()
+    ranges: tuple[tuple[Digest, int, int], ...] = ()
+    """Root, first leaf, number of leaves: as in `WantChunks`."""
+
+    def __bool__(self) -> bool:
+        return bool(self.lists or self.ranges)
+
+
+@dataclass(frozen=True, slots=True)
+class LeafAccepted:
+    """The leaf or leaf list was right, or is not needed any more."""
+
+    whole: bool = False
+    """Whether the content is complete."""
+
+
+@dataclass(frozen=True, slots=True)
+class Bad:
+    """The leaf or leaf list was wrong, which is the holder's fault."""
+
+    node: NodeId
+    root: Digest
+    index: int | None
+    """The number of the leaf; None for the leaf list."""
+    dropped: bool
+    """Whether the holder was dropped, so that the link can be closed."""
+
+
+class FetchPlan:
+    """The plan of one fetch. Holders can be added at any time; the caller drops lost ones."""
+
+    def __init__(
+        self,
+        entries: Iterable[InstanceEntry],
+        present: Collection[Digest] = (),
+        *,
+        window_bytes: int = WINDOW_BYTES,
+    ) -> None:
+        """Plan to fetch these entries in this order, except those whose roots are `present`."""
+        self.entries = tuple(entries)
+        self.window_bytes = window_bytes
+        self.wire_bytes: Counter[NodeId] = Counter()
+        """What has come from each holder, as large as it was on the wire."""
+        self._preferred: list[PartialContent] = []
+        self._contents: list[PartialContent] = []
+        self._by_root: dict[Digest, PartialContent] = {}
+        for entry in self.entries:
+            if entry.root in self._by_root:
+                continue
+            content = PartialContent(len(self._contents), entry.root, entry.size_bytes)
+            if entry.root in present:
+                content.prefix = content.count
+            self._contents.append(content)
+            self._by_root[entry.root] = content
+        self._holders: dict[NodeId, _Holder] = {}
+        self._open = sum(not content.whole for content in self._contents)
+        self._reachable = 0
+        """Number of incomplete contents that a holder has."""
+
+    # ------------------------------------------------------------ progress
+
+    @property
+    def done(self) -> bool:
+        """Whether every entry is complete."""
+        return not self._open and not self.lacking
+
+    @property
+    def stuck(self) -> bool:
+        """Whether no present holder has anything that is missing."""
+        return not self.done and not self._reachable
+
+    @property
+    def lacking(self) -> tuple[InstanceEntry, ...]:
+        """The entries that are not complete."""
+        return tuple(entry for entry in self.entries if not self._has(entry))
+
+    @property
+    def coming(self) -> bool:
+        """Whether a leaf is requested that has not come."""
+        return any(holder.flight for holder in self._holders.values())
+
+    def _has(self, entry: InstanceEntry) -> bool:
+        # A root covers the size, so an entry with another size, or without content, is false.
+        content = self._by_root[entry.root]
+        return content.whole and 0 < content.size_bytes == entry.size_bytes
+
+    # ------------------------------------------------------------ holders
+
+    def add_holder(self, node: NodeId, roots: Iterable[Digest]) -> None:
+        """Add a holder, or more contents of it. Contents that are not needed are ignored."""
+        holder = self._holders.setdefault(node, _Holder(node))
+        for root in roots:
+            content = self._by_root.get(root)
+            if content is None or content.whole or node in content.holders:
+                continue
+            self._reachable += not content.holders
+            content.holders.add(node)
+            heappush(holder.queue, content.position)
+
+    def drop_holder(self, node: NodeId) -> None:
+        """Remove a holder, so that others are asked for its leaves."""
+        holder = self._holders.pop(node, None)
+        if holder is None:
+            return
+        for content in self._contents:
+            self._exclude(content, node)
+        for root, index in list(holder.flight):
+            self._release(self._by_root[root], index, node)
+        for root in list(holder.lists):
+            self._forget_list(self._by_root[root], node)
+
+    def _exclude(self, content: PartialContent, node: NodeId) -> None:
+        if node in content.holders:
+            content.holders.discard(node)
+            self._reachable -= not content.holders and not content.whole
+
+    # ------------------------------------------------------------ requests
+
+    def next_wants(self, node: NodeId) -> Wants:
+        """The next request to this holder. The caller must send it."""
+        holder = self._holders.get(node)
+        if holder is None or not self._may_ask(holder):
+            return Wants()
+        free = self._window(holder) - holder.flight_bytes
+        lists: list[Digest] = []
+        ranges: list[tuple[Digest, int, int]] = []
+        waiting: set[int] = set()
+        preferred = self._preferred[::-1]
+        while (
+            (preferred or holder.queue)
+            and free > 0
+            and len(holder.flight) < WINDOW_CHUNKS
+            and len(ranges) < MAX_WANTS_PER_REQUEST
+            and len(waiting) < LOOK_AHEAD
+        ):
+            is_queued = not preferred
+            content = self._contents[heappop(holder.queue)] if is_queued else preferred.pop()
+            if content.position in waiting or content.settled or node not in content.holders:
+                continue
+            if not content.listed:
+                if content.list_from is None and holder.may_list(content.count * 32):
+                    content.list_from = node
+                    holder.lists[content.root] = content.count * 32
+                    lists.append(content.root)
+            else:
+                free = self._take_runs(holder, content, free, ranges)
+            if is_queued and not content.settled:  # a preferred one is still in the queue
+                waiting.add(content.position)
+        for position in sorted(waiting):
+            heappush(holder.queue, position)
+        return Wants(tuple(lists), tuple(ranges))
+
+    def _window(self, holder: "_Holder") -> int:
+        return round(self.window_bytes * holder.factor)
+
+    def _may_ask(self, holder: "_Holder") -> bool:
+        free = self._window(holder) - holder.flight_bytes
+        least = min(BATCH_BYTES, max(self.window_bytes - BATCH_BYTES, self.window_bytes // 4))
+        return not holder.flight or free >= least
+
+    def _take_runs(
+        self,
+        holder: "_Holder",
+        content: PartialContent,
+        free: int,
+        ranges: list[tuple[Digest, int, int]],
+    ) -> int:
+        """Request runs of one content while the window has free bytes. Return those left."""
+        while free > 0 and (run := content.free_run()):
+            taken = []
+            for index in run:
+                if free <= 0:
+                    break
+                size = content.leaf_bytes(index)
+                content.asked[index] = holder.node
+                holder.flight[content.root, index] = size
+                holder.flight_bytes += size
+                free -= size
+                taken.append(index)
+            ranges.append((content.root, taken[0], len(taken)))
+        return free
+
+    def prefer(self, roots: Iterable[Digest]) -> None:
+        """From now on request these contents first, in this order, instead of earlier ones."""
+        self._preferred = [self._by_root[root] for root in roots if root in self._by_root]
+
+    # ------------------------------------------------------------ answers
+
+    def needs_list(self, root: Digest) -> bool:
+        """Whether the leaf list of this content is needed and not here."""
+        content = self._by_root.get(root)
+        return content is not None and not content.listed
+
+    def listed(self, node: NodeId, root: Digest, present: int | None) -> LeafAccepted | Bad:
+        """Note that a leaf list was verified.
+
+        `present` is the number of leaves before the first missing one; None if the list is wrong.
+        """
+        content = self._by_root.get(root)
+        if content is None:
+            return LeafAccepted()
+        self._forget_list(content, node)
+        if content.listed:
+            return LeafAccepted()
+        if present is None:
+            return self._wrong(node, content, None)
+        content.listed = True
+        content.prefix = min(present, content.count)
+        self._offer(content)
+        return self._accepted(content)
+
+    def came(self, node: NodeId, root: Digest, index: int) -> bool:
+        """Note that a leaf has come. Return whether to verify it and to call `checked`.
+
+        It leaves the holder's window at once, so that the holder need not wait for this disk.
+        """
+        holder = self._holders.get(node)
+        if holder is not None:
+            holder.flight_bytes -= holder.flight.pop((root, index), 0)
+        content = self._by_root.get(root)
+        return content is not None and content.asked.get(index) == node
+
+    def note_sizes(self, node: NodeId, size_bytes: int, wire_bytes: int) -> None:
+        """Note the size of a leaf that has come, and its size on the wire."""
+        self.wire_bytes[node] += wire_bytes
+        if (holder := self._holders.get(node)) is not None:
+            holder.came_bytes += size_bytes
+            holder.wire_bytes += wire_bytes
+            if holder.came_bytes >= self.window_bytes:
+                factor = holder.came_bytes / max(1, holder.wire_bytes)
+                holder.factor = max(
+                    1.0, min(factor, holder.factor + WINDOW_STEP, MOST_WINDOW_FACTOR)
+                )
+                holder.came_bytes = holder.wire_bytes = 0
+
+    def ask_again(self, node: NodeId, root: Digest, index: int) -> None:
+        """Note that a leaf has come and cannot be checked, which is not the holder's fault."""
+        self._release(self._by_root[root], index, node)
+
+    def may_ask(self, node: NodeId) -> bool:
+        """Whether this holder's window has enough free bytes for another request."""
+        holder = self._holders.get(node)
+        return holder is not None and self._may_ask(holder)
+
+    def checked(self, node: NodeId, root: Digest, index: int, *, right: bool) -> LeafAccepted | Bad:
+        """Note that a leaf is written, or was wrong."""
+        self.came(node, root, index)
+        content = self._by_root.get(root)
+        if content is None or not content.lacks(index):
+            return LeafAccepted()
+        if not right:
+            if content.asked.get(index) == node:
+                del content.asked[index]
+            return self._wrong(node, content, index)
+        content.add(index)
+        return self._accepted(content)
+
+    def _accepted(self, content: PartialContent) -> LeafAccepted:
+        if content.whole:
+            self._open -= 1
+            self._reachable -= bool(content.holders)
+        return LeafAccepted(content.whole)
+
+    def missing(self, node: NodeId, root: Digest) -> None:
+        """Note that the holder does not have this content."""
+        content = self._by_root.get(root)
+        holder = self._holders.get(node)
+        if content is None or holder is None:
+            return
+        self._exclude(content, node)
+        for index in [index for asked, index in holder.flight if asked == root]:
+            holder.flight_bytes -= holder.flight.pop((root, index))
+            self._release(content, index, node)
+        self._forget_list(content, node)
+
+    def _wrong(self, node: NodeId, content: PartialContent, index: int | None) -> Bad:
+        self._exclude(content, node)
+        self._offer(content)
+        holder = self._holders.get(node)
+        dropped = False
+        if holder is not None:
+            holder.wrong += 1
+            dropped = holder.wrong >= MAX_WRONG
+            if dropped:
+                self.drop_holder(node)
+        return Bad(node, content.root, index, dropped)
+
+    # ------------------------------------------------------------ requests that go to others
+
+    def _release(self, content: PartialContent, index: int, node: NodeId) -> None:
+        if content.asked.get(index) == node:
+            del content.asked[index]
+            self._offer(content)
+
+    def _forget_list(self, content: PartialContent, node: NodeId) -> None:
+        holder = self._holders.get(node)
+        if holder is not None:
+            holder.lists.pop(content.root, None)
+        if content.list_from == node:
+            content.list_from = None
+            self._offer(content)
+
+    def _offer(self, content: PartialContent) -> None:
+        """Let every holder of this content find its leaves, because some can be requested."""
+        for holder in self._holders.values():
+            if holder.node in content.holders:
+                heappush(holder.queue, content.position)

@@ -1,0 +1,45 @@
+"""`FetchServices`: the archive, manifests and links that all fetches of a node share."""
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import dataclass, field
+
+from meshpacs.archive.archive import Archive
+from meshpacs.common.ids import NodeId, short
+from meshpacs.compression.compressor import Codecs
+from meshpacs.mesh.fetching.bulk_client import Bulk
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
+from meshpacs.query.query import CompletenessReport
+
+
+@dataclass(frozen=True, slots=True)
+class Located:
+    """The holders of a study, as a query has found them."""
+
+    holders: tuple[NodeId, ...]
+    """Without this node."""
+    unheard: tuple[NodeId, ...]
+    """Members without a complete answer."""
+    report: CompletenessReport | None = None
+    """The result of every member, if a query has found the holders."""
+
+
+@dataclass(frozen=True, slots=True)
+class FetchServices:
+    """The parts of the node that a fetch uses."""
+
+    archive: Archive
+    manifest_store: ManifestStore
+    locate: Callable[[str], Awaitable[Located]]
+    bulk: Bulk
+    report_fault: Callable[[NodeId, str], None]
+    names: Callable[[], Mapping[NodeId, str]]
+    correct: Callable[[str, Collection[NodeId]], None] = lambda _study, _origins: None
+    """Uses the correction of a study, whose instances these members own. Called in
+    worker threads, before instances are passed on."""
+    return_s: float = 0.0
+    """Seconds that a user's fetch waits for a holder that was lost, or whose relay is busy."""
+    codecs: Codecs = field(default_factory=Codecs)
+
+    def name(self, node: NodeId) -> str:
+        """A member's name."""
+        return self.names().get(node, f"node {short(node)}")

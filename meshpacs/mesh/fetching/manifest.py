@@ -1,0 +1,210 @@
+"""Manifests: signed lists of the instances that a node has contributed to a study (PROTOCOL 9.2).
+
+A node's manifests of a study are a chain of versions. Each has the digest of the previous one, so
+that a node cannot withdraw an instance unnoticed. A study is the union of all nodes' latest
+manifests, by SOP Instance UID.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from hashlib import sha256
+
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.instances import Content, InstanceEntry
+from meshpacs.common.limits import MAX_INSTANCE_BYTES, MAX_STUDY_INSTANCES
+from meshpacs.mesh.membership.keys import NO_PREVIOUS
+from meshpacs.mesh.protocol.codec import Buffer, Malformed, pack, unpack
+
+MANIFEST_CONTEXT = b"meshpacs/manifest/1"
+
+FIRST_VERSION = 1
+
+
+@dataclass(frozen=True, slots=True)
+class Manifest:
+    """One version of a node's manifest of a study."""
+
+    origin: NodeId
+    study_uid: str
+    version: int
+    """Counts from 1."""
+    previous: Digest
+    """`digest` of the previous version's body; zeros in the first."""
+    roster_head: Digest
+    """Digest of the origin's roster at that time."""
+    entries: tuple[InstanceEntry, ...]
+    """Sorted by SOP Instance UID, each once."""
+
+
+@dataclass(frozen=True, slots=True)
+class SignedManifest:
+    """A manifest as it is sent and stored, byte for byte as its origin signed it."""
+
+    manifest: bytes
+    """The body, for `read_body`."""
+    signature: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class StudyManifests:
+    """The manifests that a node has of a study, and which of their instances it holds."""
+
+    signed: tuple[bytes, ...]
+    """Signed manifests of any origins."""
+    held: bytes = b""
+    """A bit for each distinct entry of these manifests, sorted, lowest bit first: whether the
+    node's archive has it. Empty: all of them."""
+
+
+def digest(body: bytes) -> Digest:
+    """The digest that the next version has as `previous`."""
+    return Digest(sha256(MANIFEST_CONTEXT + b"\0" + body).digest())
+
+
+def draft(
+    origin: NodeId,
+    study_uid: str,
+    entries: Iterable[InstanceEntry],
+    *,
+    roster_head: Digest,
+    after: tuple[Manifest, Digest] | None = None,
+) -> Manifest:
+    """Create the next version with these entries, which `write_body` can write.
+
+    `after` has the previous version and the digest of its body.
+    """
+    return Manifest(
+        origin=origin,
+        study_uid=study_uid,
+        version=after[0].version + 1 if after else FIRST_VERSION,
+        previous=after[1] if after else NO_PREVIOUS,
+        roster_head=roster_head,
+        entries=tuple(sorted(entries)),
+    )
+
+
+def read_signed(data: Buffer) -> SignedManifest:
+    """Read a signed manifest. Verify its signature before `read_body`.
+
+    Raises:
+        Malformed: it cannot be decoded.
+    """
+    return unpack(SignedManifest, data)
+
+
+def write_signed(signed: SignedManifest) -> bytes:
+    """Write a signed manifest."""
+    return pack(signed)
+
+
+def read_body(body: Buffer) -> Manifest:
+    """Read the body of a signed manifest, and check limits, order and version.
+
+    Raises:
+        Malformed: a field is invalid.
+    """
+    manifest = unpack(Manifest, body)
+    entries = manifest.entries
+    if len(entries) > MAX_STUDY_INSTANCES:
+        raise Malformed(f"Manifest.entries has more than {MAX_STUDY_INSTANCES} entries.")
+    for number, entry in enumerate(entries):
+        if number and entries[number - 1].sop_uid >= entry.sop_uid:
+            raise Malformed(f"Manifest.entries[{number}] is out of order or comes twice.")
+        if entry.size_bytes > MAX_INSTANCE_BYTES:
+            raise Malformed(f"Manifest.entries[{number}].size_bytes exceeds {MAX_INSTANCE_BYTES}.")
+    if manifest.version < FIRST_VERSION:
+        raise Malformed(f"Manifest.version is {manifest.version}; versions begin at 1.")
+    if (manifest.version == FIRST_VERSION) != (manifest.previous == NO_PREVIOUS):
+        raise Malformed("Manifest.previous must be zeros in the first version, and only there.")
+    return manifest
+
+
+def write_body(manifest: Manifest) -> bytes:
+    """Write a body, which is then signed in `MANIFEST_CONTEXT`."""
+    return pack(manifest)
+
+
+class Forked(PeerFault):
+    """An origin has signed two different manifests with one version number."""
+
+    def __init__(self, origin: NodeId, study_uid: str, version: int) -> None:
+        super().__init__(
+            f"Member {origin[:4].hex()} signed two different manifests of study {study_uid}, "
+            f"both of version {version}.",
+            "Ask that clinic whether its node was restored from an old copy.",
+        )
+        self.origin = origin
+        self.study_uid = study_uid
+        self.version = version
+
+
+def follows(newer: Manifest, older: Manifest, older_digest: Digest) -> bool:
+    """Whether `newer` replaces `older`.
+
+    If a version between them is missing, only the numbers can be compared.
+
+    Raises:
+        Forked: the origin has signed two versions with one number.
+    """
+    if newer.origin != older.origin or newer.study_uid != older.study_uid:
+        return False
+    if newer.version == older.version and newer != older:
+        raise Forked(newer.origin, newer.study_uid, newer.version)
+    if newer.version == older.version + 1:
+        if newer.previous != older_digest:
+            raise Forked(newer.origin, newer.study_uid, older.version)
+        return True
+    return newer.version > older.version
+
+
+@dataclass(frozen=True, slots=True)
+class ManifestConflict:
+    """One SOP Instance UID with different contents."""
+
+    sop_uid: str
+    winner: InstanceEntry
+    others: tuple[InstanceEntry, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class MergedManifest:
+    """The union of all manifests of a study."""
+
+    entries: tuple[InstanceEntry, ...]
+    """Sorted by SOP Instance UID, each once; of a conflict the winner."""
+    conflicts: tuple[ManifestConflict, ...]
+    origins: dict[NodeId, int]
+    """The origins and the versions used, sorted by node id."""
+
+
+def union(manifests: Iterable[Manifest]) -> MergedManifest:
+    """The study according to each origin's latest manifest.
+
+    Of different contents with one UID, the one with more origins wins, then the one with the
+    smallest root. So all nodes with the same manifests agree, and a node cannot win by being the
+    first or by its version number. The losers are returned as conflicts.
+    """
+    latest: dict[NodeId, Manifest] = {}
+    for manifest in manifests:
+        # Of two versions with one number the larger one, so that their order does not matter.
+        former = latest.get(manifest.origin, manifest)
+        latest[manifest.origin] = max(former, manifest, key=lambda m: (m.version, m.entries))
+    instances: dict[str, dict[Content, list[InstanceEntry]]] = {}
+    for origin in sorted(latest):
+        for entry in latest[origin].entries:
+            instances.setdefault(entry.sop_uid, {}).setdefault(entry.content, []).append(entry)
+    entries, conflicts = [], []
+    for sop_uid, contents in sorted(instances.items()):
+        ranked = sorted(
+            contents.values(), key=lambda same: (-len(same), same[0].root, same[0].transfer_syntax)
+        )
+        winner, *others = (min(same) for same in ranked)
+        entries.append(winner)
+        if others:
+            conflicts.append(ManifestConflict(sop_uid, winner, tuple(others)))
+    return MergedManifest(
+        tuple(entries),
+        tuple(conflicts),
+        {origin: latest[origin].version for origin in sorted(latest)},
+    )

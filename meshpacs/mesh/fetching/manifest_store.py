@@ -1,0 +1,442 @@
+"""Stores this node's manifests and those it has received (PROTOCOL 9.2).
+
+This node's own manifest lists the instances that it received directly. A new version is signed when
+somebody asks for it and there are new instances. Instances that were lost or deleted here stay in
+it, because copies at other nodes can be fetched only while a manifest lists them. It also lists
+fetched instances whose own manifest is lost everywhere (`node/repair/manifest_recovery.py`).
+
+Manifests are sent with a bit for each entry, which says whether the sender's archive has it.
+
+An erasure withdraws an origin's manifests of a study up to one version (PROTOCOL 11.1). They are
+ignored here, and the origin's next version lists only instances received after the erasure. Single
+erased instances stay listed, so that the erasure can be stopped, and are left out when it is read.
+"""
+
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from hashlib import sha256
+from threading import Lock
+from typing import Generic, Protocol, TypeVar
+
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import SECOND, Digest, NodeId, short
+from meshpacs.common.instances import Content, InstanceEntry
+from meshpacs.mesh.fetching.manifest import (
+    MANIFEST_CONTEXT,
+    Forked,
+    Manifest,
+    SignedManifest,
+    StudyManifests,
+    digest,
+    draft,
+    follows,
+    read_body,
+    read_signed,
+    write_body,
+    write_signed,
+)
+from meshpacs.mesh.membership.authentication import RosterCrypto
+from meshpacs.mesh.signed_notes.study_notes import Erasure
+
+T = TypeVar("T")
+V = TypeVar("V")
+
+CACHED_ENTRIES = 10_000
+"""Entries of decoded manifests in the cache: about 6 MB, at 574 bytes each (measured), and the
+studies that one user looks at. With 50,000 a busy node's memory grew for hours."""
+
+CACHED_S = 300.0
+"""Seconds after which an unused manifest leaves the cache. Without this limit a node kept the
+manifests of all studies that it had ever seen, and its memory grew for more than an hour."""
+
+
+class ManifestArchive(Protocol):
+    """The methods of the archive for manifests; called in worker threads."""
+
+    def own_entries(
+        self, study_uid: str, since_us: int = 0, erased_version: int = 0
+    ) -> tuple[InstanceEntry, ...]:
+        """Visible instances that this node received directly, after its erasure of the study."""
+
+    def study_entries(self, study_uid: str) -> tuple[InstanceEntry, ...]:
+        """All visible instances."""
+
+    def manifests(self, study_uid: str) -> Mapping[bytes, tuple[int, bytes]]:
+        """Version and signed manifest by origin."""
+
+    def keep_manifest(self, study_uid: str, origin: bytes, version: int, signed: bytes) -> object:
+        """Store a manifest durably, unless there is one with a higher version."""
+
+
+@dataclass(frozen=True, slots=True)
+class VerifiedManifests:
+    """A holder's manifests of a study, verified."""
+
+    manifests: tuple[Manifest, ...]
+    """Those of members and former members."""
+    held: tuple[InstanceEntry, ...]
+    """The instances in the holder's archive."""
+    strangers: int = 0
+    """Number of ignored manifests, whose origins are not in the roster."""
+
+
+class ManifestStore:
+    """This node's manifests and the received ones. Call all methods in worker threads."""
+
+    def __init__(
+        self,
+        node: NodeId,
+        archive: ManifestArchive,
+        crypto: RosterCrypto,
+        roster_head: Callable[[], Digest],
+        erased: Callable[[str, NodeId], Erasure | None] = lambda _study, _origin: None,
+    ) -> None:
+        """New versions are signed by `crypto` and contain the present `roster_head`.
+
+        `erased` returns what an origin has erased of a study.
+        """
+        self._node = node
+        self._archive = archive
+        self._crypto = crypto
+        self._roster_head = roster_head
+        self._erased = erased
+        self._lock = Lock()
+        """Held while a version is created, so that no two have one number."""
+        self._cache = Cache[Manifest](CACHED_ENTRIES, CACHED_S)
+
+    # ------------------------------------------------------------ this node's manifests
+
+    def known(self, study_uid: str) -> StudyManifests:
+        """All manifests of a study, after updating this node's own."""
+        signed = self.signed(study_uid)
+        here = contents_of(self._archive.study_entries(study_uid))
+        entries = _distinct(self._read(each)[1] for each in signed)
+        return StudyManifests(signed, _bits([(e.sop_uid, e.content) in here for e in entries]))
+
+    def signed(self, study_uid: str) -> tuple[bytes, ...]:
+        """The same manifests, without what is here of them."""
+        with self._lock:
+            stored = dict(self._archive.manifests(study_uid))
+            own = self._update_own(study_uid, stored.get(self._node))
+            if own is not None:
+                stored[self._node] = own
+        return tuple(
+            stored[origin][1]
+            for origin in sorted(stored)
+            if not self._is_withdrawn(study_uid, NodeId(origin), stored[origin][0])
+        )
+
+    def kept(self, study_uid: str) -> tuple[Manifest, ...]:
+        """The same manifests, decoded, without erased instances."""
+        return tuple(self._unerased(self._read(signed)[1]) for signed in self.signed(study_uid))
+
+    def _unerased(self, manifest: Manifest) -> Manifest:
+        erasure = self._erased(manifest.study_uid, manifest.origin)
+        if erasure is None or not erasure.parts:
+            return manifest
+        left = (
+            entry for entry in manifest.entries if not erasure.covers(entry.sop_uid, entry.root)
+        )
+        return replace(manifest, entries=tuple(left))
+
+    def stored(self, study_uid: str) -> tuple[Manifest, ...]:
+        """The manifests that are stored here, also withdrawn ones. Signs nothing."""
+        stored = self._archive.manifests(study_uid).values()
+        return tuple(self._read(signed)[1] for _, signed in stored)
+
+    def is_own(self, signed: bytes) -> bool:
+        """Whether this node is the origin of a signed manifest."""
+        return self._read(signed)[1].origin == self._node
+
+    def received(self, study_uid: str) -> tuple[InstanceEntry, ...]:
+        """The instances here that this node has received directly since it erased the study."""
+        erasure = self._erased(study_uid, self._node) or Erasure()
+        return self._archive.own_entries(study_uid, erasure.at_s * SECOND, erasure.version)
+
+    def _valid_own(self, study_uid: str, stored: tuple[int, bytes] | None) -> Manifest | None:
+        """This node's stored manifest, unless there is none or this node has erased it."""
+        erasure = self._erased(study_uid, self._node)
+        if stored is None or (erasure is not None and stored[0] <= erasure.version):
+            return None
+        return self._read(stored[1])[1]
+
+    def _update_own(
+        self, study_uid: str, former: tuple[int, bytes] | None
+    ) -> tuple[int, bytes] | None:
+        valid = self._valid_own(study_uid, former)
+        listed = () if valid is None else valid.entries
+        entries = {entry.sop_uid: entry for entry in (*listed, *self.received(study_uid))}
+        if valid is None and not entries:  # an erased one counts again if the erasure is stopped
+            return former
+        newest = self._next_version(study_uid, former, entries.values())
+        if newest is not None and newest != former:
+            # Stored durably before anybody sees it, so that no version number is used twice.
+            self._archive.keep_manifest(study_uid, self._node, *newest)
+        return newest
+
+    def _next_version(
+        self, study_uid: str, former: tuple[int, bytes] | None, entries: Iterable[InstanceEntry]
+    ) -> tuple[int, bytes] | None:
+        """A new signed version, or the former one if it has the same entries."""
+        wanted = tuple(sorted(entries))
+        erasure = self._erased(study_uid, self._node)
+        withdrawn = 0 if erasure is None else erasure.version
+        after: tuple[Manifest, Digest] | None = None
+        if former is not None:
+            signed, manifest = self._read(former[1])
+            if manifest.entries == wanted and manifest.version > withdrawn:
+                return former
+            after = manifest, digest(signed.manifest)
+        elif not wanted:
+            return None
+        newer = draft(self._node, study_uid, wanted, roster_head=self._roster_head(), after=after)
+        if newer.version <= withdrawn:  # this home was restored; others know higher versions
+            previous = newer.previous if after else digest(b"")
+            newer = replace(newer, version=withdrawn + 1, previous=previous)
+        return newer.version, self._sign(newer)
+
+    def withdraw(
+        self,
+        study_uid: str,
+        removed: Collection[InstanceEntry],
+        remove: Callable[[tuple[int, bytes] | None], T],
+    ) -> T:
+        """Remove instances from this node's manifest.
+
+        `remove` gets the new version, or None if nothing changes. It must store that version and
+        remove the instances in one transaction.
+        """
+        with self._lock:
+            former = self._update_own(study_uid, self._archive.manifests(study_uid).get(self._node))
+            valid = self._valid_own(study_uid, former)
+            listed = () if valid is None else valid.entries
+            newest = self._next_version(study_uid, former, set(listed).difference(removed))
+            return remove(None if newest == former else newest)
+
+    # ------------------------------------------------------------ received manifests
+
+    def check(self, study_uid: str, received: StudyManifests, sender: NodeId) -> VerifiedManifests:
+        """Verify the manifests of a holder.
+
+        Raises:
+            PeerFault: a manifest is invalid, of another study, or not signed by its origin.
+        """
+        manifests: list[Manifest] = []
+        verified: list[Manifest] = []
+        withdrawn = 0
+        for each in received.signed:
+            signed, manifest = self._read(each)
+            manifests.append(manifest)
+            if manifest.study_uid != study_uid:
+                raise PeerFault(f"{short(sender)} sent a manifest of another study.")
+            valid = self._is_signed(manifest, signed)
+            if valid is False:
+                raise PeerFault(
+                    f"{short(sender)} sent a manifest that {short(manifest.origin)} never signed."
+                )
+            if self._is_withdrawn(study_uid, manifest.origin, manifest.version):
+                withdrawn += 1
+            elif valid:
+                verified.append(self._unerased(manifest))
+        bits = received.held
+        held = tuple(
+            entry
+            for number, entry in enumerate(_distinct(manifests))
+            if not bits or (number // 8 < len(bits) and bits[number // 8] >> number % 8 & 1)
+        )
+        if withdrawn or any(each not in manifests for each in verified):
+            listed = {entry for manifest in verified for entry in manifest.entries}
+            held = tuple(entry for entry in held if entry in listed)
+        strangers = len(manifests) - len(verified) - withdrawn
+        return VerifiedManifests(tuple(verified), held, strangers)
+
+    def keep(
+        self, study_uid: str, received: Iterable[Sequence[bytes]], *, withdrawn: bool = False
+    ) -> tuple[Forked, ...]:
+        """Store each origin's newest manifest, and return the forks found.
+
+        Of two manifests with one version number the first one stays. Withdrawn ones are left out,
+        unless `withdrawn`.
+        """
+        forks: dict[tuple[NodeId, int], Forked] = {}
+        with self._lock:
+            stored = {
+                origin: self._read(signed)
+                for origin, (_, signed) in self._archive.manifests(study_uid).items()
+            }
+            for packed in (each for several in received for each in several):
+                signed, manifest = self._read(packed)
+                origin = manifest.origin
+                if not self._is_signed(manifest, signed) or (
+                    not withdrawn and self._is_withdrawn(study_uid, origin, manifest.version)
+                ):
+                    continue
+                if origin in stored:
+                    former_signed, former = stored[origin]
+                    try:
+                        newer = follows(manifest, former, digest(former_signed.manifest))
+                    except Forked as fork:
+                        forks[fork.origin, fork.version] = fork
+                        newer = manifest.version > former.version
+                    if not newer:
+                        continue
+                stored[origin] = signed, manifest
+                self._archive.keep_manifest(study_uid, origin, manifest.version, packed)
+        return tuple(forks.values())
+
+    def recover_own(self, study_uid: str, received: Iterable[Sequence[bytes]]) -> None:
+        """List again what this node has forgotten, because its home was restored from a backup.
+
+        Others have manifests that it has signed since: newer ones, or others with the same number.
+        """
+        with self._lock:
+            former = self._archive.manifests(study_uid).get(self._node)
+            known = self._valid_own(study_uid, former)
+            forgotten: list[tuple[SignedManifest, Manifest]] = []
+            for packed in (each for several in received for each in several):
+                signed, manifest = self._read(packed)
+                if (
+                    manifest.origin == self._node
+                    and (known is None or manifest.version >= known.version)
+                    and manifest != known
+                    and not self._is_withdrawn(study_uid, self._node, manifest.version)
+                    and self._is_signed(manifest, signed)
+                ):
+                    forgotten.append((signed, manifest))
+            if not forgotten:
+                return
+            listed = [known, *(manifest for _, manifest in forgotten)]
+            entries = {entry.sop_uid: entry for one in listed if one for entry in one.entries}
+            signed, newest = max(forgotten, key=lambda one: one[1].version)
+            after = newest, digest(signed.manifest)
+            newer = draft(
+                self._node,
+                study_uid,
+                entries.values(),
+                roster_head=self._roster_head(),
+                after=after,
+            )
+            self._archive.keep_manifest(study_uid, self._node, newer.version, self._sign(newer))
+
+    def list_held(self, study_uid: str) -> None:
+        """List in this node's manifest the fetched instances that no manifest lists any more."""
+        with self._lock:
+            stored = self._archive.manifests(study_uid)
+            former = stored.get(self._node)
+            own = self._valid_own(study_uid, former)
+            listed = contents_of(
+                entry
+                for origin, (version, signed) in stored.items()
+                if not self._is_withdrawn(study_uid, NodeId(origin), version)
+                for entry in self._read(signed)[1].entries
+            )
+            listed |= contents_of(self._archive.own_entries(study_uid))
+            held = self._archive.study_entries(study_uid)
+            others = [entry for entry in held if (entry.sop_uid, entry.content) not in listed]
+            if others:
+                entries = (*(own.entries if own else ()), *others)
+                newest = self._next_version(study_uid, former, entries)
+                assert newest is not None, "it has entries"
+                self._archive.keep_manifest(study_uid, self._node, *newest)
+
+    def _sign(self, manifest: Manifest) -> bytes:
+        body = write_body(manifest)
+        return write_signed(SignedManifest(body, self._crypto.sign(MANIFEST_CONTEXT, body)))
+
+    def _is_withdrawn(self, study_uid: str, origin: NodeId, version: int) -> bool:
+        """Whether the origin has erased what this version of its manifest lists."""
+        erasure = self._erased(study_uid, origin)
+        return erasure is not None and erasure.withdraws(version)
+
+    def _is_signed(self, manifest: Manifest, signed: SignedManifest) -> bool | None:
+        """Whether the origin has signed it; None if the roster does not know the origin."""
+        return self._crypto.ever_signed(
+            manifest.origin, MANIFEST_CONTEXT, signed.manifest, signed.signature
+        )
+
+    def _read(self, packed: bytes) -> tuple[SignedManifest, Manifest]:
+        signed = read_signed(packed)
+        key = sha256(signed.manifest).digest()
+        manifest = self._cache.get(key)
+        if manifest is None:
+            manifest = read_body(signed.manifest)
+            self._cache.add(key, manifest, len(manifest.entries) + 1)
+        return signed, manifest
+
+
+def _distinct(manifests: Iterable[Manifest]) -> list[InstanceEntry]:
+    """All entries, sorted, each once: the order of the bits in `StudyManifests.held`."""
+    return sorted({entry for manifest in manifests for entry in manifest.entries})
+
+
+def _bits(flags: Sequence[bool]) -> bytes:
+    packed = bytearray(-(-len(flags) // 8))
+    for number, flag in enumerate(flags):
+        packed[number // 8] |= flag << number % 8
+    return bytes(packed)
+
+
+def contents_of(entries: Iterable[InstanceEntry]) -> set[tuple[str, Content]]:
+    """SOP Instance UIDs with their contents, to test whether an instance is among them."""
+    return {(entry.sop_uid, entry.content) for entry in entries}
+
+
+# ---------------------------------------------------------------- cache
+
+
+@dataclass(slots=True)
+class _Cached(Generic[V]):
+    value: V
+    weight: int
+    used_s: float
+
+
+class Cache(Generic[V]):
+    """A least-recently-used cache with a limit on weight and idle time, for several threads.
+
+    The newest value stays even if it alone exceeds the weight.
+    """
+
+    def __init__(
+        self, max_weight: int, idle_s: float, clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        """`idle_s` is the time after which an unused value is removed, at the next call."""
+        self._max_weight = max_weight
+        self._idle_s = idle_s
+        self._clock = clock
+        self._values: OrderedDict[bytes, _Cached[V]] = OrderedDict()
+        self._weight = 0
+        self._lock = Lock()
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def get(self, key: bytes) -> V | None:
+        """The value, if it is in the cache."""
+        with self._lock:
+            now = self._clock()
+            found = self._values.get(key)
+            if found is not None:
+                found.used_s = now
+                self._values.move_to_end(key)
+            self._remove_old(now)
+            return None if found is None else found.value
+
+    def add(self, key: bytes, value: V, weight: int) -> None:
+        """Add a value."""
+        with self._lock:
+            now = self._clock()
+            if key not in self._values:
+                self._values[key] = _Cached(value, weight, now)
+                self._weight += weight
+            self._remove_old(now)
+
+    def _remove_old(self, now: float) -> None:
+        while len(self._values) > 1:
+            oldest = next(iter(self._values.values()))
+            if self._weight <= self._max_weight and now - oldest.used_s < self._idle_s:
+                return
+            self._values.popitem(last=False)
+            self._weight -= oldest.weight

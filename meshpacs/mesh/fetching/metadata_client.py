@@ -1,0 +1,50 @@
+"""Requests the metadata of series from a holder, over a bulk link (PROTOCOL 9.5)."""
+
+from collections.abc import Sequence
+
+import trio
+
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.limits import MAX_KEPT_METADATA_BYTES
+from meshpacs.mesh.fetching.bulk_server import STALL_S
+from meshpacs.mesh.protocol.messages import FoundMetadata, Unsupported, WantMetadata
+from meshpacs.mesh.transport.link import MessageChannel
+
+
+async def request_metadata(
+    link: MessageChannel, study_uid: str, series: Sequence[str], stall_s: float = STALL_S
+) -> list[bytes]:
+    """Return the compressed metadata of each series, which `read_lines` reads.
+
+    Nobody else may use the link.
+
+    Raises:
+        Unavailable: the link is lost, or the holder's version sends no metadata.
+        PeerFault: the answer is another one, or too large.
+    """
+    found: list[bytes] = []
+    data = bytearray()
+    size = 0
+    with trio.move_on_after(stall_s) as waiting:
+        for number, series_uid in enumerate(series):
+            await link.send(WantMetadata(number, study_uid, series_uid, acting_user().name))
+        while len(found) < len(series):
+            message = await link.receive()
+            waiting.deadline = trio.current_time() + stall_s
+            if isinstance(message, Unsupported):
+                raise Unavailable("Its version sends no metadata.", "Update it.")
+            if not isinstance(message, FoundMetadata) or message.request != len(found):
+                raise PeerFault(f"A {type(message).__name__} came instead of metadata.")
+            size += len(message.data)
+            if size > MAX_KEPT_METADATA_BYTES:
+                raise PeerFault("The metadata of one study is too large.")
+            data += message.data
+            if not message.more:
+                found.append(bytes(data))
+                data.clear()
+        return found
+    raise Unavailable(
+        f"No metadata has come for {stall_s:.0f} s.",
+        "Check whether that node is overloaded or suspended.",
+    )

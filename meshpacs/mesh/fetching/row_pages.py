@@ -1,0 +1,75 @@
+"""Requests the rows of one holder that match a query, over bulk links (PROTOCOL 5.7)."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+import trio
+
+from meshpacs.archive.index.search import START
+from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.mesh.fetching.bulk_server import STALL_S
+from meshpacs.mesh.protocol.answers import Rows
+from meshpacs.mesh.protocol.codec import unpack
+from meshpacs.mesh.protocol.messages import FoundRows, Unsupported, WantRows
+from meshpacs.mesh.transport.link import MessageChannel
+from meshpacs.query.query import Query, Row
+
+
+@dataclass(frozen=True, slots=True)
+class ReceivedPage:
+    """Some rows, in the order of their unique keys."""
+
+    rows: tuple[Row, ...]
+    last: bool
+    truncated: bool
+    """Whether the holder has left rows out."""
+
+
+class RowPages:
+    """The rows of one holder, page by page."""
+
+    def __init__(
+        self, dial: Callable[[], Awaitable[MessageChannel]], query: Query, stall_s: float = STALL_S
+    ) -> None:
+        """`dial` makes a link that nobody else uses."""
+        self._dial = dial
+        self._query = query
+        self._stall_s = stall_s
+        self._link: MessageChannel | None = None
+        self._after = START
+        self._request = 0
+
+    async def next(self) -> ReceivedPage:
+        """Request the next page.
+
+        Raises:
+            Unavailable: the member cannot be reached, or its version sends no lists.
+            PeerFault: the answer is another one.
+        """
+        if self._link is not None:
+            try:
+                return await self._receive(self._link)
+            except Unavailable:
+                pass  # Members close links that were idle while other members' rows were merged.
+        self._link = await self._dial()
+        return await self._receive(self._link)
+
+    async def _receive(self, link: MessageChannel) -> ReceivedPage:
+        self._request += 1
+        rows: list[Row] = []
+        with trio.move_on_after(self._stall_s):
+            await link.send(WantRows(self._request, self._query, self._after))
+            while True:
+                message = await link.receive()
+                if isinstance(message, Unsupported):
+                    raise Unavailable("Its version sends no long lists.", "Update it.")
+                if not isinstance(message, FoundRows) or message.request != self._request:
+                    raise PeerFault(f"A {type(message).__name__} came instead of rows.")
+                rows += (await trio.to_thread.run_sync(unpack, Rows, message.rows)).rows
+                if not message.more:
+                    self._after = message.end
+                    return ReceivedPage(tuple(rows), message.end == START, message.truncated)
+        raise Unavailable(
+            f"No rows have come for {self._stall_s:.0f} s.",
+            "Check whether that node is overloaded or suspended.",
+        )

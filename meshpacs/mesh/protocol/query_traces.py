@@ -1,0 +1,74 @@
+"""Query traces: the paths of the last queries through this node, for its operators.
+
+No node sees more than its own step of a path, and no decision depends on the record.
+"""
+
+from collections import OrderedDict
+from dataclasses import dataclass, field
+
+from meshpacs.common.ids import Micros, NodeId, QueryId
+from meshpacs.common.limits import MAX_TRAILS
+
+
+@dataclass(frozen=True, slots=True)
+class Pass:
+    """One accepted copy in a query trace."""
+
+    parent: NodeId | None
+    """The neighbour that sent the copy; None for this node's own query."""
+    hops: int
+    """Links from the origin to here, as the sender says."""
+    ttl: int
+    """Hops that the copy can still go from here; 0 for everyone."""
+    children: tuple[NodeId, ...]
+    """The neighbours that the query was sent on to, in this order."""
+    unreached: dict[NodeId, None] = field(default_factory=dict)
+    """The wave's own dict, so that it grows as long as the wave is open. A member is listed if it
+    did not acknowledge in time, for which a busy host is enough."""
+    pruned: int = 0
+    """Neighbours that were left out, because they get this origin's queries elsewhere."""
+
+
+@dataclass(slots=True)
+class Trail:
+    """All accepted copies of one query."""
+
+    query_id: QueryId
+    origin: NodeId
+    ball: bool
+    heard_us: Micros
+    """When the first copy arrived."""
+    passes: list[Pass] = field(default_factory=list)
+    """In order of arrival. Each copy of a flood has a larger TTL than the one before, so there are
+    at most `HOPS` + 1."""
+    duplicates: dict[NodeId, None] = field(default_factory=dict)
+    """The neighbours whose copies were dropped as duplicates."""
+
+
+class Trails:
+    """The traces of the last queries."""
+
+    def __init__(self, limit: int = MAX_TRAILS) -> None:
+        """Keep at most `limit` traces; the oldest is forgotten first."""
+        self._trails: OrderedDict[QueryId, Trail] = OrderedDict()
+        self._limit = limit
+
+    def add(
+        self, query_id: QueryId, origin: NodeId, step: Pass, now: Micros, *, ball: bool
+    ) -> None:
+        """Add an accepted copy to its query's trace."""
+        trail = self._trails.get(query_id)
+        if trail is None:
+            trail = self._trails[query_id] = Trail(query_id, origin, ball, now)
+            if len(self._trails) > self._limit:
+                self._trails.popitem(last=False)
+        trail.passes.append(step)
+
+    def add_duplicate(self, query_id: QueryId, peer: NodeId) -> None:
+        """Add a dropped copy to its query's trace."""
+        if trail := self._trails.get(query_id):
+            trail.duplicates[peer] = None
+
+    def all(self) -> list[Trail]:
+        """Return every trace, the oldest first."""
+        return list(self._trails.values())

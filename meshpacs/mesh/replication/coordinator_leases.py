@@ -1,0 +1,271 @@
+"""`CoordinatorLeases`: the coordinator's side of the `LeaseTable`.
+
+It records the holders' leases, says which studies lack copies, and agrees to removals.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_UNKNOWN_STUDIES_PER_MEMBER
+from meshpacs.mesh.protocol.messages import LeasedStudy
+from meshpacs.mesh.replication.lease_rows import (
+    LEASE_S,
+    STILL_KEPT_S,
+    LeaseRows,
+    StudyHolders,
+)
+from meshpacs.mesh.replication.lease_schema import EXCLUDED
+
+
+@dataclass(frozen=True, slots=True)
+class OwedStudy:
+    """A study of which copies must be made."""
+
+    study: LeasedStudy
+    lacking: int
+    holders: tuple[NodeId, ...]
+    """The holders of any state of it that are not gone, this node included."""
+    settled: tuple[NodeId, ...]
+    """Members that get no offer: their copy counts, their proof was wrong, or a user deleted the
+    study there. Other holders are asked first, because they lack only a part of it or its lease."""
+    allowed: tuple[NodeId, ...] = ()
+    """The members that may hold it; empty: all."""
+    fetch_back: bool = False
+    """It has enough copies, but this node owns it and has lost its own."""
+    users: tuple[NodeId, ...] = ()
+    """The members that have used it."""
+    cached: tuple[NodeId, ...] = ()
+    """Those of them that have all of it."""
+
+    def can_get(self, node: NodeId) -> bool:
+        """Whether a member can get an offer."""
+        return node not in self.settled and (not self.allowed or node in self.allowed)
+
+
+class CoordinatorLeases(LeaseRows):
+    """The studies whose copies this node coordinates."""
+
+    def owed(self, most: int, skip: int = 0) -> tuple[OwedStudy, ...]:
+        """Studies of which copies must be made: first those with fewest copies, then the newest.
+
+        The first `skip` of them are left out.
+        """
+        rows = self._con.execute(
+            "SELECT study, lacking, declined, good >= max(wanted, ?), study_uid, origin, root,"
+            " instances, bytes FROM studies WHERE lacking > 0"
+            " ORDER BY good, changed_s DESC, study DESC LIMIT ? OFFSET ?",
+            (self.least, most, skip),
+        ).fetchall()
+        owed = []
+        for number, lacking, declined, enough, *leased in rows:
+            study = LeasedStudy(*leased)
+            copies = self._con.execute(
+                "SELECT holder, failed OR (root = ? AND NOT leaving) FROM copies"
+                " WHERE study = ? AND (holder = ? OR holder NOT IN (SELECT node FROM gone))"
+                " ORDER BY holder",
+                (study.root, number, self._node),
+            ).fetchall()
+            holders = tuple(NodeId(holder) for holder, _ in copies)
+            settled = [NodeId(holder) for holder, is_settled in copies if is_settled]
+            if declined and self._node not in settled:
+                settled.append(self._node)
+            allowed = self.allowed(study.origin)
+            users = self._con.execute(
+                "SELECT DISTINCT clinic, instances >= ?2 FROM retrievals"
+                " LEFT JOIN cached_at USING (study_uid, clinic) WHERE study_uid = ?1 ORDER BY 1",
+                (study.study_uid, study.instances),
+            ).fetchall()
+            owed.append(
+                OwedStudy(
+                    study, lacking, holders, tuple(settled), allowed, bool(enough),
+                    tuple(NodeId(user) for user, _ in users),
+                    tuple(NodeId(user) for user, is_whole in users if is_whole),
+                )
+            )  # fmt: skip
+        return tuple(owed)
+
+    def set_wanted(self, study_uid: str, wanted: int) -> None:
+        """Set how many clinics shall hold a study."""
+        number = self._number(study_uid)
+        if number is not None:
+            self._con.execute(
+                "UPDATE studies SET wanted = ? WHERE study = ? AND wanted >= 0", (wanted, number)
+            )
+            self._update([number])
+
+    def set_proved(self, holder: NodeId, study_uid: str, *, proved: bool) -> None:
+        """Note whether a holder has proved that it has its copy.
+
+        If it does not renew the lease, it can be given another one at once.
+        """
+        number = self._number(study_uid)
+        if number is not None:
+            self._con.execute(
+                "UPDATE copies SET failed = ? WHERE study = ? AND holder = ? AND NOT leaving",
+                (not proved, number, holder),
+            )
+            self._update([number])
+
+    def note_undelivered(self, study_uid: str, now_s: int) -> None:
+        """Note that this node could not get the newest state from its holders for a day.
+
+        Those that were online meanwhile must prove first that they have it.
+        """
+        number = self._number(study_uid)
+        if number is not None:
+            self._con.execute(
+                "UPDATE copies SET failed = 1 WHERE study = ?1 AND holder != ? AND until_s > ?"
+                " AND root = (SELECT root FROM studies WHERE study = ?1)",
+                (number, self._node, now_s + STILL_KEPT_S),
+            )
+            self._update([number])
+
+    def release(
+        self, holder: NodeId, studies: Iterable[LeasedStudy], now_s: int
+    ) -> tuple[str, ...]:
+        """The studies of which this holder may remove its copy; they are no longer counted.
+
+        `studies` are the states that it holds. They may be newer than what is known here.
+        """
+        still_s = now_s + STILL_KEPT_S
+        released = []
+        named = {study.study_uid: study for study in studies}
+        for study_uid, (number, _) in self._known(holder, named.values(), now_s).items():
+            study = named[study_uid]
+            self._save_copy(number, holder, study, now_s, leaving=True)
+            self._update([number])
+            if self._leased_others(number, holder, now_s) >= self.least:
+                self._con.execute(  # this node keeps its own copy as long, even if another decides
+                    "UPDATE copies SET until_s = max(until_s, ?) WHERE study = ? AND holder = ?",
+                    (still_s, number, self._node),
+                )
+                self._remove_copy(number, holder)
+                self._update([number])
+                released.append(study.study_uid)
+        return tuple(released)
+
+    def confirm(self, asker: NodeId, studies: Iterable[LeasedStudy], now_s: int) -> tuple[str, ...]:
+        """The studies of which a member may drop its cached copy: enough others keep this state.
+
+        A member that has lost its records may take a leased copy for a cached one, and is refused.
+        """
+        confirmed = []
+        for study in studies:
+            found = self._con.execute(
+                "SELECT study FROM studies WHERE study_uid = ? AND root = ? AND decider = ?"
+                " AND NOT EXISTS (SELECT 1 FROM copies WHERE copies.study = studies.study"
+                "  AND holder = ? AND (NOT leaving OR until_s > ?))",
+                (study.study_uid, study.root, self._node, asker, now_s),
+            ).fetchone()
+            if found is not None and self._leased_others(found[0], asker, now_s) >= self.least:
+                confirmed.append(study.study_uid)
+        return tuple(confirmed)
+
+    def _leased_others(self, number: int, holder: NodeId, now_s: int) -> int:
+        """How many members but this one keep a study's newest state for another day."""
+        # A lease for more than `LEASE_S` from now was noted while this clock was wrong.
+        (kept,) = self._con.execute(
+            "SELECT count(*) FROM copies JOIN studies USING (study) WHERE study = ?"  # noqa: S608
+            " AND holder != ? AND copies.root = studies.root AND NOT leaving AND NOT failed"
+            " AND (holder = ? OR until_s BETWEEN ? AND ?)"
+            f" AND holder NOT IN (SELECT node FROM gone) AND NOT {EXCLUDED}",
+            (number, holder, self._node, max(now_s + STILL_KEPT_S, self._started_s + LEASE_S),
+             now_s + LEASE_S),
+        ).fetchone()  # fmt: skip
+        return int(kept)
+
+    def differences(
+        self, holder: NodeId, until_s: int, digests: tuple[bytes, ...], now_s: int
+    ) -> list[int]:
+        """Compare a holder's leases with what is recorded; return the groups that differ.
+
+        Its leases for all other groups are renewed.
+        """
+        count = len(digests)
+        own = self.digests(holder, self._node, count)
+        differing = {group: None for group in range(count) if own[group] != digests[group]}
+        renewed = [
+            (min(until_s, now_s + LEASE_S), number, holder)
+            for number, key in self._con.execute(
+                f"SELECT study, key FROM {self._leases_of(holder)}"  # noqa: S608
+                " WHERE holder = ? AND decider = ? AND NOT leaving",
+                (holder, self._node),
+            )
+            if key & count - 1 not in differing
+        ]
+        self._con.executemany(
+            "UPDATE copies SET until_s = ? WHERE study = ? AND holder = ?", renewed
+        )
+        return list(differing)
+
+    def record(
+        self,
+        holder: NodeId,
+        until_s: int,
+        studies: Sequence[StudyHolders],
+        now_s: int,
+        group: tuple[int, int] | None = None,
+    ) -> tuple[tuple[NodeId, ...], ...]:
+        """Record a holder's leases; return who holds each of these studies.
+
+        With `group` (its number and the number of groups) these are all its leases in that group;
+        those recorded before and not among them are not renewed. No holders are returned for a
+        study that this node neither holds nor decides about, or that is beyond the limit for
+        unknown ones.
+        """
+        until_s = min(until_s, now_s + LEASE_S)  # its clock may be wrong
+        touched: dict[int, None] = {}
+        known = self._known(holder, [study for study, _ in studies], now_s)
+        for study, others in studies:
+            if study.study_uid not in known:
+                continue
+            number, is_new = known[study.study_uid]
+            # The owner of a study knows its holders, unless that was lost.
+            named = others if is_new or study.origin != self._node else ()
+            self._add_holders(number, named)
+            self._save_copy(number, holder, study, until_s)
+            touched[number] = None
+        if group is not None:
+            missing = [
+                number
+                for number, _ in self._leased(holder, self._node, group)
+                if number not in touched
+            ]
+            self._con.executemany(
+                "UPDATE copies SET leaving = 1, failed = 0, until_s = max(until_s, ?)"
+                " WHERE study = ? AND holder = ?",
+                [(now_s, number, holder) for number in missing],
+            )
+            touched |= dict.fromkeys(missing)
+        self._update(touched)
+        return tuple(self._named_holders(study.study_uid) for study, _ in studies)
+
+    def _known(
+        self, holder: NodeId, studies: Iterable[LeasedStudy], now_s: int
+    ) -> dict[str, tuple[int, bool]]:
+        """Find studies that a member names, or add them; returns their numbers, and which are new.
+
+        Studies beyond the limit for unknown ones are left out. This node learns of them once it has
+        fetched some of the others, because holders name them again every day.
+        """
+        known: dict[str, tuple[int, bool]] = {}
+        space: int | None = None
+        for study in studies:
+            number = self._number(study.study_uid)
+            if number is not None:
+                known.setdefault(study.study_uid, (number, False))
+                continue
+            if space is None:
+                (unknown,) = self._con.execute(
+                    "SELECT count(*) FROM (SELECT 1 FROM copies JOIN studies USING (study)"
+                    " WHERE holder = ? AND decider = ?2 AND NOT declined AND NOT EXISTS"
+                    "  (SELECT 1 FROM copies AS own WHERE own.study = studies.study"
+                    "   AND own.holder = ?2) LIMIT ?)",
+                    (holder, self._node, MAX_UNKNOWN_STUDIES_PER_MEMBER),
+                ).fetchone()
+                space = MAX_UNKNOWN_STUDIES_PER_MEMBER - unknown
+            if space > 0:
+                space -= 1
+                known[study.study_uid] = self._save_study(study, now_s), True
+        return known

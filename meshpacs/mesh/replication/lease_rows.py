@@ -1,0 +1,323 @@
+"""`LeaseRows`: the rows of the `LeaseTable`, and what follows from them for each study.
+
+That is its newest state, its coordinator and the copies that count. These change with its copies,
+its owner, and the members that are gone.
+"""
+
+import hashlib
+import sqlite3
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_NAMED_HOLDERS
+from meshpacs.mesh.protocol.messages import LeasedStudy
+from meshpacs.mesh.replication.lease_schema import RESTRICTED, SCHEMA, owned_by
+from meshpacs.mesh.replication.placement import coordinator_of
+
+LEASE_S = 48 * 3600
+"""The duration of a lease. It is renewed daily."""
+
+STILL_KEPT_S = 24 * 3600
+"""How much longer the leases of other copies must last when one is removed."""
+
+FOREVER_S = 1 << 40
+"""The lease of a study's owner, for its own copy."""
+
+ALL_STUDIES = 1 << 40
+"""More studies than there are."""
+
+StudyHolders = tuple[LeasedStudy, tuple[NodeId, ...]]
+"""A study and the members that hold it."""
+
+
+class LeaseRows:
+    """What the coordinator's and the holder's side of the book share."""
+
+    def __init__(
+        self, con: sqlite3.Connection, node: NodeId, least: int, started_s: int = 0
+    ) -> None:
+        """`least` is how many clinics shall hold each study for which this node decides.
+
+        No copy is removed because of leases from before `started_s`, when this node started:
+        its home may have been restored from a backup, and what it had agreed to since is unknown.
+        """
+        con.executescript(SCHEMA)
+        self._con = con
+        self._node = node
+        self._owned = owned_by(node)
+        self._started_s = started_s
+        self.least = least
+        con.execute(  # `least` may have changed
+            "UPDATE studies SET lacking = max(0, max(wanted, ?1) - good)"
+            " WHERE decider = ?2 AND lacking != max(0, max(wanted, ?1) - good) AND wanted >= 0"
+            " AND (good < max(wanted, ?1) OR declined OR EXISTS"
+            "  (SELECT 1 FROM copies WHERE copies.study = studies.study AND holder = ?2))"
+            " AND EXISTS"
+            " (SELECT 1 FROM copies WHERE copies.study = studies.study"
+            "  AND holder NOT IN (SELECT node FROM gone))",
+            (least, node),
+        )
+
+    # ------------------------------------------------------------ members
+
+    def set_owners(
+        self, successors: Mapping[NodeId, NodeId], allowed: Mapping[NodeId, Collection[NodeId]]
+    ) -> bool:
+        """Set, by origin, its successor and the members that may hold its studies.
+
+        Returns whether that is a change. Then `set_gone` counts the copies anew.
+        """
+        changed = False
+        for table, rows in (
+            ("successors", set(successors.items())),
+            ("allowed", {(origin, one) for origin, some in allowed.items() for one in some}),
+        ):
+            before = set(self._con.execute(f"SELECT * FROM {table}"))  # noqa: S608
+            if before != rows:
+                changed = True
+                self._con.execute(f"DELETE FROM {table}")  # noqa: S608
+                self._con.executemany(f"INSERT INTO {table} VALUES (?, ?)", sorted(rows))  # noqa: S608
+                self._note_changed(origin for origin, _ in before ^ rows)
+        return changed
+
+    def owner_of(self, origin: NodeId) -> NodeId:
+        """The member that owns the studies of an origin now."""
+        found = self._con.execute("SELECT owner FROM successors WHERE origin = ?", (origin,))
+        return NodeId(next(found, (origin,))[0])
+
+    def allowed(self, origin: NodeId) -> tuple[NodeId, ...]:
+        """The members that may hold the studies of an origin; empty: all."""
+        rows = self._con.execute("SELECT holder FROM allowed WHERE origin = ?", (origin,))
+        return tuple(NodeId(holder) for (holder,) in rows)
+
+    def set_gone(self, gone: Collection[NodeId], at_once: int = ALL_STUDIES) -> bool:
+        """Set the members whose copies count as lost.
+
+        It counts the copies of up to `at_once` of their studies anew, and returns whether it must
+        be called again for the others.
+        """
+        before = {node for (node,) in self._con.execute("SELECT node FROM gone")}
+        changed = sorted(before.symmetric_difference(gone))
+        if changed:
+            self._con.execute("DELETE FROM gone")
+            self._con.executemany("INSERT INTO gone VALUES (?)", [(node,) for node in sorted(gone)])
+            self._note_changed(changed)
+            inherited = self._con.execute("SELECT origin, owner FROM successors").fetchall()
+            self._note_changed(origin for origin, owner in inherited if owner in changed)
+        next_member = "SELECT node, after FROM changed_members ORDER BY node LIMIT 1"
+        while (found := self._con.execute(next_member).fetchone()) is not None and at_once > 0:
+            node, after = found
+            numbers = [
+                number
+                for (number,) in self._con.execute(
+                    "SELECT study FROM studies WHERE origin = ?1 AND study > ?2"
+                    " UNION SELECT study FROM copies WHERE holder = ?1 AND study > ?2"
+                    " ORDER BY study LIMIT ?3",
+                    (node, after, at_once),
+                )
+            ]
+            self._update(numbers)
+            if len(numbers) < at_once:
+                self._con.execute("DELETE FROM changed_members WHERE node = ?", (node,))
+            else:
+                self._con.execute(
+                    "UPDATE changed_members SET after = ? WHERE node = ?", (numbers[-1], node)
+                )
+            at_once -= len(numbers)
+        return found is not None
+
+    def _note_changed(self, members: Iterable[NodeId]) -> None:
+        self._con.executemany(
+            "INSERT OR REPLACE INTO changed_members VALUES (?, 0)", [(node,) for node in members]
+        )
+
+    # ------------------------------------------------------------ leases
+
+    def forget_lost(self, now_s: int) -> None:
+        """Forget copies of others that were neither renewed nor released for two days.
+
+        Leases longer than any, which a wrong clock has noted, are shortened.
+        """
+        self._con.execute(
+            "UPDATE copies SET until_s = ?1 WHERE leaving AND until_s > ?1", (now_s + LEASE_S,)
+        )
+        lost = self._con.execute(
+            "DELETE FROM copies WHERE +holder != ? AND leaving AND until_s < ? RETURNING study",
+            (self._node, now_s - 2 * STILL_KEPT_S),
+        ).fetchall()
+        self._update(dict.fromkeys(number for (number,) in lost))
+
+    def digests(self, holder: NodeId, to: NodeId, groups: int) -> tuple[bytes, ...]:
+        """One digest for each of 2^n groups of a holder's leases for a coordinator."""
+        hashes = [hashlib.sha256() for _ in range(groups)]
+        for key, study_uid, root, other in self._con.execute(
+            "SELECT key, study_uid, copies.root, others.holder"  # noqa: S608
+            f" FROM {self._leases_of(holder)} JOIN copies AS others USING (study)"
+            " WHERE copies.holder = ? AND decider = ? AND NOT copies.leaving AND NOT others.leaving"
+            " ORDER BY study_uid, others.holder",
+            (holder, to),
+        ):
+            hashes[key & groups - 1].update(study_uid.encode() + b"\0" + root + other)
+        return tuple(one.digest()[:8] for one in hashes)
+
+    def _leases_of(self, holder: NodeId) -> str:
+        """The join with the smaller table first: of this node's copies most are its own studies."""
+        tables = ["copies", "studies"]
+        if holder == self._node:
+            tables.reverse()
+        return " CROSS JOIN ".join(tables) + " USING (study)"
+
+    def _leased(
+        self, holder: NodeId, to: NodeId, group: tuple[int, int]
+    ) -> list[tuple[int, LeasedStudy]]:
+        number, count = group
+        rows = self._con.execute(
+            "SELECT study, study_uid, origin, copies.root, held, size"  # noqa: S608
+            f" FROM {self._leases_of(holder)}"
+            " WHERE holder = ? AND decider = ? AND NOT leaving AND key & ? = ? ORDER BY study_uid",
+            (holder, to, count - 1, number),
+        )
+        return [(study, LeasedStudy(*leased)) for study, *leased in rows]
+
+    def _named_holders(self, study_uid: str) -> tuple[NodeId, ...]:
+        """The holders of a study, as this node names them to others."""
+        rows = self._con.execute(
+            "SELECT holder FROM copies JOIN studies USING (study)"
+            " WHERE study_uid = ? AND NOT leaving ORDER BY holder",
+            (study_uid,),
+        )
+        return tuple(NodeId(holder) for (holder,) in rows)
+
+    # ------------------------------------------------------------ rows
+
+    def _number(self, study_uid: str) -> int | None:
+        found = self._con.execute(
+            "SELECT study FROM studies WHERE study_uid = ?", (study_uid,)
+        ).fetchone()
+        return None if found is None else found[0]
+
+    def _save_study(self, study: LeasedStudy, now_s: int) -> int:
+        (number,) = self._con.execute(
+            "INSERT INTO studies (study_uid, key, origin, decider, root, instances, bytes,"
+            " changed_s) VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
+            " ON CONFLICT (study_uid) DO UPDATE SET changed_s = excluded.changed_s RETURNING study",
+            (study.study_uid, _key(study.study_uid), study.origin, study.origin, study.root,
+             study.instances, study.bytes, now_s),
+        ).fetchone()  # fmt: skip
+        assert isinstance(number, int)
+        return number
+
+    def _save_copy(
+        self,
+        number: int,
+        holder: NodeId,
+        study: LeasedStudy,
+        until_s: int,
+        *,
+        leaving: bool = False,
+    ) -> None:
+        self._con.execute(
+            "INSERT INTO copies VALUES (?, ?, ?, ?, ?, ?, ?, 0) ON CONFLICT DO UPDATE SET"
+            " root = excluded.root, held = excluded.held, size = excluded.size,"
+            " until_s = excluded.until_s, leaving = excluded.leaving",
+            (number, holder, study.root, study.instances, study.bytes, until_s, leaving),
+        )
+        if holder == self._node:
+            self._con.execute("DELETE FROM absent WHERE study = ?", (number,))
+
+    def _add_holders(self, number: int, holders: Iterable[NodeId]) -> None:
+        """Add holders that others have named. This node has no leases of them."""
+        self._con.executemany(
+            "INSERT OR IGNORE INTO copies"
+            " SELECT study, ?1, root, instances, bytes, 0, 0, 0 FROM studies WHERE study = ?2"
+            " AND (SELECT count(*) FROM copies WHERE study = ?2) < ?3",
+            [(holder, number, MAX_NAMED_HOLDERS) for holder in holders if holder != self._node],
+        )
+
+    def _remove_copy(self, number: int, holder: NodeId) -> None:
+        self._con.execute("DELETE FROM copies WHERE study = ? AND holder = ?", (number, holder))
+
+    def _remove_study(self, number: int | None) -> None:
+        for table in ("copies", "absent", "studies"):
+            self._con.execute(f"DELETE FROM {table} WHERE study = ?", (number,))  # noqa: S608
+
+    def _update(self, numbers: Iterable[int]) -> None:
+        """Compute newest state, coordinator and lacking copies of these studies anew.
+
+        Studies that this node neither holds nor decides about are removed.
+        """
+        gone = {NodeId(node) for (node,) in self._con.execute("SELECT node FROM gone")}
+        owners: dict[NodeId, tuple[NodeId, tuple[NodeId, ...]]] = {}
+        for number in numbers:
+            study_uid, origin, wanted, declined, absent = self._con.execute(
+                "SELECT study_uid, origin, wanted, declined, study IN absent FROM studies"
+                " WHERE study = ?",
+                (number,),
+            ).fetchone()
+            if origin not in owners:
+                owners[origin] = self.owner_of(origin), self.allowed(origin)
+            owner, allowed = owners[origin]
+            rows = self._con.execute(
+                "SELECT held, holder = ?2, root, size, holder, leaving, failed"
+                " FROM copies WHERE study = ?1",
+                (number, owner),
+            )
+            copies = [*map(_Copy._make, rows)]
+            present = [copy for copy in copies if copy.holder not in gone]
+            staying = [copy.holder for copy in present if not copy.leaving]
+            holders = [copy.holder for copy in copies]
+            decides = coordinator_of(study_uid, owner, staying or holders, gone)
+            own, here = owner == self._node, self._node in holders
+            if not copies and own and (absent or declined):
+                self._con.execute(
+                    "UPDATE studies SET decider = ?, good = 0, lacking = 0 WHERE study = ?",
+                    (owner, number),
+                )
+                continue
+            if not copies or not (here or decides == self._node):
+                self._remove_study(number)
+                continue
+            if decides == self._node:  # it does not remove its own copy any more
+                self._con.execute(
+                    "UPDATE copies SET leaving = 0 WHERE study = ? AND holder = ?",
+                    (number, self._node),
+                )
+            # A newer state that was lost, or that nobody could deliver, does not matter any more.
+            newest = max([copy for copy in present if not copy.failed] or copies)
+            if shrunk := own and here and declined:  # larger copies have not been erased yet
+                newest = copies[holders.index(self._node)]
+            good = sum(
+                (copy.root == newest.root or (shrunk and copy.instances > newest.instances))
+                and not copy.failed
+                and (not copy.leaving or copy.holder == decides == self._node)
+                and (not allowed or copy.holder in allowed)
+                for copy in present
+            )
+            lacking = 0
+            # A retired node is gone, but can still send what only it has.
+            if decides == self._node and (present or here) and wanted != RESTRICTED:
+                lacking = max(
+                    max(wanted, self.least) - good, int(own and not here and not declined)
+                )
+            self._con.execute(
+                "UPDATE studies SET decider = ?, root = ?, instances = ?, bytes = ?, good = ?,"
+                " lacking = ? WHERE study = ?",
+                (decides, newest.root, newest.instances, newest.size, good, lacking, number),
+            )
+
+
+class _Copy(NamedTuple):
+    """A row of `copies`. The largest one has the newest state."""
+
+    instances: int
+    of_owner: bool
+    root: bytes
+    size: int
+    holder: NodeId
+    leaving: bool
+    failed: bool
+
+
+def _key(study_uid: str) -> int:
+    return int.from_bytes(hashlib.sha256(study_uid.encode()).digest()[:4], "big")

@@ -1,0 +1,102 @@
+"""The tables of the `LeaseTable`, and conditions for queries on them."""
+
+from meshpacs.common.ids import NodeId
+
+SCHEMA = """
+-- Studies whose copies this node decides about, or of which it holds a copy for others.
+CREATE TABLE IF NOT EXISTS studies (
+    study     INTEGER PRIMARY KEY,
+    study_uid TEXT    NOT NULL UNIQUE,
+    key       INTEGER NOT NULL,            -- a hash of the UID; its last bits are the group
+    origin    BLOB    NOT NULL,            -- its owner, unless that has a successor
+    decider   BLOB    NOT NULL,
+    root      BLOB    NOT NULL,            -- of the newest state: that with the most instances
+    instances INTEGER NOT NULL,
+    bytes     INTEGER NOT NULL,
+    changed_s INTEGER NOT NULL,
+    wanted    INTEGER NOT NULL DEFAULT 0,  -- copies wanted; 0: the least; or `RESTRICTED`
+    declined  INTEGER NOT NULL DEFAULT 0,  -- deleted here, or partly erased: not fetched again
+    good      INTEGER NOT NULL DEFAULT 0,  -- copies that count
+    lacking   INTEGER NOT NULL DEFAULT 0   -- copies to be made; 0 where another member decides
+);
+CREATE INDEX IF NOT EXISTS studies_owed ON studies (good, changed_s DESC, study DESC)
+    WHERE lacking > 0;
+CREATE INDEX IF NOT EXISTS studies_uncounted ON studies (study) WHERE good = 0;
+CREATE INDEX IF NOT EXISTS studies_origin ON studies (origin);
+CREATE INDEX IF NOT EXISTS studies_decider ON studies (decider);
+
+-- Who holds a study. A holder's own copy is a row, too.
+CREATE TABLE IF NOT EXISTS copies (
+    study     INTEGER NOT NULL,
+    holder    BLOB    NOT NULL,
+    root      BLOB    NOT NULL,            -- of the state that it holds
+    held      INTEGER NOT NULL,            -- instances of that state
+    size      INTEGER NOT NULL,            -- bytes of that state
+    until_s   INTEGER NOT NULL,            -- the end of its lease
+    leaving   INTEGER NOT NULL DEFAULT 0,  -- the lease is not renewed
+    failed    INTEGER NOT NULL DEFAULT 0,  -- the last proof was wrong or missing
+    PRIMARY KEY (study, holder)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS copies_holder ON copies (holder);
+-- Queries use it if they have `+holder`, so that the index before does not suit them.
+CREATE INDEX IF NOT EXISTS copies_leaving ON copies (until_s) WHERE leaving;
+
+-- Members whose copies count as lost.
+CREATE TABLE IF NOT EXISTS gone (node BLOB PRIMARY KEY) WITHOUT ROWID;
+
+-- Members whose studies were handed over to another one.
+CREATE TABLE IF NOT EXISTS successors (origin BLOB PRIMARY KEY, owner BLOB NOT NULL) WITHOUT ROWID;
+
+-- Who may hold the studies of an origin. Without a row everybody may.
+CREATE TABLE IF NOT EXISTS allowed (
+    origin BLOB NOT NULL,
+    holder BLOB NOT NULL,
+    PRIMARY KEY (origin, holder)
+) WITHOUT ROWID;
+
+-- Own studies whose copy here was deleted or lost. They are remembered even if nobody holds them.
+CREATE TABLE IF NOT EXISTS absent (study INTEGER PRIMARY KEY);
+
+-- Members whose rows in the tables above have changed since their studies were counted.
+CREATE TABLE IF NOT EXISTS changed_members (
+    node  BLOB    PRIMARY KEY,
+    after INTEGER NOT NULL                 -- up to this study it is done
+) WITHOUT ROWID;
+
+-- The day on which each clinic has last used a study.
+CREATE TABLE IF NOT EXISTS retrievals (
+    study_uid TEXT    NOT NULL,
+    clinic    BLOB    NOT NULL,
+    day       INTEGER NOT NULL,
+    PRIMARY KEY (study_uid, clinic, day)
+) WITHOUT ROWID;
+
+-- How many instances the clinic had after that use.
+CREATE TABLE IF NOT EXISTS cached_at (
+    study_uid TEXT    NOT NULL,
+    clinic    BLOB    NOT NULL,
+    instances INTEGER NOT NULL,
+    PRIMARY KEY (study_uid, clinic)
+) WITHOUT ROWID;
+
+-- Studies whose demand has fallen, until their surplus leases have ended. Other surplus copies, as
+-- of a member that was gone, stay until their space is needed: they save the next repair.
+CREATE TABLE IF NOT EXISTS lowered (study_uid TEXT PRIMARY KEY) WITHOUT ROWID;
+"""
+
+RESTRICTED = -1
+"""`wanted` of a study that only its owner may hold."""
+
+EXCLUDED = (
+    "(origin IN (SELECT origin FROM allowed) AND NOT EXISTS (SELECT 1 FROM allowed"
+    " WHERE allowed.origin = studies.origin AND allowed.holder = copies.holder))"
+)
+"""The condition that a study's owner does not allow this copy."""
+
+
+def owned_by(node: NodeId) -> str:
+    """The condition that a member owns a study."""
+    member = f"x'{node.hex()}'"
+    return (
+        f"(origin = {member} OR origin IN (SELECT origin FROM successors WHERE owner = {member}))"  # noqa: S608
+    )

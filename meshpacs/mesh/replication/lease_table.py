@@ -1,0 +1,133 @@
+"""`LeaseTable`: which members hold which studies, and their leases.
+
+It has two sides. For each study one member is the *coordinator* (`placement.coordinator_of`): it
+records who holds a copy and its *lease*: until when the holder keeps it. A *holder* records its own
+leases, and renews them daily. The rules:
+
+- A copy counts if its holder has the study's newest state, is not gone, has proved it, and is
+  allowed by the study's owner.
+- Who wants to remove a copy stops renewing its lease, waits until that has ended, and asks the
+  coordinator. The coordinator agrees only if enough others have leases for another day.
+- A cached copy has no lease and never counts; it goes on the same condition.
+- The copy of the study's owner is never removed by itself. If it is lost, it is fetched back; the
+  owner remembers a study also if nobody holds it any more.
+- Coordinator and holders compare daily who holds a study, so that the holders agree on the next
+  coordinator if the present one is gone. Everybody knows best what it holds itself.
+
+The tables are in the SQLite database of an open connection: a file of the node, or memory in the
+simulation. The caller makes the transactions, and replies to others only after the commit.
+"""
+
+from collections.abc import Iterable
+
+from meshpacs.common.ids import NodeId
+from meshpacs.mesh.protocol.messages import LeasedStudy
+from meshpacs.mesh.replication.coordinator_leases import CoordinatorLeases, OwedStudy
+from meshpacs.mesh.replication.holder_leases import HolderLeases
+from meshpacs.mesh.replication.lease_rows import FOREVER_S, LEASE_S, STILL_KEPT_S, StudyHolders
+from meshpacs.mesh.replication.lease_schema import RESTRICTED
+
+__all__ = ["FOREVER_S", "LEASE_S", "STILL_KEPT_S", "LeaseTable", "OwedStudy", "StudyHolders"]
+
+
+class LeaseTable(CoordinatorLeases, HolderLeases):
+    """The copies that one node knows of. The methods here follow its own archive."""
+
+    def hold_own(self, study: LeasedStudy, now_s: int, *, erased: bool = False) -> None:
+        """Note a study that this node owns, or its new state.
+
+        `erased`: instances of it were erased, so that a smaller state than before is the newest.
+        """
+        number = self._save_study(study, now_s)
+        if self._con.execute(  # each of several owners coordinates, as any may erase its part
+            f"UPDATE studies SET origin = ? WHERE study = ? AND NOT {self._owned}",  # noqa: S608
+            (study.origin, number),
+        ).rowcount:  # the holders are asked for leases, and get this owner's manifest
+            self._con.execute(
+                "UPDATE copies SET leaving = 1, until_s = ? WHERE study = ?", (now_s, number)
+            )
+        self._con.execute(
+            "UPDATE studies SET declined = ?4 AND EXISTS (SELECT 1 FROM copies WHERE study = ?1"
+            " AND (holder = ?2 OR declined) AND held > ?3) WHERE study = ?1",
+            (number, self._node, study.instances, erased),
+        )
+        self._save_copy(number, self._node, study, FOREVER_S)
+        self._update([number])
+
+    def hold_copy(self, study: LeasedStudy, holders: Iterable[NodeId], now_s: int) -> None:
+        """Note a copy that this node has made, and give it a lease.
+
+        `holders` are the others that have it, as the member said that offered it.
+        """
+        number = self._save_study(study, now_s)
+        self._add_holders(number, holders)
+        (origin,) = next(self._con.execute("SELECT origin FROM studies WHERE study = ?", (number,)))
+        own = self.owner_of(origin) == self._node
+        until_s = FOREVER_S if own else now_s + LEASE_S
+        self._save_copy(number, self._node, study, until_s)
+        self._update([number])
+
+    def forget_own(
+        self, study_uid: str, *, declined: bool = False, cached_at: Iterable[NodeId] = ()
+    ) -> None:
+        """Note that this node's copy was removed or lost.
+
+        `declined`: a user deleted it, so that this node shall not fetch it again by itself.
+        The members `cached_at` have the study, perhaps without a lease.
+        """
+        number = self._number(study_uid)
+        if number is not None:
+            self._con.execute("UPDATE studies SET declined = ? WHERE study = ?", (declined, number))
+            self._con.execute(
+                f"INSERT OR IGNORE INTO absent SELECT study FROM studies"  # noqa: S608
+                f" WHERE study = ? AND {self._owned}",
+                (number,),
+            )
+            self._con.executemany(  # as if their leases had ended: they are asked for new ones
+                "INSERT OR IGNORE INTO copies SELECT study, ?, root, instances, bytes, changed_s,"
+                " 1, 0 FROM studies JOIN absent USING (study) WHERE study = ?",
+                [(holder, number) for holder in cached_at],
+            )
+            self._remove_copy(number, self._node)
+            self._update([number])
+
+    def forget_study(self, study_uid: str) -> None:
+        """Forget who holds a study, because it was erased everywhere."""
+        self._remove_study(self._number(study_uid))
+
+    def set_restricted(self, study_uid: str, *, restricted: bool) -> bool:
+        """Note whether this node has restricted a study: then no other copy counts or is made.
+
+        Returns whether a restriction has ended.
+        """
+        found = self._con.execute(
+            f"SELECT study, wanted, {self._owned} FROM studies WHERE study_uid = ?",  # noqa: S608
+            (study_uid,),
+        ).fetchone()
+        if found is None:
+            return False
+        number, wanted, own = found
+        if restricted and not own:
+            self._remove_study(number)
+        elif restricted or wanted == RESTRICTED:
+            self._con.execute(
+                "UPDATE studies SET wanted = ? WHERE study = ?",
+                (RESTRICTED if restricted else 0, number),
+            )
+            if restricted:
+                self._con.execute(
+                    "DELETE FROM copies WHERE study = ? AND holder != ?", (number, self._node)
+                )
+            self._update([number])
+        return bool(wanted == RESTRICTED and not restricted)
+
+    def lost(self) -> dict[str, bool]:
+        """Own studies that no member is known to keep, and whether each is restricted."""
+        rows = self._con.execute(
+            "SELECT study_uid, wanted FROM studies INDEXED BY studies_uncounted"  # noqa: S608
+            f" WHERE good = 0 AND {self._owned} AND NOT EXISTS (SELECT 1 FROM copies"
+            " WHERE copies.study = studies.study AND NOT leaving"
+            " AND (holder = ? OR holder NOT IN gone)) ORDER BY study",
+            (self._node,),
+        )
+        return {study_uid: wanted == RESTRICTED for study_uid, wanted in rows}

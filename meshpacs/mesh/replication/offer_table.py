@@ -1,0 +1,429 @@
+"""`OfferTable`: the studies that a node has offered to others, and those that it has accepted.
+
+Both sides keep an offer until the copy has a lease, so that they continue it after a crash. Each
+offer can be repeated. The tables are in the database of the `LeaseTable`.
+"""
+
+import sqlite3
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from types import MappingProxyType
+from typing import Any
+
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_ACCEPTED_PER_MEMBER
+from meshpacs.mesh.protocol.messages import LeasedStudy, OfferAnswer
+from meshpacs.mesh.replication.lease_schema import owned_by
+from meshpacs.mesh.replication.lease_table import LeaseTable, OwedStudy, StudyHolders
+from meshpacs.mesh.replication.placement import Candidate, choose_holder, place_copy
+
+ROUND_STUDIES = 256
+"""Studies for which holders are chosen in one round."""
+
+OPEN_OFFERS = 64
+"""Studies that one member may have accepted and not copied yet. Few, so that a new study does not
+wait behind many old ones, and a slow member does not get all of them."""
+
+ASK_AGAIN_S = 600
+"""Seconds after which an offer is repeated, to see whether the member still copies the study."""
+
+UNREACHED_S = 3600
+"""Seconds without an answer after which another member gets the study."""
+
+DELIVER_S = 24 * 3600
+"""Seconds after which another member gets a study that is accepted and not copied."""
+
+REFUSED_S = 6 * 3600
+"""Seconds for which a member is not asked again for a study that it refused or did not copy."""
+
+RETRY_S = 15
+"""Seconds after the first failure of a copy. Doubles with each, up to `ASK_AGAIN_S`."""
+
+ID_BYTES = 32
+
+SCHEMA = """
+-- Studies that were offered to members, until their leases are recorded.
+CREATE TABLE IF NOT EXISTS offers (
+    study_uid TEXT    NOT NULL,
+    holder    BLOB    NOT NULL,
+    root      BLOB    NOT NULL,            -- of the offered state
+    since_s   INTEGER NOT NULL,            -- when it was offered first
+    heard_s   INTEGER NOT NULL,            -- when the member last answered; 0: not yet
+    due_s     INTEGER NOT NULL,            -- when it is offered again
+    refused   INTEGER NOT NULL DEFAULT 0,  -- the member is not asked until `due_s`
+    PRIMARY KEY (study_uid, holder)
+) WITHOUT ROWID;
+
+-- Studies that this node has accepted and not copied yet.
+CREATE TABLE IF NOT EXISTS accepted (
+    study_uid TEXT    PRIMARY KEY,
+    offerer   BLOB    NOT NULL,
+    origin    BLOB    NOT NULL,
+    root      BLOB    NOT NULL,
+    instances INTEGER NOT NULL,
+    bytes     INTEGER NOT NULL,
+    holders   BLOB    NOT NULL,            -- their ids in a row
+    offered_s INTEGER NOT NULL,
+    place     INTEGER NOT NULL,            -- in the offer
+    attempts  INTEGER NOT NULL DEFAULT 0,
+    due_s     INTEGER NOT NULL DEFAULT 0
+) WITHOUT ROWID;
+"""
+
+_KEPT = """
+-- Size of the copies that this node keeps for others. To add up 50,000 of them takes 35 ms.
+CREATE TEMP TABLE IF NOT EXISTS kept_for_others (bytes INTEGER NOT NULL);
+
+CREATE TEMP TRIGGER IF NOT EXISTS kept_more AFTER INSERT ON copies
+    WHEN NEW.holder = {node} AND NOT (SELECT {owned} FROM studies WHERE study = NEW.study)
+    BEGIN UPDATE kept_for_others SET bytes = bytes + NEW.size; END;
+CREATE TEMP TRIGGER IF NOT EXISTS kept_changed AFTER UPDATE OF size ON copies
+    WHEN NEW.holder = {node} AND NOT (SELECT {owned} FROM studies WHERE study = NEW.study)
+    BEGIN UPDATE kept_for_others SET bytes = bytes + NEW.size - OLD.size; END;
+CREATE TEMP TRIGGER IF NOT EXISTS kept_less AFTER DELETE ON copies
+    WHEN OLD.holder = {node} AND NOT (SELECT {owned} FROM studies WHERE study = OLD.study)
+    BEGIN UPDATE kept_for_others SET bytes = bytes - OLD.size; END;
+"""
+
+_ACCEPTED = (
+    "SELECT study_uid, origin, root, instances, bytes, offerer, holders, offered_s, attempts"
+    " FROM accepted"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class AcceptedStudy:
+    """A study that this node has accepted and not copied yet."""
+
+    study: LeasedStudy
+    offerer: NodeId
+    holders: tuple[NodeId, ...]
+    offered_s: int
+    attempts: int
+
+
+class OfferTable:
+    """The offers between one node and the others."""
+
+    def __init__(self, con: sqlite3.Connection, node: NodeId, table: LeaseTable) -> None:
+        """`book` uses the same connection."""
+        con.executescript(SCHEMA + _KEPT.format(node=f"x'{node.hex()}'", owned=owned_by(node)))
+        self._con = con
+        self._node = node
+        self._table = table
+        self.count_kept()
+
+    def count_kept(self) -> None:
+        """Add up the copies kept for others anew, because studies have other owners."""
+        self._con.execute("DELETE FROM kept_for_others")
+        self._con.execute(
+            "INSERT INTO kept_for_others SELECT coalesce(sum(size), 0) FROM studies"  # noqa: S608
+            f" JOIN copies USING (study) WHERE holder = ? AND NOT {owned_by(self._node)}",
+            (self._node,),
+        )
+
+    # ------------------------------------------------------------ offers of this node
+
+    def plan_offers(
+        self,
+        members: Iterable[Candidate],
+        hours: Mapping[NodeId, int],
+        now_s: int,
+        others: Iterable[Candidate] = (),
+    ) -> dict[NodeId, tuple[StudyHolders, ...]]:
+        """Choose holders for the studies that lack copies; return what to offer to each member now.
+
+        The offers are in the order in which copies shall be made. `members` has this node, too,
+        which repairs its own copy if it is damaged. `hours` has the usual hours of all of them.
+        `others` are no partners, and get only studies that they use.
+        """
+        self._end_offers(now_s)
+        open_offers = Counter[NodeId]()
+        for holder, count in self._con.execute(
+            "SELECT holder, count(*) FROM offers WHERE NOT refused GROUP BY holder"
+        ):
+            open_offers[NodeId(holder)] = count
+        free = {member.node: member for member in members}
+        partners = tuple(free)
+        free = {member.node: member for member in others} | free
+        offers: dict[NodeId, list[StudyHolders]] = {}
+        for owed in self._table.owed(ROUND_STUDIES + open_offers.total()):
+            study = owed.study
+            offered = {
+                NodeId(holder): (root, due_s, refused)
+                for holder, root, due_s, refused in self._con.execute(
+                    "SELECT holder, root, due_s, refused FROM offers WHERE study_uid = ?",
+                    (study.study_uid,),
+                )
+            }
+            asked = [
+                holder
+                for holder, (_, _, refused) in offered.items()
+                if not refused and (not owed.allowed or holder in owed.allowed)
+            ]
+            due = [
+                holder
+                for holder in asked
+                if offered[holder][0] != study.root or offered[holder][1] <= now_s
+            ]
+            for _ in range(owed.lacking - len(asked)):
+                able = [
+                    member
+                    for member in map(free.get, dict.fromkeys((*partners, *owed.users)))
+                    if member is not None
+                    and member.node not in offered
+                    and owed.can_get(member.node)
+                    and (member.node == self._node or not owed.fetch_back)
+                    and open_offers[member.node] < OPEN_OFFERS
+                ]
+                chosen = self._choose(owed, able, hours)
+                if chosen is None:
+                    break
+                offered[chosen.node] = (study.root, now_s, 0)
+                open_offers[chosen.node] += 1
+                free[chosen.node] = replace(chosen, used_bytes=chosen.used_bytes + study.bytes)
+                due.append(chosen.node)
+            for holder in due:
+                self._con.execute(
+                    "INSERT INTO offers VALUES (?1, ?2, ?3, ?4, 0, ?5, 0) ON CONFLICT DO UPDATE"
+                    " SET root = excluded.root, due_s = excluded.due_s",
+                    (study.study_uid, holder, study.root, now_s, now_s + ASK_AGAIN_S),
+                )
+                offers.setdefault(holder, []).append((study, owed.holders))
+        return {holder: tuple(some) for holder, some in offers.items()}
+
+    def _choose(
+        self, owed: OwedStudy, able: Collection[Candidate], hours: Mapping[NodeId, int]
+    ) -> Candidate | None:
+        """The holder of the next copy: first a member that has some of the study, or had it."""
+        covered = [hours.get(holder, 0) for holder in owed.settled]
+        first = [one for one in able if one.node == self._node or one.node in owed.holders]
+        users = [one for one in able if one.node in owed.users]
+        return choose_holder(first, covered, 0) or place_copy(
+            able, users, owed.cached, covered, owed.study.bytes
+        )
+
+    def _end_offers(self, now_s: int) -> None:
+        """Remove offers that are fulfilled or not needed, and give up those that take too long."""
+        self._con.execute(
+            "DELETE FROM offers WHERE since_s > ?1"  # the clock was wrong
+            " OR CASE refused WHEN 1 THEN due_s NOT BETWEEN ?1 + 1 AND ?1 + ?2 ELSE NOT EXISTS"
+            " (SELECT 1 FROM studies WHERE studies.study_uid = offers.study_uid AND lacking > 0"
+            "  AND NOT EXISTS (SELECT 1 FROM copies WHERE copies.study = studies.study"
+            "   AND copies.holder = offers.holder AND copies.root = studies.root AND NOT leaving))"
+            " END",
+            (now_s, REFUSED_S),
+        )
+        self._con.execute(
+            "UPDATE offers SET refused = 1, due_s = ?1 + ?2"
+            " WHERE NOT refused AND (max(heard_s, since_s) < ?1 - ?3 OR since_s < ?1 - ?4)",
+            (now_s, REFUSED_S, UNREACHED_S, DELIVER_S),
+        )
+
+    def offers_answered(
+        self, holder: NodeId, answers: Iterable[tuple[str, OfferAnswer]], now_s: int
+    ) -> bool:
+        """Note what a member has answered; returns whether it has refused any study."""
+        refused = False
+        for study_uid, answer in answers:
+            no = answer in {OfferAnswer.NO_SPACE, OfferAnswer.REFUSED}
+            refused = refused or no
+            self._con.execute(
+                "UPDATE offers SET heard_s = ?1, refused = ?2, due_s = ?1 + ?3"
+                " WHERE study_uid = ?4 AND holder = ?5",
+                (now_s, no, REFUSED_S if no else ASK_AGAIN_S, study_uid, holder),
+            )
+        return refused
+
+    def offers_unanswered(self, holder: NodeId, now_s: int) -> None:
+        """Note that a member cannot be reached. It gets no study that it has not accepted yet."""
+        self._con.execute(
+            "UPDATE offers SET refused = 1, due_s = ?1 + ?2"
+            " WHERE holder = ?3 AND NOT refused AND heard_s = 0",
+            (now_s, UNREACHED_S, holder),
+        )
+
+    def offers_fulfilled(self, holder: NodeId, study_uids: Iterable[str]) -> None:
+        """Note a member's leases of copies. If it loses one, it is offered again at once."""
+        self._con.executemany(
+            "DELETE FROM offers WHERE study_uid = ? AND holder = ?",
+            [(study_uid, holder) for study_uid in study_uids],
+        )
+
+    def repeat_offers(self, holder: NodeId | None = None) -> None:
+        """Offer again in the next round what this member, or any, has not copied yet.
+
+        A member that could not be reached can get those studies again.
+        """
+        self._con.execute(
+            "DELETE FROM offers WHERE refused AND heard_s = 0 AND (?1 IS NULL OR holder = ?1)",
+            (holder,),
+        )
+        self._con.execute(
+            "UPDATE offers SET due_s = 0 WHERE NOT refused AND (?1 IS NULL OR holder = ?1)",
+            (holder,),
+        )
+
+    # ------------------------------------------------------------ offers of others
+
+    def held_bytes(self) -> int:
+        """Size of the copies that this node keeps for others, or has accepted."""
+        (size,) = self._con.execute("SELECT bytes FROM kept_for_others").fetchone()
+        return int(size) + self.coming_bytes()
+
+    def coming_bytes(self) -> int:
+        """Bytes that the accepted studies will add to the copies kept for others."""
+        (size,) = self._con.execute(
+            "SELECT coalesce(sum(max(0, accepted.bytes - coalesce(size, 0))), 0) FROM accepted"
+            " LEFT JOIN studies USING (study_uid)"
+            " LEFT JOIN copies ON copies.study = studies.study AND holder = ?1 WHERE offerer != ?1",
+            (self._node,),
+        ).fetchone()
+        return int(size)
+
+    def _known_bytes(self, study_uid: str) -> int:
+        """One study's share of `held_bytes`."""
+        (size,) = self._con.execute(
+            "SELECT max(coalesce((SELECT bytes FROM accepted WHERE study_uid = ?1), 0),"
+            " coalesce((SELECT size FROM copies JOIN studies USING (study)"
+            "  WHERE study_uid = ?1 AND holder = ?2), 0))",
+            (study_uid, self._node),
+        ).fetchone()
+        return int(size)
+
+    def reserve(self, study_uid: str, size: int, offered_bytes: int) -> bool:
+        """Note the size of an accepted study before it is copied; returns whether there is space.
+
+        It may have grown since it was offered, or its offerer was wrong.
+        """
+        accepted = self.accepted(study_uid)
+        if accepted is None or accepted.offerer == self._node:  # it repairs its own copy
+            return True
+        added = size - self._known_bytes(study_uid)
+        if added > max(0, offered_bytes - self.held_bytes()):
+            return False
+        if added > 0:
+            self._con.execute(
+                "UPDATE accepted SET bytes = ? WHERE study_uid = ?", (size, study_uid)
+            )
+        return True
+
+    def answer_offers(
+        self,
+        offerer: NodeId,
+        offers: Sequence[StudyHolders],
+        offered_bytes: int,
+        now_s: int,
+        refused: Mapping[str, OfferAnswer] = MappingProxyType({}),
+    ) -> tuple[OfferAnswer, ...]:
+        """Accept the studies that fit into the bytes offered to others, also if they have grown.
+
+        `offerer` is this node itself if its own copy is damaged. `refused` has the answer for
+        studies that must not be copied now.
+        """
+        free = offered_bytes - self.held_bytes()
+        (waiting,) = self._con.execute(
+            "SELECT count(*) FROM accepted WHERE offerer = ?", (offerer,)
+        ).fetchone()
+        answers = []
+        for place, offer in enumerate(offers):
+            study, _ = offer
+            copy = self._con.execute(
+                "SELECT copies.root, leaving FROM copies JOIN studies USING (study)"
+                " WHERE study_uid = ? AND holder = ?",
+                (study.study_uid, self._node),
+            ).fetchone()
+            added = max(0, study.bytes - self._known_bytes(study.study_uid))
+            new = self.accepted(study.study_uid) is None
+            allowed = self._table.allowed(study.origin)
+            if allowed and self._node not in allowed:
+                answers.append(OfferAnswer.REFUSED)
+            elif copy == (study.root, 0):
+                answers.append(OfferAnswer.HELD)
+            elif study.study_uid in refused:
+                answers.append(refused[study.study_uid])
+            elif offerer != self._node and (
+                added > max(0, free) or (new and waiting >= MAX_ACCEPTED_PER_MEMBER)
+            ):
+                answers.append(OfferAnswer.NO_SPACE)
+            else:
+                free -= added
+                waiting += new
+                self.accept(offer, offerer, place, now_s)
+                answers.append(OfferAnswer.ACCEPTED)
+        return tuple(answers)
+
+    def accept(self, offer: StudyHolders, offerer: NodeId, place: int, now_s: int) -> None:
+        """Accept a study, or the newer state of one that is accepted."""
+        study, holders = offer
+        self._con.execute(
+            "INSERT INTO accepted VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 0, 0)"
+            " ON CONFLICT DO UPDATE SET offerer = excluded.offerer, root = excluded.root,"
+            " instances = excluded.instances, bytes = excluded.bytes, holders = excluded.holders",
+            (study.study_uid, offerer, study.origin, study.root, study.instances, study.bytes,
+             b"".join(holders), now_s, place),
+        )  # fmt: skip
+
+    def next_accepted(self, most: int, now_s: int) -> tuple[AcceptedStudy, ...]:
+        """Accepted studies to be copied now: those that exist once, then the newest offers."""
+        rows = self._con.execute(
+            f"{_ACCEPTED} WHERE due_s NOT BETWEEN ? AND ?"  # it is later if the clock was wrong
+            " ORDER BY length(holders), offered_s DESC, place LIMIT ?",
+            (now_s + 1, now_s + ASK_AGAIN_S, most),
+        )
+        return tuple(_accepted(row) for row in rows)
+
+    def accepted(self, study_uid: str) -> AcceptedStudy | None:
+        """An accepted study, as it was offered last."""
+        row = self._con.execute(f"{_ACCEPTED} WHERE study_uid = ?", (study_uid,)).fetchone()
+        return None if row is None else _accepted(row)
+
+    def copy_made(self, done: AcceptedStudy, held: LeasedStudy, now_s: int) -> None:
+        """Give a complete copy a lease. A newer state stays accepted.
+
+        `held` is what the archive has of the study, which may be more than was accepted.
+        """
+        more = held.instances > done.study.instances
+        copy = held if more else replace(done.study, bytes=held.bytes)
+        self._table.hold_copy(copy, done.holders, now_s)
+        self._con.execute(
+            "DELETE FROM accepted WHERE study_uid = ? AND root = ?",
+            (done.study.study_uid, done.study.root),
+        )
+        self.offers_fulfilled(self._node, [done.study.study_uid])  # if it has repaired its own
+
+    def copy_failed(self, failed: AcceptedStudy, now_s: int) -> bool:
+        """Note a failed attempt; returns whether the copy is given up."""
+        uid = failed.study.study_uid
+        if now_s - failed.offered_s > DELIVER_S:
+            if failed.offerer == self._node:  # its holders do not serve their copies
+                self._table.note_undelivered(uid, now_s)
+            self.drop_accepted(uid)
+            return True
+        wait_s = min(RETRY_S << min(failed.attempts, 16), ASK_AGAIN_S)
+        self._con.execute(
+            "UPDATE accepted SET attempts = attempts + 1, due_s = ? WHERE study_uid = ?",
+            (now_s + wait_s, uid),
+        )
+        return False
+
+    def drop_excluded(self) -> None:
+        """Do not copy accepted studies whose owners no longer allow it."""
+        self._con.execute(
+            "DELETE FROM accepted WHERE origin IN"
+            " (SELECT origin FROM allowed EXCEPT SELECT origin FROM allowed WHERE holder = ?)",
+            (self._node,),
+        )
+
+    def drop_accepted(self, study_uid: str) -> None:
+        """Do not copy a study that was accepted."""
+        self._con.execute("DELETE FROM accepted WHERE study_uid = ?", (study_uid,))
+
+
+def _accepted(row: Sequence[Any]) -> AcceptedStudy:
+    *study, offerer, holders, offered_s, attempts = row
+    ids = (holders[at : at + ID_BYTES] for at in range(0, len(holders), ID_BYTES))
+    return AcceptedStudy(
+        LeasedStudy(*study), NodeId(offerer), tuple(map(NodeId, ids)), offered_s, attempts
+    )

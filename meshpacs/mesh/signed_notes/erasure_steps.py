@@ -1,0 +1,135 @@
+"""The steps of a node for erased and restricted studies, and the receipts that it signs.
+
+See PROTOCOL 11.3, 11.6 and 11.8.
+
+All follows from the notes and from what is in the archive, so that a crash between two steps only
+delays them. The node and the simulator carry out the same decisions.
+"""
+
+import math
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from itertools import chain
+
+from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
+from meshpacs.mesh.signed_notes.note_sync import NoteTable
+from meshpacs.mesh.signed_notes.study_notes import (
+    HOUR_S,
+    STOPPABLE_S,
+    WITHDRAWALS,
+    Act,
+    ErasureState,
+    SignedNote,
+    StudyNotes,
+)
+
+NOTES_VALID_S = 2 * HOUR_S
+"""Seconds after which a node may have missed an erasure. It compares notes every hour."""
+
+ERASE_OFFSET_S = 300
+"""Difference to the neighbours' clocks beyond which nothing can be erased, as in PROTOCOL 4.5. What
+is received after an erasure is known by its time: if the clock was ahead and is corrected, new
+images would count as erased."""
+
+DELETE_OFFSET_S = 24 * 3600
+"""Difference to the neighbours' clocks beyond which nothing is deleted: after a jump of this node's
+clock, the week in which an erasure can be stopped may not be over."""
+
+UNCONFIRMED_HOURS = 40
+"""Hours, a week's in a small clinic, that a node must have run before it deletes hidden instances
+by a clock which no neighbour confirms."""
+
+
+def notes_needed_since(now_s: float, links_since_s: Iterable[float]) -> float:
+    """The time since which a node must have compared notes before it answers others.
+
+    `links_since_s` are the times at which its present control links were made. Before the oldest
+    one it was perhaps cut off.
+    """
+    return max(min(links_since_s, default=-math.inf), now_s - NOTES_VALID_S)
+
+
+def is_clock_right(offsets_us: Collection[Micros], within_s: int) -> bool:
+    """Whether this node's clock agrees with those of half its neighbours, or more."""
+    return 2 * sum(abs(each) <= within_s * SECOND for each in offsets_us) >= len(offsets_us)
+
+
+class HiddenStep(StrEnum):
+    """The next step for the hidden instances of a study."""
+
+    KEEP = "keep"
+    RESTORE = "restore"
+    DELETE = "delete"
+
+
+def hidden_step(table: NoteTable, study: Digest, now_s: int, *, is_current: bool) -> HiddenStep:
+    """Decide about hidden instances.
+
+    `is_current`: this node has recently had all notes of another member. If not, an erasure may
+    have been stopped or approved without its knowledge.
+    """
+    notes = table.notes
+    erasures = notes.erasures(study)
+    if erasures:
+        # A restriction hides copies also while it waits for a founder.
+        waits = any(notes.state(each) is ErasureState.WAITING for each in erasures)
+        due = is_current and now_s >= delete_s(table, erasures, now_s)
+        waits = waits or bool(notes.holds(study))
+        return HiddenStep.DELETE if due and not waits else HiddenStep.KEEP
+    states = {notes.state(erasure) for erasure in notes.about(study, *WITHDRAWALS)}
+    if states <= {ErasureState.WAITING} and not is_current:
+        return HiddenStep.KEEP  # this node has lost notes, and gets them again
+    return HiddenStep.RESTORE
+
+
+def delete_s(table: NoteTable, erasures: Collection[SignedNote], now_s: int) -> int:
+    """When hidden instances are deleted: a week after this node got the last note needed.
+
+    That may be the end of a legal hold. A retention period in an erasure counts, too.
+    """
+    notes = table.notes
+    needed = [*erasures, *(a for e in erasures for a in notes.about(e.digest, Act.APPROVE))]
+    for erasure in filter(notes.hides, erasures):
+        holds = notes.about(erasure.note.about, Act.HOLD)
+        needed += [end for hold in holds for end in notes.ends(hold)]
+    kept_s = (each.note.number for each in erasures if each.note.act == Act.WITHDRAW)
+    # A note was not learnt before it was signed, whatever this node's clock said then.
+    signed_s = (each.note.at_s for each in needed if each.note.at_s <= now_s)
+    return max((max(chain(map(table.learnt_s, needed), signed_s)) + STOPPABLE_S, *kept_s))
+
+
+@dataclass(frozen=True, slots=True)
+class DueReceipt:
+    """A receipt that a node has to sign."""
+
+    erasure: SignedNote
+    act: Act
+    number: int
+
+
+def due_receipts(
+    notes: StudyNotes, node: NodeId, postponed: Collection[Digest], hidden: Mapping[Digest, int]
+) -> list[DueReceipt]:
+    """The receipts by which a node says what has become of its copies of erased studies.
+
+    `postponed` are the studies that could not be hidden yet, `hidden` those that are, with the
+    number of instances. Who never had a copy signs nothing.
+    """
+    due = []
+    for erasure in chain.from_iterable(map(notes.all, WITHDRAWALS)):
+        last = notes.receipt(erasure, node)
+        number = 0 if last is None else last.note.number
+        study = erasure.note.about
+        if study in postponed:
+            act = Act.POSTPONED
+        elif study in hidden:
+            act, number = Act.HIDDEN, hidden[study]
+        elif last is not None:
+            act = Act.DELETED
+        else:
+            continue
+        signed = last is not None and last.note.act == act
+        if not signed and notes.hides(erasure):
+            due.append(DueReceipt(erasure, act, number))
+    return due

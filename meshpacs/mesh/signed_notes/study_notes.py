@@ -1,0 +1,472 @@
+"""Signed notes about studies: erasures, restrictions, holds and receipts (PROTOCOL 11).
+
+A note names its study by a keyed digest: only members can test whether it is about a study whose
+UID they know, and it has no data of a patient. Notes are only ever added, and what applies to a
+study follows from all notes about it, in whatever order they came.
+
+An erasure withdraws one origin's manifests of the study up to one version, or some of their
+entries; an instance that no other manifest lists is erased. So a corrected study, which newer
+manifests list, can be stored again. The origin decides, after a handover its successor, and the
+founders if it has left without one.
+"""
+
+import hashlib
+import hmac
+from bisect import bisect_right
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+
+from nacl.exceptions import CryptoError
+from nacl.secret import SecretBox
+
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import Digest, MeshId, NodeId
+from meshpacs.mesh.membership.keys import SignedBody, verify
+from meshpacs.mesh.protocol.codec import pack, unpack
+
+NOTE_CONTEXT = b"meshpacs/note/1"
+
+SIGNER_BYTES = 32
+
+MOST_NOTE_BYTES = 2000
+"""A packed note with its signature, so that `MAX_NOTES_PER_MESSAGE` fit into a frame. Most have
+about 200, corrections 500."""
+
+END_OF_TIME_S = 2**32
+"""Times in notes are before the year 2106, so that every node can show and store them."""
+
+HOUR_S = 3600
+
+ERASURES_AN_HOUR = 20
+"""Erasures and restrictions of one member within an hour that need no founder, so that one stolen
+key does not destroy a clinic's studies everywhere."""
+
+ALL_VERSIONS = 2**63 - 1
+"""The number of a restriction: it withdraws all manifests of its signer, also later ones."""
+
+STOPPABLE_S = 7 * 24 * HOUR_S
+"""How long erased copies are only hidden, and an erasure or handover can be stopped."""
+
+PART_BYTES = 8
+
+MOST_PARTS = 200
+"""Instances that one note withdraws."""
+
+KEEPS_HIDDEN = 1
+"""The number of a legal hold that leaves erased instances hidden. Release 0.2.0 signs 0."""
+
+
+class Act(StrEnum):
+    """The kind of a note. Unknown acts are stored and forwarded, and have no effect."""
+
+    ERASE = "erase"
+    """Erases a study. `number` is the newest version of the signer's manifest that it covers."""
+    WITHDRAW = "withdraw"
+    """Erases what `sealed` names: some instances, or all of another origin; see `erasure_scope`.
+    They are only hidden until the Unix time `number`."""
+    HOLD = "hold"
+    """Keeps a study: nobody may erase it, or delete a copy, also a hidden one."""
+    END = "end"
+    """Ends the note that this one is about. Only its signer, that one's successors and founders
+    can do so."""
+    HANDOVER = "handover"
+    """A founder offers the studies of the node in `about` to the member in `sealed`."""
+    ACCEPT = "accept"
+    """That member accepts the handover."""
+    PATIENT = "patient"
+    """The signer has restricted a patient, whom only it can read in `sealed`."""
+    APPROVE = "approve"
+    """A founder agrees to an erasure that is beyond `ERASURES_AN_HOUR`."""
+    POSTPONED = "postponed"
+    """The signer has a copy of an erased study that it could not hide yet."""
+    HIDDEN = "hidden"
+    """The signer has hidden `number` instances for an erasure."""
+    DELETED = "deleted"
+    """The signer has deleted them."""
+    CORRECT = "correct"
+    """Corrects the metadata of a study; `sealed` has the old and the new values."""
+    RESTRICT = "restrict"
+    """Erases all copies but that of the signer, until it is ended."""
+    REMOVE = "remove"
+    """The signer has removed the user, token or link whose keyed digest is `about`."""
+    RECORDED = "recorded"
+    """The signer's audit log has `number` entries, and `about` is the digest of the last."""
+
+
+RECEIPTS = (Act.POSTPONED, Act.HIDDEN, Act.DELETED)
+"""A member's receipts for its copy of an erased study. Its newest receipt counts."""
+
+ERASURES = (Act.ERASE, Act.WITHDRAW)
+
+WITHDRAWALS = (*ERASURES, Act.RESTRICT)
+"""The acts that remove copies."""
+
+AUTOMATIC = (*RECEIPTS, Act.RECORDED)
+"""The acts that nodes sign without a user. It changes nothing in the archives of others."""
+
+
+@dataclass(frozen=True, slots=True)
+class StudyNote:
+    """One note. It is signed in `NOTE_CONTEXT`."""
+
+    by: bytes
+    """The signer: a member's id, or a founder's public key."""
+    act: str
+    about: Digest
+    """`study_digest` of the study, or the digest of another note."""
+    at_s: int
+    """Unix time."""
+    number: int = 0
+    reason: str = ""
+    """One of a few words. It is no free text, which could have data of a patient."""
+    sealed: bytes = b""
+    """For a correction or restriction: see `seal`."""
+
+
+@dataclass(frozen=True, slots=True)
+class SignedNote:
+    """A note whose signature was verified."""
+
+    packed: bytes
+    digest: Digest
+    note: StudyNote
+    by_founder: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Erasure:
+    """What is withdrawn of one origin's manifests of a study."""
+
+    version: int = 0
+    """The origin has erased its manifests up to this version."""
+    at_s: int = 0
+    """When it did so."""
+    whole: bool = False
+    """All versions are withdrawn: by a restriction, or by whoever decides for the origin."""
+    parts: frozenset[bytes] = frozenset()
+    """The `part_name` of instances that are withdrawn from all versions."""
+
+    def withdraws(self, version: int) -> bool:
+        """Whether a whole manifest is withdrawn."""
+        return self.whole or version <= self.version
+
+    def covers(self, sop_uid: str, root: Digest) -> bool:
+        """Whether an instance is among the parts."""
+        return bool(self.parts) and not self.parts.isdisjoint(
+            (part_name(sop_uid), part_name(sop_uid, root))
+        )
+
+
+class ErasureState(StrEnum):
+    """Whether an erasure applies."""
+
+    APPLIES = "applies"
+    WAITING = "waiting"
+    """A founder has to approve it, because there were too many within an hour."""
+    STOPPED = "stopped"
+    HELD = "held"
+    """A legal hold has made it void, as release 0.2.0 did."""
+
+
+def notes_key(mesh_secret: bytes, mesh: MeshId) -> bytes:
+    """The key for `study_digest`, which all members can derive."""
+    return hmac.digest(mesh_secret, b"meshpacs/notes/1\0" + mesh, "sha256")
+
+
+def study_digest(key: bytes, study_uid: str) -> Digest:
+    """The name of a study in notes."""
+    return Digest(hmac.digest(key, study_uid.encode(), "sha256"))
+
+
+def part_name(sop_uid: str, root: bytes = b"") -> bytes:
+    """The name of an instance in a note: with this content, or with any."""
+    return hashlib.sha256(sop_uid.encode() + b"\0" + root).digest()[:PART_BYTES]
+
+
+def erasure_scope(origin: NodeId, parts: Iterable[bytes] = ()) -> bytes:
+    """The `sealed` of an erasure: whose manifests it withdraws, and which instances; none: all."""
+    return origin + b"".join(parts)
+
+
+def origin_of(erasure: StudyNote) -> NodeId:
+    """The origin whose manifests an erasure or restriction withdraws."""
+    return NodeId(erasure.sealed[:SIGNER_BYTES] if erasure.act == Act.WITHDRAW else erasure.by)
+
+
+def parts_of(erasure: StudyNote) -> tuple[bytes, ...]:
+    """The names of the instances that an erasure withdraws; none if it is about all."""
+    names = erasure.sealed[SIGNER_BYTES:] if erasure.act == Act.WITHDRAW else b""
+    return tuple(names[at : at + PART_BYTES] for at in range(0, len(names), PART_BYTES))
+
+
+def seal(key: bytes, study_uid: str, content: bytes) -> bytes:
+    """Encrypt what a note says of a study, so that only members who know its UID can read it.
+
+    The nonce follows from the content, so that equal ones stay equal.
+    """
+    secret = hmac.digest(key, b"sealed\0" + study_uid.encode(), "sha256")
+    nonce = hmac.digest(secret, content, "sha256")[: SecretBox.NONCE_SIZE]
+    return bytes(SecretBox(secret).encrypt(content, nonce))
+
+
+def unseal(key: bytes, study_uid: str, sealed: bytes) -> bytes | None:
+    """The plain text of `seal`; None if it is not about this study."""
+    secret = hmac.digest(key, b"sealed\0" + study_uid.encode(), "sha256")
+    try:
+        return SecretBox(secret).decrypt(sealed)
+    except (CryptoError, ValueError):
+        return None
+
+
+def write_note(
+    note: StudyNote, sign: Callable[[bytes, bytes], bytes], *, by_founder: bool = False
+) -> SignedNote:
+    """Sign a note; `sign` gets the context and the body."""
+    body = pack(note)
+    packed = pack(SignedBody(body, sign(NOTE_CONTEXT, body)))
+    return SignedNote(packed, Digest(hashlib.sha256(body).digest()), note, by_founder)
+
+
+def read_note(
+    packed: bytes,
+    mesh: MeshId,
+    founders: Collection[bytes],
+    ever_signed: Callable[[NodeId, bytes, bytes, bytes], bool | None],
+) -> SignedNote | None:
+    """Read and verify a note; None if its signer is not known (yet).
+
+    `ever_signed` verifies a signature of a member or former member.
+
+    Raises:
+        PeerFault: the note is malformed, or its signature is wrong.
+    """
+    signed = unpack(SignedBody, packed)
+    note = unpack(StudyNote, signed.body)
+    if (
+        len(packed) > MOST_NOTE_BYTES
+        or len(note.by) != SIGNER_BYTES
+        or note.at_s >= END_OF_TIME_S
+        or not all("a" <= letter <= "z" or letter == "-" for letter in note.act + note.reason)
+    ):
+        raise PeerFault("A note about a study is invalid.")
+    by_founder = note.by in founders
+    if by_founder:
+        valid = verify(note.by, NOTE_CONTEXT, mesh, signed.body, signed.signature)
+    else:
+        known = ever_signed(NodeId(note.by), NOTE_CONTEXT, signed.body, signed.signature)
+        if known is None:
+            return None
+        valid = known
+    if not valid:
+        raise PeerFault("A note about a study is not signed by the member in it.")
+    return SignedNote(packed, signed.digest, note, by_founder)
+
+
+def stored_note(packed: bytes, *, by_founder: bool) -> SignedNote:
+    """A note that was verified before it was stored."""
+    signed = unpack(SignedBody, packed)
+    return SignedNote(packed, signed.digest, unpack(StudyNote, signed.body), by_founder)
+
+
+Spares = Callable[[StudyNote], bool]
+"""Whether a restriction has no effect at this node."""
+
+
+def spare_nothing(_restriction: StudyNote) -> bool:
+    """All restrictions have an effect."""
+    return False
+
+
+HasLeft = Callable[[NodeId], bool]
+"""Whether a node is retired or revoked."""
+
+
+def nobody_left(_node: NodeId) -> bool:
+    return False
+
+
+class StudyNotes:
+    """All notes that a node knows, and what follows from them.
+
+    One thread may add notes while others read.
+    """
+
+    def __init__(self, spares: Spares = spare_nothing, has_left: HasLeft = nobody_left) -> None:
+        self._spares = spares
+        self._has_left = has_left
+        self._notes: dict[Digest, SignedNote] = {}
+        self._about: dict[Digest, tuple[SignedNote, ...]] = {}
+        self._over: dict[Digest, None] = {}
+        self._by_act: dict[str, list[SignedNote]] = {}
+        self._receipts: dict[tuple[Digest, bytes], SignedNote] = {}
+        """The newest receipt for each erasure and member."""
+
+    def add(self, signed: SignedNote, *, over: bool = False) -> None:
+        """Add a note. `over`: it is an erasure beyond `ERASURES_AN_HOUR`."""
+        if over:
+            self._over[signed.digest] = None
+        note = signed.note
+        self._notes[signed.digest] = signed
+        self._by_act.setdefault(note.act, []).append(signed)
+        if note.act in RECEIPTS:
+            newest = self._receipts.get((note.about, note.by), signed)
+            self._receipts[note.about, note.by] = max(
+                newest, signed, key=lambda receipt: (receipt.note.at_s, receipt.digest)
+            )
+        self._about[signed.note.about] = (*self._about.get(signed.note.about, ()), signed)
+
+    def __contains__(self, digest: Digest) -> bool:
+        return digest in self._notes
+
+    def __len__(self) -> int:
+        return len(self._notes)
+
+    def all(self, act: Act) -> tuple[SignedNote, ...]:
+        """The notes with this act, in the order in which they came."""
+        return tuple(self._by_act.get(act, ()))
+
+    def receipt(self, erasure: SignedNote, member: NodeId) -> SignedNote | None:
+        """A member's newest receipt for an erasure."""
+        return self._receipts.get((erasure.digest, member))
+
+    def get(self, digest: Digest) -> SignedNote | None:
+        """A note by its digest."""
+        return self._notes.get(digest)
+
+    def about(self, digest: Digest, *acts: Act) -> tuple[SignedNote, ...]:
+        """The notes about a study or another note with one of these acts."""
+        return tuple(signed for signed in self._about.get(digest, ()) if signed.note.act in acts)
+
+    # ------------------------------------------------------------ succession
+
+    def acceptance(self, handover: SignedNote) -> SignedNote | None:
+        """The note by which the successor has accepted a handover."""
+        answers = self.about(handover.digest, Act.ACCEPT)
+        return next((each for each in answers if each.note.by == handover.note.sealed), None)
+
+    def is_stopped(self, handover: SignedNote) -> bool:
+        """Whether a founder or the successor has stopped a handover."""
+        ends = self.about(handover.digest, Act.END)
+        return any(end.by_founder or end.note.by == handover.note.sealed for end in ends)
+
+    def handovers(self, origin: bytes) -> Iterator[SignedNote]:
+        """The accepted handovers that lead from a node to the present owner of its studies.
+
+        Of several handovers of one node the first counts.
+        """
+        seen = [origin]
+        while self._has_left(NodeId(seen[-1])) and (
+            valid := [
+                each
+                for each in self.about(Digest(seen[-1]), Act.HANDOVER)
+                if each.by_founder and self.acceptance(each) and not self.is_stopped(each)
+                if each.note.sealed not in seen
+            ]
+        ):
+            first = min(valid, key=lambda each: (each.note.at_s, each.digest))
+            seen.append(first.note.sealed)
+            yield first
+
+    def line_of(self, origin: bytes) -> tuple[NodeId, ...]:
+        """A node and its successors. The last one owns its studies."""
+        return NodeId(origin), *(NodeId(each.note.sealed) for each in self.handovers(origin))
+
+    # ------------------------------------------------------------ what applies
+
+    def ends(self, signed: SignedNote) -> tuple[SignedNote, ...]:
+        """The valid notes that end another one."""
+        return tuple(
+            end
+            for end in self.about(signed.digest, Act.END)
+            if end.by_founder or end.note.by in self.line_of(signed.note.by)
+        )
+
+    def ended_s(self, signed: SignedNote) -> int | None:
+        """When a legal hold was ended or an erasure stopped; None if it was not."""
+        return min((end.note.at_s for end in self.ends(signed)), default=None)
+
+    def holds(self, study: Digest) -> tuple[SignedNote, ...]:
+        """The present legal holds of a study."""
+        return tuple(hold for hold in self.about(study, Act.HOLD) if self.ended_s(hold) is None)
+
+    def state(self, erasure: SignedNote) -> ErasureState:
+        """Whether an erasure or restriction applies. That of a stopped handover is stopped, too."""
+        if self.ends(erasure) or not self._is_entitled(erasure):
+            return ErasureState.STOPPED
+        if self._is_void(erasure.note):
+            return ErasureState.HELD
+        if erasure.digest in self._over and not any(
+            approval.by_founder for approval in self.about(erasure.digest, Act.APPROVE)
+        ):
+            return ErasureState.WAITING
+        return ErasureState.APPLIES
+
+    def _is_entitled(self, erasure: SignedNote) -> bool:
+        origin = origin_of(erasure.note)
+        if erasure.by_founder:
+            return self._has_left(origin)
+        return erasure.note.by in self.line_of(origin)
+
+    def _is_void(self, erasure: StudyNote) -> bool:
+        """Whether release 0.2.0 has signed an erasure, and a legal hold that made it void there.
+
+        Such studies are in use again, so they must not be erased by an update.
+        """
+        if erasure.act != Act.ERASE or erasure.sealed:
+            return False
+        return any(
+            hold.note.number != KEEPS_HIDDEN
+            and hold.note.at_s < erasure.at_s + STOPPABLE_S
+            and ((ended_s := self.ended_s(hold)) is None or ended_s > erasure.at_s)
+            for hold in self.about(erasure.about, Act.HOLD)
+        )
+
+    def hides(self, erasure: SignedNote) -> bool:
+        """Whether copies at this node are hidden for an erasure or restriction.
+
+        For a restriction, and for some instances, also while it waits for a founder: then they are
+        not deleted.
+        """
+        state, note = self.state(erasure), erasure.note
+        if note.act == Act.RESTRICT:
+            return state is not ErasureState.STOPPED and not self._spares(note)
+        return state is ErasureState.APPLIES or (
+            state is ErasureState.WAITING and bool(parts_of(note))
+        )
+
+    def erasures(self, study: Digest) -> tuple[SignedNote, ...]:
+        """The erasures and restrictions of a study that apply at this node."""
+        return tuple(filter(self.hides, self.about(study, *WITHDRAWALS)))
+
+    def restrictions(self, study: Digest) -> tuple[SignedNote, ...]:
+        """The present restrictions of a study, also those that spare this node."""
+        return tuple(each for each in self.about(study, Act.RESTRICT) if not self.ends(each))
+
+    def erased(self, study: Digest, origin: NodeId, *, restricted: bool = True) -> Erasure | None:
+        """What is withdrawn of an origin's manifests; unless `restricted`, only by erasures."""
+        found = None
+        for note in (each.note for each in self.erasures(study)):
+            was = found or Erasure()
+            if note.act == Act.RESTRICT:
+                if restricted and note.by in self.line_of(origin):
+                    found = replace(was, whole=True)
+            elif origin_of(note) != origin:
+                continue
+            elif note.act == Act.ERASE:
+                version, at_s = max(was.version, note.number), max(was.at_s, note.at_s)
+                found = replace(was, version=version, at_s=at_s)
+            elif parts := parts_of(note):
+                found = replace(was, parts=was.parts.union(parts))
+            else:
+                found = replace(was, whole=True)
+        return found
+
+
+def is_over_limit(counted_s: int, others_s: Sequence[int]) -> bool:
+    """Whether an erasure is one too many.
+
+    `others_s` are the times of the same member's other erasures that needed no founder, sorted.
+    """
+    within = bisect_right(others_s, counted_s) - bisect_right(others_s, counted_s - HOUR_S)
+    return within >= ERASURES_AN_HOUR

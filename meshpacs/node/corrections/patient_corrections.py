@@ -1,0 +1,413 @@
+"""`PatientCorrections`: corrects a patient's name, Patient ID, birth date and sex by hand.
+
+`archive/versions/corrected_version.py` applies a correction; `study_corrections.py` publishes it.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from functools import partial
+
+import structlog
+
+from meshpacs.archive.versions.corrected_version import PatientCorrection
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.patient_id import PatientId
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    PATIENT_ID,
+    PATIENT_NAME,
+    SERIES_INSTANCE_UID,
+    SOP_INSTANCE_UID,
+    STUDY_INSTANCE_UID,
+    Level,
+    Record,
+    attribute_by_keyword,
+    first_text,
+)
+from meshpacs.dataset.person_names import readable_names
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.periodic import logged
+from meshpacs.node.corrections.study_corrections import Corrections, difference_views
+from meshpacs.node.corrections.views import (
+    CorrectedStudyView,
+    PatientCorrectionView,
+    UncorrectableView,
+)
+from meshpacs.node.patients.identity import (
+    Patients,
+    Search,
+    has_same_name,
+    may_be,
+    parse_patient_id,
+)
+from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, patient_id_in
+from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.query.delivery import is_uid
+from meshpacs.query.merge import Match
+from meshpacs.query.order import STUDY_DATE
+from meshpacs.query.query import Query
+from meshpacs.query.typed_patient import (
+    MOST_CHARACTERS,
+    check_characters,
+    read_birth_date,
+    read_name,
+    read_sex,
+)
+
+log = structlog.get_logger()
+
+DESCRIPTION, SEX = (
+    attribute.tag
+    for keyword in ("StudyDescription", "PatientSex")
+    if (attribute := attribute_by_keyword(keyword)) is not None
+)
+
+
+@dataclass(frozen=True, slots=True)
+class StudyPart:
+    """Some series and instances of a study; without any, all of it."""
+
+    series: tuple[str, ...] = ()
+    instances: tuple[str, ...] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.series or self.instances)
+
+    def has(self, series_uid: str, sop_uid: str) -> bool:
+        return not self or series_uid in self.series or sop_uid in self.instances
+
+    def select(self, study_uid: str, entries: Collection[InstanceEntry]) -> list[InstanceEntry]:
+        """Those of a study's instances that are in this part.
+
+        Raises:
+            LocalFault: it names something that the study does not have.
+        """
+        for kind, missing in (
+            ("series", {*self.series} - {each.series_uid for each in entries}),
+            ("instance", {*self.instances} - {each.sop_uid for each in entries}),
+        ):
+            if missing:
+                raise LocalFault(
+                    f"The study {study_uid} has no {kind} {min(missing)} in this archive.",
+                    f"`meshpacs find --level image StudyInstanceUID={study_uid}` shows the UIDs.",
+                )
+        return [each for each in entries if self.has(each.series_uid, each.sop_uid)]
+
+
+WHOLE_STUDY = StudyPart()
+
+
+class PatientCorrections:
+    """Corrects the studies of this clinic; with a founder's key also copies of others."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        corrections: Corrections,
+        audit: AuditLog,
+        search: Search,
+        patients: Patients,
+        restrictions: Restrictions,
+    ) -> None:
+        self._context = context
+        self._corrections = corrections
+        self._audit = audit
+        self._search = search
+        self._patients = patients
+        self._restrictions = restrictions
+
+    async def correct(
+        self,
+        study_uid: str,
+        patient: str,
+        values: Mapping[int, str] | None,
+        part: StudyPart = WHOLE_STUDY,
+        *,
+        confirmed: bool,
+    ) -> PatientCorrectionView:
+        """Correct a study, all studies with a Patient ID, or some images of a study.
+
+        `values` are from `typed_values`; None withdraws the corrections. Unconfirmed: a dry run.
+
+        Raises:
+            LocalFault: there is no such study, only others can correct it, two people would be
+                shown as one, or others would get a restricted patient's study.
+        """
+        patient_id = parse_patient_id(patient, self._patients.own_issuer) if patient else None
+        if study_uid:
+            one_patient = values is not None
+            found = await self._studies_here(study_uid, patient_id, part, one_patient=one_patient)
+        elif part:
+            raise LocalFault("A series or instance is named without its study.", "Name it, too.")
+        elif patient_id is not None:
+            found = await self._studies_with(patient_id)
+        else:
+            raise LocalFault("No study and no patient is named.", "Name one of them.")
+        archive = self._context.archive
+        studies: dict[str, Match] = {}
+        others: dict[str, tuple[str, ...]] = {}
+        for match in found:
+            uid = first_text(match.record, STUDY_INSTANCE_UID)
+            if names := await self._clinics_of(uid, match):
+                others[uid] = names
+            else:
+                studies[uid] = match
+        if not studies:
+            clinics = sorted({name for each in others.values() for name in each})
+            raise LocalFault(
+                f"Only {' or '.join(clinics)} can correct this, as its owner.",
+                "The founding clinic can, too, once it has fetched the study.",
+            )
+        differing = 0
+        if values is None:
+            for uid in studies:
+                self._corrections.check_can_withdraw(uid)
+        else:
+            differing = await self._check_one_person(studies, values)
+        selects, came_from = partial(_is_selected, patient_id, part), self._context.node.hex()
+        scope = 2 if part.instances else 1 if part.series else 0
+        wanted = {uid: PatientCorrection(uid, values, selects, came_from, scope) for uid in studies}
+        await self._check_restricted(studies, wanted)
+        views = []
+        for uid, match in studies.items():
+            work = partial(archive.correct_patient, wanted[uid], confirmed=confirmed)
+            executor = self._context.executor
+            changes = await (executor.write(work) if confirmed else executor.read(work))
+            if changes.images:
+                views.append(
+                    CorrectedStudyView(
+                        study_uid=uid,
+                        study_date=first_text(match.record, STUDY_DATE),
+                        description=first_text(match.record, DESCRIPTION).strip(),
+                        images=changes.images,
+                        differences=difference_views(changes.differences),
+                    )
+                )
+                if confirmed:
+                    self._patients.forget(uid)
+                    what = ", ".join(dict.fromkeys(each.keyword for each in views[-1].differences))
+                    verb = "correction withdrawn" if values is None else "corrected"
+                    of_part = f" in {', '.join((*part.series, *part.instances))}" if part else ""
+                    self._audit.note(Event.CHANGED, uid, detail=f"{verb}: {what}{of_part}")
+                    log.info("study_corrected", study=uid, source="staff")
+        if confirmed:  # at once, as the notes end the links of a study that has another patient
+            with logged("corrections_stopped"):
+                await self._corrections.publish()
+        return PatientCorrectionView(
+            studies=tuple(views),
+            elsewhere=tuple(UncorrectableView(uid, names) for uid, names in others.items()),
+            differing=differing,
+            corrected=confirmed,
+        )
+
+    async def _studies_here(
+        self, study_uid: str, patient_id: PatientId | None, part: StudyPart, *, one_patient: bool
+    ) -> tuple[Match, ...]:
+        """A study in this archive, once for each patient in it."""
+        if not is_uid(study_uid):
+            raise LocalFault(
+                f"{study_uid!r} is no Study Instance UID.", "Copy one from `meshpacs find`."
+            )
+        found = await self._search(_query(STUDY_INSTANCE_UID, study_uid), local_only=True)
+        if not found.matches:
+            raise LocalFault(
+                f"The study {study_uid} is not in this archive.",
+                "Correct it at the clinic that owns it; `meshpacs find` shows who has it.",
+            )
+        in_study = found.matches
+        if part:
+            archive = self._context.archive
+            entries = await self._context.executor.read(lambda: archive.study_entries(study_uid))
+            part.select(study_uid, entries)
+            query = _query(STUDY_INSTANCE_UID, study_uid)
+            tags = (*query.returns, SERIES_INSTANCE_UID, SOP_INSTANCE_UID)
+            query = replace(query, level=Level.IMAGE, returns=tuple(sorted(tags)))
+            images = (await self._search(query, local_only=True)).matches
+            chosen = {patient_id_in(m.record) for m in images if _is_selected(None, part, m.record)}
+            in_study = tuple(m for m in in_study if patient_id_in(m.record) in chosen)
+        matches = tuple(
+            match
+            for match in in_study
+            if patient_id is None or may_be(patient_id_in(match.record), patient_id)
+        )
+        if not matches or (one_patient and len(matches) > 1):
+            patients = " and ".join(describe_patient(match.record) for match in found.matches)
+            raise LocalFault(
+                f"The study {study_uid} has images of {patients}.",
+                "Choose a patient with `--patient PATIENT_ID`.",
+            )
+        return matches
+
+    async def _studies_with(self, patient_id: PatientId) -> tuple[Match, ...]:
+        """All studies with a Patient ID, here and at other clinics."""
+        found = await self._search(
+            _query(PATIENT_ID, patient_id.number), local_only=not patient_id.issuer
+        )
+        matches = tuple(
+            match for match in found.matches if patient_id_in(match.record) == patient_id
+        )
+        if not matches:
+            raise LocalFault(
+                f"No study has the Patient ID {patient_id}.",
+                "`meshpacs find PatientID=ID IssuerOfPatientID --json` shows the issuer.",
+            )
+        for match in matches:
+            if are_two(matches[0].record, match.record):
+                raise LocalFault(
+                    f"The Patient ID {patient_id} has studies of "
+                    f"{describe_patient(matches[0].record)} "
+                    f"and of {describe_patient(match.record)}.",
+                    "Correct the studies one by one: `meshpacs correct STUDY_UID`.",
+                )
+        return matches
+
+    async def _clinics_of(self, study_uid: str, match: Match) -> tuple[str, ...]:
+        """The clinics that alone can correct a study; none if this one can."""
+        archive, context = self._context.archive, self._context
+        owners, held = await context.executor.read(
+            lambda: (self._corrections.ownership.parts(study_uid), archive.study_entries(study_uid))
+        )
+        if held and (context.node in owners or context.is_founder):
+            return ()
+        if context.node in owners:
+            raise LocalFault(
+                f"The study {study_uid} is not in this archive.",
+                f"First: `meshpacs fetch {study_uid}`.",
+            )
+        names = context.names()
+        members: Collection[NodeId] = owners or match.holders
+        return tuple(sorted(names.get(node, short(node)) for node in members))
+
+    async def _check_restricted(
+        self, studies: Mapping[str, Match], wanted: Mapping[str, PatientCorrection]
+    ) -> None:
+        """Check that no restricted patient gets an unrestricted Patient ID."""
+        archive, executor = self._context.archive, self._context.executor
+        restricted = await executor.read(self._restrictions.studies)
+        for uid, match in studies.items():
+            if uid in restricted:
+                preview = partial(archive.correct_patient, wanted[uid], confirmed=False)
+                changes = (await executor.read(preview)).differences
+                after = {**match.record, **{each.tag: each.used for each in changes}}
+                same_id = patient_id_in(after) == patient_id_in(match.record)
+                if not same_id and not are_two(match.record, after):
+                    await self._restrictions.check_stays(restricted[uid], patient_id_in(after))
+
+    async def _check_one_person(
+        self, studies: Mapping[str, Match], values: Mapping[int, str]
+    ) -> int:
+        """Check that the corrected studies do not get another person's Patient ID.
+
+        Returns how many other studies with that ID have another name or birth date.
+        """
+        differing = set()
+        for match in studies.values():
+            after = {**match.record, **{tag: (text,) for tag, text in values.items()}}
+            patient_id, before = patient_id_in(after), patient_id_in(match.record)
+            if not patient_id.number or not values.keys() & PERSON_TAGS:
+                continue
+            found = await self._search(
+                _query(PATIENT_ID, patient_id.number), local_only=not patient_id.issuer
+            )
+            for other in found.matches:
+                uid = first_text(other.record, STUDY_INSTANCE_UID)
+                if uid in studies or patient_id_in(other.record) != patient_id:
+                    continue
+                same = has_same_name(other.record, after) and not _differ(
+                    BIRTH_DATE, other.record, after
+                )
+                if not same and (patient_id != before or are_two(other.record, after)):
+                    raise _two_people(patient_id, other.record, moved=patient_id != before)
+                if not same:
+                    differing.add(uid)
+        return len(differing)
+
+
+def _two_people(patient_id: PatientId, other: Record, *, moved: bool) -> LocalFault:
+    """The error if a study would be shown together with another person's."""
+    if moved:
+        return LocalFault(
+            f"The Patient ID {patient_id} belongs to {_person(other)}.",
+            "If the study is of this person, type this name and birth date, too. If one person has "
+            "two Patient IDs, use `meshpacs patient link`.",
+        )
+    return LocalFault(
+        f"The Patient ID {patient_id} has another study, of {_person(other)}.",
+        "If this is the same person, correct all studies with this ID (`--patient "
+        f"{patient_id.number}`). If not, type the right ID, too.",
+    )
+
+
+def typed_values(
+    name: str | None, patient_id: str | None, birth_date: str | None, sex: str | None
+) -> dict[int, str]:
+    """The values to correct, from user input. None leaves a value as it is.
+
+    A Patient ID without issuer keeps the study's issuer.
+
+    Raises:
+        LocalFault: one of them is invalid, or there is none.
+    """
+    values: dict[int, str] = {}
+    if name is not None:
+        values[PATIENT_NAME] = read_name(name)
+    if patient_id is not None:
+        typed = parse_patient_id(patient_id)
+        values[PATIENT_ID] = check_characters(typed.number)
+        if typed.issuer:
+            values[ISSUER_OF_PATIENT_ID] = check_characters(typed.issuer)
+        if max(map(len, (typed.number, typed.issuer))) > MOST_CHARACTERS:
+            raise LocalFault(
+                "The Patient ID is too long.", f"Write up to {MOST_CHARACTERS} characters."
+            )
+    if birth_date is not None:
+        values[BIRTH_DATE] = read_birth_date(birth_date, datetime.now(UTC).astimezone().date())
+    if sex is not None:
+        values[SEX] = read_sex(sex)
+    if not values:
+        raise LocalFault(
+            "No value to correct is given.",
+            "Use --name, --patient-id, --birth-date or --sex; or --undo.",
+        )
+    return values
+
+
+def _query(tag: int, value: str) -> Query:
+    tags = PERSON_TAGS | {STUDY_INSTANCE_UID, STUDY_DATE, DESCRIPTION}
+    return Query(Level.STUDY, ((tag, (value,)),), returns=tuple(sorted(tags)))
+
+
+def _is_selected(patient_id: PatientId | None, part: StudyPart, record: Record) -> bool:
+    uids = first_text(record, SERIES_INSTANCE_UID), first_text(record, SOP_INSTANCE_UID)
+    return part.has(*uids) and (not patient_id or may_be(patient_id_in(record), patient_id))
+
+
+def _differ(tag: int, one: Record, other: Record) -> bool:
+    """Whether two records have different values, and none is empty."""
+    first, second = (first_text(record, tag).strip() for record in (one, other))
+    return bool(first and second) and first != second
+
+
+def are_two(one: Record, other: Record) -> bool:
+    """Whether two studies with one Patient ID are certainly of two people.
+
+    A wrong letter in the name, or a wrong birth date, can be a typing error.
+    """
+    return not has_same_name(one, other) and _differ(BIRTH_DATE, one, other)
+
+
+def _person(record: Record) -> str:
+    """A patient's name and birth date."""
+    name = next(iter(readable_names(first_text(record, PATIENT_NAME))), "an unknown patient")
+    born = first_text(record, BIRTH_DATE).strip()
+    return f"{name}, born {born[:4]}-{born[4:6]}-{born[6:]}" if len(born) == 8 else name
+
+
+def describe_patient(record: Record) -> str:
+    """A patient's name, birth date and Patient ID."""
+    return f"{_person(record)} ({patient_id_in(record)})"

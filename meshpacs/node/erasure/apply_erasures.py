@@ -1,0 +1,391 @@
+"""`ErasedCopies`: applies erasures to this archive (PROTOCOL 11).
+
+Erased instances are hidden at once and deleted after seven days. The node signs both receipts.
+"""
+
+import re
+from collections.abc import Collection
+from contextlib import suppress
+from functools import partial
+
+import structlog
+import trio
+
+from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.patient_id import PatientId
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.protocol.effects import Effect
+from meshpacs.mesh.protocol.engine import Engine
+from meshpacs.mesh.signed_notes.erasure_steps import (
+    DELETE_OFFSET_S,
+    ERASE_OFFSET_S,
+    UNCONFIRMED_HOURS,
+    HiddenStep,
+    delete_s,
+    due_receipts,
+    hidden_step,
+    is_clock_right,
+)
+from meshpacs.mesh.signed_notes.study_notes import (
+    ALL_VERSIONS,
+    AUTOMATIC,
+    WITHDRAWALS,
+    Act,
+    Erasure,
+    origin_of,
+    parts_of,
+)
+from meshpacs.node.audit.audit_log import patient_of
+from meshpacs.node.core.checks import counted
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.periodic import logged, repeat
+from meshpacs.node.core.study_changes import StudyChanges
+from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.erasure.restricted_copies import RestrictedCopies
+from meshpacs.node.outgoing.gate import Gate
+from meshpacs.node.ownership.holder_manifests import ask_manifests
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.signed_notes.exchange import NoteExchange
+
+log = structlog.get_logger()
+
+HOUR_S = 3600.0
+
+CLOCK_S = 10.0
+"""Seconds between two looks whether the clock was set back."""
+
+POSTPONED_S = 5.0
+"""Seconds until a study is tried again that is being fetched."""
+
+
+class ErasedCopies:
+    """Hides, restores and deletes the instances of erased and restricted studies."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        exchange: NoteExchange,
+        services: FetchServices,
+        fetcher: FetchManager,
+        ownership: Ownership,
+        hidden_copies: RestrictedCopies,
+        gate: Gate,
+    ) -> None:
+        self._context = context
+        self._ownership = ownership
+        self._hidden_copies = hidden_copies
+        self._exchange = exchange
+        self._store = exchange.store
+        self._services = services
+        self._fetcher = fetcher
+        self._changes = StudyChanges(context.executor, self._hide_arrived)
+        self._applying = trio.Lock()
+        self._postponed = trio.Event()
+        exchange.on_new({*Act} - {*AUTOMATIC, Act.CORRECT, Act.PATIENT, Act.REMOVE}, self.apply)
+        gate.pending.append(self._wait_hidden)
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Apply the notes hourly, and again if that was postponed, until cancelled."""
+        await self.apply()  # the archive may have been restored from a backup
+        task_status.started()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._each_hour)
+            nursery.start_soon(repeat, self._correct_times, CLOCK_S, "erasures_not_applied")
+            nursery.start_soon(self._changes.run, "erasures_not_applied")
+            while True:
+                await self._postponed.wait()
+                self._postponed = trio.Event()
+                await trio.sleep(POSTPONED_S)
+                await self.apply()
+
+    async def _each_hour(self) -> None:
+        while True:
+            await trio.sleep(HOUR_S)
+            with logged("erasures_not_applied"):
+                if hidden := await self._context.executor.read(self._hidden):
+                    await self._store.do(lambda _: self._store.table.count_hour(hidden))
+            await self.apply()
+
+    async def _correct_times(self) -> None:
+        """After the clock was ahead, begin the week anew once neighbours confirm the time."""
+        store = self._store
+        if store.table.last_learnt_s > store.now_s + HOUR_S:
+            offsets = await self._offsets()
+            if offsets and is_clock_right(offsets, ERASE_OFFSET_S):
+                await store.do(lambda _: store.table.correct_times(store.now_s))
+
+    async def _hide_arrived(self, study_uids: set[str]) -> None:
+        """Hide single instances that arrive after their erasure."""
+        if any(map(self._has_erased_parts, study_uids)):
+            await self.apply()
+
+    async def _wait_hidden(self, study_uid: str) -> None:
+        if self._changes.are_pending and self._has_erased_parts(study_uid):
+            await self._changes.wait()
+
+    def _has_erased_parts(self, study_uid: str) -> bool:
+        return bool(self._store.table.notes.about(self._store.digest(study_uid), Act.WITHDRAW))
+
+    async def apply(self) -> None:
+        """Apply the notes to this archive. Errors are logged, and it is retried hourly."""
+        try:
+            async with self._applying:
+                with logged("erasures_not_applied"):
+                    postponed = await self._hide_erased()
+                    hidden = await self._context.executor.read(self._hidden)
+                    table = self._store.table
+                    uids = await self._store.do(lambda _: table.study_uids()) if hidden else {}
+                    for study in hidden:
+                        with logged("erasures_not_applied"):
+                            await self._finish(study, uids.get(study, ""))
+                    await self._context.executor.write(self._delete_damaged_index)
+                    await self._sign_receipts(postponed)
+        except trio.Cancelled:  # the link has ended over which the notes came
+            self._postponed.set()
+            raise
+
+    def _hidden(self) -> dict[Digest, int]:
+        """The studies with hidden instances, and how many. Runs in a worker thread."""
+        hidden = self._context.archive.hidden
+        names = [name for name in hidden.names() if re.fullmatch("[0-9a-f]{64}", name)]
+        return {Digest(bytes.fromhex(name)): hidden.count(name) for name in names}
+
+    def _find_erased(self) -> dict[str, Digest]:
+        """The erased studies that are here or were fetched in part. Runs in a worker thread."""
+        archive, notes, digest = self._context.archive, self._store.table.notes, self._store.digest
+        if not any(map(notes.all, WITHDRAWALS)):
+            return {}
+        uids = [*archive.study_uids(), *(uid for _, uid, _ in archive.hidden.stages())]
+        uids += {loss.study_uid for loss in archive.losses()}
+        named = ((uid, digest(uid)) for uid in uids)
+        return {uid: study for uid, study in named if notes.erasures(study)}
+
+    async def _hide_erased(self) -> list[Digest]:
+        """Hide erased instances; return the studies for which this must be tried again."""
+        postponed = []
+        for study_uid, study in (await self._context.executor.read(self._find_erased)).items():
+            done = False
+            with logged("erasures_not_applied"):
+                done = await self._hide_study(study_uid, study)
+            if not done:
+                postponed.append(study)
+        return postponed
+
+    async def _has_manifests(self, study_uid: str) -> bool:
+        """Whether a study's owners are known. After a rebuild of the index, asks the holders."""
+        archive = self._context.archive
+
+        def is_known() -> bool:
+            is_own = archive.own_entries(study_uid) and not archive.lacks_manifests()
+            return bool(is_own or archive.manifests(study_uid))
+
+        if await self._context.executor.read(is_known):
+            return True
+        located = await self._services.locate(study_uid)
+        await ask_manifests(
+            self._context, self._services.manifest_store, study_uid, located.holders
+        )
+        return not located.unheard or await self._context.executor.read(is_known)
+
+    async def _hide_study(self, study_uid: str, study: Digest) -> bool:
+        """Hide a study's erased instances. False: some may be left.
+
+        While its owners are unknown, all are hidden but this clinic's own; see `_finish`.
+        """
+        own: list[InstanceEntry] = []
+        if not await self._has_manifests(study_uid):
+            log.info("owners_unknown", study=study_uid, reason="not all clinics answer")
+            own_entries = self._context.archive.own_entries
+            own += await self._context.executor.read(partial(own_entries, study_uid))
+        await self._store.name_study(study_uid)
+        is_shown = await self._context.executor.read(partial(self._shows_unlisted, study_uid))
+        with trio.CancelScope(shield=True):  # so that the rest always follows
+            try:
+                if is_shown:  # or one retrieval after another could keep it on show
+                    await self._fetcher.stop_fetches(study_uid)
+                with self._fetcher.block_fetches(study_uid):
+                    patient, count = await self._context.executor.write(
+                        partial(self._hide, study_uid, study.hex(), own)
+                    )
+            except LocalFault:  # it is being fetched
+                self._postponed.set()
+                return False
+            if count:
+                log.info("study_hidden", study=study_uid, instances=count)
+                await self._store.do(lambda _: self._store.table.reset_hours(study))
+                acts = {each.note.act for each in self._store.table.notes.erasures(study)}
+                reason = "erased at all clinics"
+                if Act.RESTRICT in acts:
+                    reason = "restricted to another clinic"
+                elif all(parts_of(each.note) for each in self._store.table.notes.erasures(study)):
+                    reason = f"{counted(count, 'instance', 'instances')} erased at all clinics"
+                await self._context.events.erased.tell(RemovedStudy(study_uid, patient, reason))
+        return not own
+
+    def _shows_unlisted(self, study_uid: str) -> bool:
+        return not {*self._context.archive.study_entries(study_uid)} <= {*self._listed(study_uid)}
+
+    def _hide(
+        self, study_uid: str, name: str, spared: Collection[InstanceEntry]
+    ) -> tuple[PatientId | None, int]:
+        """Hide the instances that no manifest lists any more. Runs in a worker thread."""
+        archive, digest = self._context.archive, Digest(bytes.fromhex(name))
+        erasures = self._store.table.notes.erasures(digest)
+        erased_us = SECOND * max((each.note.at_s for each in erasures), default=0)
+        for stage, staged_uid, opened_us in archive.hidden.stages():
+            if staged_uid == study_uid and opened_us < erased_us:
+                archive.discard(stage)
+        own = self._store.table.notes.erased(digest, self._context.node) or Erasure()
+        if own.version:  # the index may be older than the erasure
+            archive.hidden.note_erasure(study_uid, own.version, own.at_s * SECOND)
+        kept = {(entry.sop_uid, entry.root) for entry in (*self._listed(study_uid), *spared)}
+        whole = any(not parts_of(each.note) for each in erasures)
+        parts = Erasure(parts=frozenset(part for each in erasures for part in parts_of(each.note)))
+        # After a restore the owner may not know of all versions that others have.
+        stored = (
+            e for each in self._services.manifest_store.stored(study_uid) for e in each.entries
+        )
+        named = {entry.sop_uid for entry in stored if parts.covers(entry.sop_uid, entry.root)}
+        named -= {sop_uid for sop_uid, _ in kept}
+
+        def is_erased(sop_uid: str, root: Digest) -> bool:
+            is_named = whole or sop_uid in named or parts.covers(sop_uid, root)
+            return is_named and (sop_uid, root) not in kept
+
+        patient = patient_of(archive, study_uid)
+        count = archive.hidden.hide(study_uid, name, is_erased, own.at_s * SECOND)
+        if own.parts:  # also inactive versions that came later
+            count += archive.hidden.hide(
+                study_uid, name, lambda *one: is_erased(*one) and own.covers(*one)
+            )
+        return patient, count
+
+    def _listed(self, study_uid: str) -> list[InstanceEntry]:
+        """The instances that valid manifests list. Runs in a worker thread."""
+        manifests = self._services.manifest_store.kept(study_uid)
+        return [entry for manifest in manifests for entry in manifest.entries]
+
+    async def _finish(self, study: Digest, study_uid: str) -> None:
+        """Show hidden instances again whose erasure was stopped, or delete them when it is time."""
+        hidden, name = self._context.archive.hidden, study.hex()
+        is_current = self._exchange.is_current
+        step = hidden_step(self._store.table, study, self._store.now_s, is_current=is_current)
+        if (
+            study_uid
+            and step is not HiddenStep.RESTORE
+            and not await self._context.executor.read(partial(hidden.manifests, name))
+            and not await self._has_manifests(study_uid)
+        ):
+            return  # hidden while its owners were unknown: some instances may not be erased
+
+        def restore() -> int:
+            if study_uid and not self._context.archive.manifests(study_uid):  # a new index
+                with suppress(PeerFault):  # the file is damaged
+                    store = self._services.manifest_store
+                    store.keep(study_uid, [hidden.manifests(name)], withdrawn=True)
+            if step is HiddenStep.RESTORE:
+                return hidden.restore(name)
+            # One of several erasures may have been stopped, or another clinic has received them.
+            listed = {entry.root for entry in self._listed(study_uid)} if study_uid else set()
+            if not (roots := listed & hidden.files(name).keys()):
+                return 0
+            own = {e.root for e in self._ownership.origins(study_uid).get(self._context.node, ())}
+            return hidden.restore(name, {root: root in own for root in roots})
+
+        if count := await self._context.executor.write(restore):
+            log.info("study_restored", erasure=name[:8], instances=count)
+            if study_uid:
+                await self._context.events.restored.tell(study_uid)
+        if step is HiddenStep.DELETE and await self._has_waited(study):
+            spared = await self._unconfirmed(study, study_uid)
+            if not self._store.table.notes.holds(study):  # one may have come meanwhile
+                delete = partial(self._delete, study, study_uid, spared)
+                if count := await self._context.executor.write(delete):
+                    log.info("study_erased", erasure=name[:8], instances=count)
+
+    async def _has_waited(self, study: Digest) -> bool:
+        """Whether there is more evidence than this node's clock that the week is over."""
+        if await self._offsets():
+            return await self.is_clock_right(DELETE_OFFSET_S)
+        hours = await self._store.do(lambda _: self._store.table.hidden_hours(study))
+        return hours >= UNCONFIRMED_HOURS
+
+    async def _unconfirmed(self, study: Digest, study_uid: str) -> set[Digest]:
+        """The hidden contents that are only restricted, and that no owner says it has."""
+        erasures = self._store.table.notes.erasures(study)
+        restrictions = [each.note for each in erasures if each.note.act == Act.RESTRICT]
+        if not restrictions:
+            return set()
+
+        def restricted() -> set[Digest]:
+            roots = {*self._context.archive.hidden.files(study.hex())}
+            if len(restrictions) < len(erasures):
+                listed = self._ownership.origins(study_uid).values()
+                roots &= {entry.root for entries in listed for entry in entries}
+            return roots
+
+        roots = await self._context.executor.read(restricted)
+        for owner in {self._ownership.owner_of(note.by) for note in restrictions}:
+            roots -= await self._hidden_copies.held_by(owner, study_uid, roots) or set()
+        return roots
+
+    async def _offsets(self) -> list[Micros]:
+        def offsets(engine: Engine, _now: Micros) -> tuple[list[Micros], list[Effect]]:
+            return [peer.offset_us for peer in engine.peers.all() if peer.rtt_us], []
+
+        return await self._context.engine_driver.call(offsets)
+
+    async def is_clock_right(self, within_s: int) -> bool:
+        """Whether this node's clock agrees with those of its neighbours, if it has any."""
+        found = await self._offsets()
+        if is_clock_right(found, within_s):
+            return True
+        log.warning("clock_differs", neighbours=len(found))
+        return False
+
+    def _delete(self, study: Digest, study_uid: str, spared: Collection[Digest]) -> int:
+        """Delete hidden instances, and the manifests that list them. Runs in a worker thread."""
+        archive, store, name = self._context.archive, self._services.manifest_store, study.hex()
+        stored = [entry for manifest in store.stored(study_uid) for entry in manifest.entries]
+        roots = {*archive.hidden.files(name), *(entry.root for entry in stored)}
+        roots -= {*spared, *(entry.root for entry in self._listed(study_uid))}
+        count = archive.hidden.delete_contents(name, roots)
+        if spared:
+            return count
+        node = self._context.node
+        for note in (erasure.note for erasure in self._store.table.notes.erasures(study)):
+            if origin_of(note) != node and not parts_of(note):
+                version = note.number if note.act == Act.ERASE else ALL_VERSIONS
+                archive.remove_manifests(study_uid, origin_of(note), version)
+        archive.forget_correction(study_uid)
+        return count + archive.hidden.delete(name)
+
+    def _delete_damaged_index(self) -> None:
+        """Delete an index in `damaged/` once an erasure is due whose study it may name.
+
+        It cannot be edited, and nothing reads it. Runs in a worker thread.
+        """
+        table, hidden = self._store.table, self._context.archive.hidden
+        if (written_s := hidden.damaged_index_s()) is not None and any(
+            written_s < delete_s(table, [each], self._store.now_s) <= self._store.now_s
+            for act in WITHDRAWALS
+            for each in table.notes.all(act)
+            if table.notes.hides(each) and not table.notes.holds(each.note.about)
+        ):
+            hidden.delete_damaged_index()
+
+    async def _sign_receipts(self, postponed: Collection[Digest]) -> None:
+        """Sign receipts for the copies here, and send them to the erasing members."""
+        node = self._context.node
+        due = await self._context.executor.read(
+            lambda: due_receipts(self._store.table.notes, node, postponed, self._hidden())
+        )
+        for each in due:
+            last = self._store.table.notes.receipt(each.erasure, node)
+            after_s = 0 if last is None else last.note.at_s
+            about = each.erasure.digest
+            await self._store.write(each.act, about, number=each.number, after_s=after_s)
+        self._exchange.contact({NodeId(each.erasure.note.by): None for each in due})

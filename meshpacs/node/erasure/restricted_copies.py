@@ -1,0 +1,318 @@
+"""`RestrictedCopies`: hidden copies of restricted studies, at holder and owner (PROTOCOL 11.8).
+
+A holder deletes one only after the owner has confirmed that it has it. Until then the owner gets
+back by itself what it lacks: it may have deleted the study before, or lost its disk.
+A clinic also gets its own part back from another owner that has restricted the study.
+"""
+
+from collections.abc import AsyncGenerator, Collection
+from contextlib import aclosing, suppress
+from functools import partial
+from math import inf
+
+import structlog
+import trio
+
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import Digest, NodeId, short
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.limits import MAX_FILE_META_BYTES, MIB
+from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
+from meshpacs.mesh.protocol.codec import pack, unpack
+from meshpacs.mesh.protocol.messages import ConfirmHeld, Held, HiddenPart, ReadHidden
+from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
+from meshpacs.mesh.transport.link import Link
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.core.periodic import logged, repeat
+from meshpacs.node.outgoing.gate import CopyHolder, Gate
+from meshpacs.node.ownership.holder_manifests import MANIFESTS_S
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.signed_notes.exchange import NoteExchange
+
+log = structlog.get_logger()
+
+ROOTS = 32
+"""Contents that one request asks to verify."""
+
+PART_BYTES = MIB
+"""Bytes in one answer, which fits into a frame."""
+
+MANIFESTS_BYTES = 64 * MIB
+
+ANSWER_S = 60.0
+
+LOOK_S = 5.0
+"""Seconds between two looks for hidden copies that this node lacks."""
+
+AGAIN_S = 3600.0
+"""Seconds until a holder is asked again for a study that is still not whole here."""
+
+
+class RestrictedCopies:
+    """Both sides: this node may own some restricted studies, and have hidden copies of others."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        exchange: NoteExchange,
+        manifests: ManifestStore,
+        ownership: Ownership,
+        gate: Gate,
+    ) -> None:
+        self._context = context
+        self._store = exchange.store
+        self._manifests = manifests
+        self._ownership = ownership
+        self._gate = gate
+        self._asked: dict[tuple[Digest, NodeId], tuple[float, int]] = {}
+        """By study and holder: when it was asked in vain, and when notes were last compared."""
+        self._whole: dict[tuple[Digest, NodeId], tuple[int, int, int]] = {}
+        """The same if the study was whole: instances here and there, and the last comparison."""
+        context.requests.serve(ConfirmHeld, self._confirm)
+        context.requests.serve(ReadHidden, self._read)
+        context.events.used.add(self._get_from_owners)
+
+    # ------------------------------------------------------------ as a holder
+
+    async def held_by(
+        self, member: NodeId, study_uid: str, roots: Collection[Digest]
+    ) -> set[Digest] | None:
+        """Those of these contents that a member has verified now; None if its version cannot."""
+        held: set[Digest] = set()
+        asked = sorted(roots)
+
+        async def ask(link: Link) -> None:
+            for at in range(0, len(asked), ROOTS):
+                with trio.move_on_after(ANSWER_S) as scope:
+                    message = ConfirmHeld(study_uid, tuple(asked[at : at + ROOTS]))
+                    held.update((await request(link, message, Held)).roots)
+                if scope.cancelled_caught:
+                    return
+
+        if asked and study_uid and member in self._context.other_archives():
+            found = await ask_members(
+                self._context.connections, [member], ask, inf, "holder_silent"
+            )
+            if found[member] is NoAnswer.UNSUPPORTED:
+                return None
+        return held
+
+    async def _read(self, peer: NodeId, message: ReadHidden) -> HiddenPart:
+        """Answer only an owner of a restricted study, and only with what is its own."""
+        table, study, offset = self._store.table, message.study, max(0, message.offset)
+        study_uid = (await self._store.do(lambda _: table.study_uids())).get(study, "")
+        if not study_uid or not table.notes.restrictions(study):
+            return HiddenPart("", b"")
+        archive, read = self._context.archive, self._context.executor.read
+        if not message.root:
+            stored = await read(lambda: archive.manifests(study_uid))
+            own = [s for one, (_, s) in stored.items() if self._ownership.owner_of(one) == peer]
+            packed = pack(StudyManifests(tuple(own)))[offset : offset + PART_BYTES]
+            return HiddenPart(study_uid, packed) if own else HiddenPart("", b"")
+        owned = await read(lambda: self._ownership.parts(study_uid).get(peer, ()))
+        if all(entry.root != message.root for entry in owned):
+            return HiddenPart("", b"")
+        data = await self._gate.read_for_owner(
+            study.hex(), Digest(message.root), offset, PART_BYTES
+        )
+        return HiddenPart(study_uid, data)
+
+    # ------------------------------------------------------------ as the owner
+
+    async def _confirm(self, peer: NodeId, message: ConfirmHeld) -> Held:
+        if len(message.roots) > ROOTS:
+            raise PeerFault("It asks to confirm too many contents.")
+        archive, study = self._context.archive, self._store.digest(message.study_uid)
+        restrictions = self._store.table.notes.restrictions(study)
+        is_withheld = message.study_uid in await self._gate.withheld(CopyHolder(peer))
+        if is_withheld and not any(self._has_hidden(peer, each) for each in restrictions):
+            return Held(())
+
+        def verified() -> tuple[Digest, ...]:
+            here = [entry.content for entry in archive.study_entries(message.study_uid)]
+            here += [c.aside for c in archive.conflicts() if c.study_uid == message.study_uid]
+            found = []
+            for content in here:
+                if content.root in message.roots:
+                    with suppress(MeshError):  # it is noted as lost, and comes back
+                        archive.verify(content.root, content.transfer_syntax)
+                        found.append(content.root)
+            return tuple(found)
+
+        return Held(await self._context.executor.read(verified))
+
+    def _has_hidden(self, holder: NodeId, restriction: SignedNote) -> int:
+        """The number of instances that a member has hidden for a restriction of this clinic."""
+        receipt = self._store.table.notes.receipt(restriction, holder)
+        if receipt is None or receipt.note.act != Act.HIDDEN:
+            return 0
+        return receipt.note.number if self._ownership.is_ours(restriction.note.by) else 0
+
+    async def run(self) -> None:
+        """Get back what only hidden copies have, until cancelled."""
+        await repeat(self.get_back, LOOK_S, "hidden_copies_not_fetched")
+
+    async def get_back(self) -> None:
+        """Ask the holders of hidden copies for the instances that this archive lacks."""
+        table = self._store.table
+        if not table.notes.all(Act.RESTRICT):
+            return
+        hidden = await trio.to_thread.run_sync(self._hidden_elsewhere)
+        if not hidden:
+            return
+        named = await self._store.do(lambda _: table.study_uids())
+        uids = {study: named[study] for study, _ in hidden if study in named}
+        count_here = partial(self._context.archive.instance_counts, uids.values())
+        here = await self._context.executor.read(count_here)
+        for (study, holder), count in hidden.items():
+            asked_s, compared_s = self._asked.get((study, holder), (-inf, 0))
+            if trio.current_time() < asked_s + AGAIN_S and table.compared_s(holder) == compared_s:
+                continue
+            if study in uids:  # its manifests are read again only if something has changed
+                state = here[uids[study]], count, table.compared_s(holder)
+                if self._whole.get((study, holder)) == state or await self._context.executor.read(
+                    partial(self._is_whole, uids[study], count)
+                ):
+                    self._whole[study, holder] = state
+                    continue
+            self._asked[study, holder] = trio.current_time(), table.compared_s(holder)
+            work, connections = partial(self._fetch, study), self._context.connections
+            found = await ask_members(connections, [holder], work, inf, "holder_silent")
+            if not isinstance(fetched := found[holder], NoAnswer) and fetched:
+                log.info("hidden_copy_fetched", peer=short(holder), instances=fetched)
+                del self._asked[study, holder]
+
+    async def _get_from_owners(self, study_uid: str) -> None:
+        """A user wants a study: get this clinic's part from other owners that withhold it."""
+        study, now_s = self._store.digest(study_uid), trio.current_time()
+        owners = [
+            owner
+            for owner in await self._withholding(study_uid)
+            if owner in self._context.other_archives()
+            and now_s > self._asked.get((study, owner), (-inf, 0))[0] + LOOK_S
+        ]
+        if owners and not await self._context.executor.read(partial(self._is_whole, study_uid, 1)):
+            self._asked |= {(study, owner): (now_s, 0) for owner in owners}
+            work = partial(self._fetch, study)
+            await ask_members(self._context.connections, owners, work, inf, "owner_silent")
+
+    async def _withholding(self, study_uid: str) -> Collection[NodeId]:
+        """The owners that restrict a study; all members if this clinic lacks a part of its own."""
+        if not (owners := self._ownership.restricting(study_uid)):
+            return ()
+        with logged("study_not_named"):  # `_read` must also find what emergency access shows here
+            await self._store.name_study(study_uid)
+        if await self._context.executor.read(partial(self._lacking, study_uid)):
+            return self._context.other_archives()  # the owners may never have got that part
+        return owners
+
+    async def own_manifests(self, link: Link) -> AsyncGenerator[tuple[str, StudyManifests], None]:
+        """This clinic's manifests of the studies that the member at a link has restricted."""
+        notes = self._store.table.notes
+        for each in notes.all(Act.RESTRICT):
+            is_its = self._ownership.owner_of(each.note.by) == link.peer and not notes.ends(each)
+            if is_its and (found := await self._manifests_at(link, each.note.about)):
+                yield found
+
+    async def holders_manifests(self, study_uid: str) -> list[Manifest]:
+        """This clinic's manifests of a restricted study at the holders of hidden copies."""
+        study = self._store.digest(study_uid)
+        restrictions = self._store.table.notes.restrictions(study)
+        holders = [
+            holder
+            for holder in self._context.other_archives()
+            if any(self._has_hidden(holder, each) for each in restrictions)
+        ]
+
+        async def ask(link: Link) -> tuple[Manifest, ...]:
+            if (found := await self._manifests_at(link, study)) is None:
+                return ()
+            check = partial(self._manifests.check, *found, link.peer)
+            return (await self._context.executor.read(check)).manifests
+
+        connections = self._context.connections
+        answers = await ask_members(connections, holders, ask, MANIFESTS_S, "holder_silent")
+        return [each for some in answers.values() if isinstance(some, tuple) for each in some]
+
+    def _hidden_elsewhere(self) -> dict[tuple[Digest, NodeId], int]:
+        notes, others = self._store.table.notes, self._context.other_archives()
+        return {
+            (each.note.about, holder): count
+            for each in notes.all(Act.RESTRICT)
+            if self._ownership.is_ours(each.note.by) and not notes.ends(each)
+            for holder in others
+            if (count := self._has_hidden(holder, each))
+        }
+
+    def _is_whole(self, study_uid: str, least: int) -> bool:
+        here = self._context.archive.study_entries(study_uid)
+        return len(here) >= least and not self._lacking(study_uid)
+
+    def _lacking(self, study_uid: str) -> list[InstanceEntry]:
+        here = {entry.sop_uid for entry in self._context.archive.study_entries(study_uid)}
+        owned = self._ownership.parts(study_uid).get(self._context.node, ())
+        return [entry for entry in owned if entry.sop_uid not in here]
+
+    async def _manifests_at(self, link: Link, study: Digest) -> tuple[str, StudyManifests] | None:
+        """A restricted study's UID, and this clinic's manifests of it that a holder has."""
+        async with aclosing(_parts(link, study, b"", MANIFESTS_BYTES)) as coming:
+            parts = [part async for part in coming]
+        if not parts:
+            return None
+        study_uid = parts[0].study_uid
+        if self._store.digest(study_uid) != study:
+            raise PeerFault("It has sent a hidden copy of another study.")
+        return study_uid, unpack(StudyManifests, b"".join(part.data for part in parts))
+
+    async def _fetch(self, study: Digest, link: Link) -> int:
+        """Get a holder's manifests and then the lacking instances; return how many came."""
+        if (found := await self._manifests_at(link, study)) is None:
+            return 0
+        study_uid, received = found
+
+        def keep() -> list[InstanceEntry]:
+            self._manifests.check(study_uid, received, link.peer)
+            self._manifests.recover_own(study_uid, [received.signed])
+            self._manifests.keep(study_uid, [received.signed])
+            return self._lacking(study_uid)
+
+        await self._store.name_study(study_uid)
+        lacking = await self._context.executor.write(keep)
+        count = sum([await self._fetch_instance(link, study_uid, entry) for entry in lacking])
+        if count:
+            await self._context.events.restored.tell(study_uid)
+        return count
+
+    async def _fetch_instance(self, link: Link, study_uid: str, entry: InstanceEntry) -> bool:
+        """Store an instance if the holder has it as the manifest lists it."""
+        archive, write = self._context.archive, self._context.executor.write
+        study, most = self._store.digest(study_uid), entry.size_bytes + MAX_FILE_META_BYTES
+        create = partial(archive.write_instance, came_from="restored", study_uid=study_uid)
+        stored = await write(partial(self._manifests.stored, study_uid))
+        is_own = any(m.origin == self._context.node and entry in m.entries for m in stored)
+        came = False
+        with await write(partial(create, own=is_own)) as writer:
+            async with aclosing(_parts(link, study, entry.root, most)) as coming:
+                async for part in coming:
+                    await write(partial(writer.write, part.data))
+                    came = True
+            return came and await write(partial(writer.commit_as, entry))
+
+
+async def _parts(
+    link: Link, study: Digest, root: bytes, most: int
+) -> AsyncGenerator[HiddenPart, None]:
+    offset = 0
+    while True:
+        with trio.move_on_after(ANSWER_S) as scope:
+            part = await request(link, ReadHidden(study, root, offset), HiddenPart)
+        if scope.cancelled_caught:
+            raise Unavailable("A member did not send its hidden copy in time.")
+        offset += len(part.data)
+        if offset > most:
+            raise PeerFault("Its hidden copy is larger than the manifest says.")
+        if not part.data:
+            return
+        yield part

@@ -1,0 +1,231 @@
+"""`MeshHistory`: records who was online, copies, space and events, in `history.json`.
+
+It sends no messages, and no decision depends on it. A crash loses the last ten minutes.
+"""
+
+from collections import Counter, deque
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import UTC, date, datetime, timedelta
+from math import inf
+from typing import TypeVar
+
+import msgspec
+import structlog
+import trio
+
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.periodic import logged
+from meshpacs.node.core.recent_events import SHOWN, recent_events
+from meshpacs.node.health.history_views import (
+    DayView,
+    EventView,
+    HistoryView,
+    MemberHistoryView,
+    StorageView,
+)
+from meshpacs.node.health.status_report import StatusReporter
+from meshpacs.node.health.views import PeerState, PeerView, StatusView
+from meshpacs.node.replication.replicator import CopyService
+from meshpacs.node.replication.views import CopiesView
+
+log = structlog.get_logger()
+
+T = TypeVar("T")
+
+DAYS = 30
+
+EVENTS_PER_NAME = 20
+"""So frequent events do not displace rare ones."""
+
+OUTAGE_MINUTES = 5
+"""Missed minutes in a row from which an absence is an event."""
+
+LOOK_S, MINUTE_S, WRITE_S, STORAGE_S = 10, 60, 600, 3600
+"""Seconds between two looks at events, at members, writes without an event, and counts."""
+
+RATE_S = 2.0
+"""The shortest time over which a transfer rate is measured."""
+
+STOP_S = 0.3
+"""Seconds that a stop waits for the last write."""
+
+
+class _History(msgspec.Struct):
+    """Days are in the order in which they were recorded, so that a wrong clock removes few."""
+
+    members: dict[str, dict[str, DayView]] = {}
+    """By day and node id."""
+    storage: dict[str, StorageView] = {}
+    events: list[EventView] = []
+
+
+class MeshHistory:
+    """Observes the mesh while `run` runs."""
+
+    def __init__(self, context: NodeContext, status: StatusReporter, copies: CopyService) -> None:
+        self._context = context
+        self._status = status
+        self._copies = copies
+        self._history = _History()
+        self._last_event = 0
+        self._has_new_events = False
+        self._counted_s = -inf
+        self._missed = Counter[NodeId]()
+        self._seen_us: dict[NodeId, int] = {}
+        self._traffic: deque[tuple[float, dict[NodeId, tuple[int, int]]]] = deque(maxlen=2)
+        """The last two readings of all members' bytes in and out."""
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Read the file, and record until cancelled."""
+        with logged("history_begun_anew"):
+            file = self._context.home.history
+            self._history = await trio.to_thread.run_sync(read_json_file, file, _History, "go on")
+        # After a restart, this process still remembers events that the file has.
+        stored = {(each.at_us, each.name) for each in self._history.events}
+        taken = (each.number for each in recent_events(0) if (each.at_us, each.name) in stored)
+        self._last_event = max(taken, default=0)
+        task_status.started()
+        looks, written = 0, True
+        try:
+            while True:
+                await trio.sleep(LOOK_S)
+                looks += 1
+                if looks % (MINUTE_S // LOOK_S) == 1:
+                    with logged("history_not_recorded"):
+                        self.note_minute(await self._status.peers())
+                        if looks > 1:  # not while the node is busy with its start
+                            await self._count_storage(STORAGE_S)
+                self._take_events()
+                if (self._has_new_events and written) or looks % (WRITE_S // LOOK_S) == 0:
+                    written = await self._write()
+        finally:
+            with trio.move_on_after(STOP_S, shield=True):
+                self._take_events()
+                await self._write()
+
+    async def _write(self) -> bool:
+        now, self._has_new_events = self._history, False
+        members = {day: dict(some) for day, some in now.members.items()}
+        copy = _History(members, dict(now.storage), list(now.events))
+        try:
+            await trio.to_thread.run_sync(
+                write_json_file, self._context.home.history, copy, abandon_on_cancel=True
+            )
+        except MeshError as fault:
+            log.info("history_not_written", cause=fault.what)
+            return False
+        return True
+
+    def _today(self) -> date:
+        return datetime.fromtimestamp(self._context.clock.wall_s(), UTC).astimezone().date()
+
+    # ------------------------------------------------------------ recording
+
+    def note_minute(self, peers: Sequence[PeerView]) -> None:
+        """Count a minute for each member whose state is known."""
+        self._rates(peers)
+        online = {peer: state for peer in peers if (state := self._is_online(peer)) is not None}
+        if sum(peer.expected for peer in online) > 1 and not any(online.values()):
+            online = {}  # rather this node is cut off than all others
+        day = self._history.members.setdefault(self._today().isoformat(), {})
+        _forget_old(self._history.members)
+        _count(day, self._context.node, "online")
+        for peer, is_online in online.items():
+            _count(day, peer.node, "online" if is_online else ("closed", "missed")[peer.expected])
+            if is_online and self._missed.pop(peer.node, 0) >= OUTAGE_MINUTES:
+                log.info("member_back", peer=short(peer.node))
+            elif not is_online and peer.expected:
+                self._missed[peer.node] += 1
+                if self._missed[peer.node] == OUTAGE_MINUTES:
+                    log.info("member_missed", peer=short(peer.node))
+
+    def _is_online(self, peer: PeerView) -> bool | None:
+        """None if nothing tells: a member that is no neighbour shows itself only now and then."""
+        before_us = self._seen_us.get(peer.node, peer.last_seen_us)
+        self._seen_us[peer.node] = peer.last_seen_us
+        match peer.state:
+            case PeerState.LINKED:
+                return True
+            case PeerState.UNREACHABLE:
+                return False
+            case _ if peer.last_seen_us > before_us:
+                return True
+            case _:  # a dial to a host that is off takes long
+                return False if peer.state is PeerState.DIALLING and peer.last_error else None
+
+    async def _count_storage(self, older_s: float) -> None:
+        if trio.current_time() - self._counted_s >= older_s:
+            self.note_storage(await self._status.report(), await self._copies.overview())
+
+    def note_storage(self, status: StatusView, copies: CopiesView) -> None:
+        """Record today's copies and space."""
+        self._counted_s, archive = trio.current_time(), status.archive
+        self._history.storage[self._today().isoformat()] = StorageView(
+            copies.studies, copies.owed, archive.bytes, copies.held_bytes, copies.cache.bytes,
+            archive.disk_free_bytes,
+        )  # fmt: skip
+        _forget_old(self._history.storage)
+
+    def _take_events(self) -> None:
+        events = self._history.events
+        for event in recent_events(self._last_event):
+            self._last_event, self._has_new_events = event.number, True
+            # By name, as the roster may forget a member that has left.
+            names = {short(node): name for node, name in self._context.names().items()}
+            fields = dict(event.fields)
+            if "peer" in fields:
+                fields["peer"] = names.get(str(fields["peer"]), fields["peer"])
+            events.append(EventView(event.at_us, event.name, fields, event.user))
+            same = [each for each in events if each.name == event.name]
+            if len(same) > EVENTS_PER_NAME:
+                events.remove(same[0])
+
+    def _rates(self, peers: Sequence[PeerView]) -> dict[NodeId, tuple[int, int]]:
+        """Bytes per second from and to each member, between the last two readings."""
+        now_s, traffic = trio.current_time(), self._traffic
+        if not traffic or now_s - traffic[-1][0] >= RATE_S:
+            traffic.append((now_s, {peer.node: (peer.bytes_in, peer.bytes_out) for peer in peers}))
+        (first_s, first), (last_s, last) = traffic[0], traffic[-1]
+
+        def rate(node: NodeId, way: int) -> int:
+            return max(0, round((last[node][way] - first[node][way]) / (last_s - first_s)))
+
+        return {n: (rate(n, 0), rate(n, 1)) for n in last if n in first and last_s > first_s}
+
+    # ------------------------------------------------------------ the report
+
+    async def view(self) -> HistoryView:
+        """The last 30 days, and the present transfer rates."""
+        await self._count_storage(MINUTE_S)
+        self._take_events()
+        context, history, peers = self._context, self._history, await self._status.peers()
+        today, rates = self._today(), self._rates(peers)
+        days = tuple((today - timedelta(ago)).isoformat() for ago in reversed(range(DAYS)))
+
+        def member(node: NodeId, name: str) -> MemberHistoryView:
+            seen = tuple(history.members.get(day, {}).get(node.hex(), DayView()) for day in days)
+            online, missed = sum(each.online for each in seen), sum(each.missed for each in seen)
+            share = online / (online + missed) if online + missed else None
+            return MemberHistoryView(node, name, seen, share, *rates.get(node, (0, 0)))
+
+        own = replace(member(context.node, context.config.config.name), availability=None)
+        return HistoryView(
+            days,
+            (own, *(member(peer.node, peer.name) for peer in peers)),
+            tuple(history.storage.get(day) for day in days),
+            tuple(event for event in reversed(history.events) if event.name in SHOWN),
+        )
+
+
+def _count(day: dict[str, DayView], node: NodeId, state: str) -> None:
+    before = day.get(node.hex(), DayView())
+    day[node.hex()] = replace(before, **{state: getattr(before, state) + 1})
+
+
+def _forget_old(by_day: dict[str, T]) -> None:
+    while len(by_day) > DAYS + 2:
+        del by_day[next(iter(by_day))]

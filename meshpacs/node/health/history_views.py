@@ -1,0 +1,96 @@
+"""Results of `peers --watch` and `trails --test`."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from meshpacs.common.ids import Micros, NodeId
+from meshpacs.query.query import Status
+
+
+@dataclass(frozen=True, slots=True)
+class DayView:
+    """The minutes of one day in which this node has seen a member's state."""
+
+    online: int = 0
+    missed: int = 0
+    """It was off in its usual hours."""
+    closed: int = 0
+    """It was off as usual, or as announced."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberHistoryView:
+    """One member's availability, and this node's traffic with it."""
+
+    node: NodeId
+    name: str
+    days: tuple[DayView, ...]
+    availability: float | None
+    """Online minutes as a share of online and missed ones; None if there are none."""
+    bytes_in_per_s: int = 0
+    bytes_out_per_s: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class StorageView:
+    """Copies and space at the end of a day."""
+
+    studies: int
+    """Studies whose coordinator is this node."""
+    owed: int
+    """Those with too few copies."""
+    bytes: int
+    """Of the whole archive."""
+    held_bytes: int
+    """The part that is kept for other clinics."""
+    cache_bytes: int
+    free_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class EventView:
+    """An event of the log."""
+
+    at_us: Micros
+    name: str
+    fields: Mapping[str, str | int]
+    user: str = ""
+    """The user, API client or AE that has caused it."""
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryView:
+    """The last 30 days, the oldest first."""
+
+    days: tuple[str, ...]
+    """As YYYY-MM-DD, by this host's time zone."""
+    members: tuple[MemberHistoryView, ...]
+    """First this node."""
+    storage: tuple[StorageView | None, ...]
+    """None for a day on which this node did not run."""
+    events: tuple[EventView, ...]
+    """The newest first."""
+
+
+@dataclass(frozen=True, slots=True)
+class HopView:
+    """How a test query has reached one member."""
+
+    node: NodeId
+    name: str
+    status: Status
+    hops: int
+    took_us: Micros
+    parent: NodeId | None = None
+    """The member from which the query came first; None if that is unknown."""
+    neighbours: tuple[NodeId, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class QueryPathView:
+    """The path of a test query through the whole mesh."""
+
+    took_us: Micros
+    complete: bool
+    members: tuple[HopView, ...]
+    """The other members, by hops and name."""

@@ -1,0 +1,276 @@
+"""Gives the instances of a study one by one, while a fetch still brings the others.
+
+While the sender waits for the receiver, `ReadAhead` reads and verifies the next instances.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from itertools import islice
+
+import trio
+
+from meshpacs.archive.executor import ArchiveExecutor
+from meshpacs.common.disk import filled_bytes
+from meshpacs.common.errors import MeshError
+from meshpacs.common.fetch_results import NoHolderFound, StudyLost
+from meshpacs.common.instances import InstanceEntry, leaf_count
+from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.mesh.fetching.fetch import Fetch
+from meshpacs.mesh.fetching.selection import Selection
+from meshpacs.mesh.transport.encrypted_stream import BufferPool
+from meshpacs.node.outgoing.data_set import DataSet, Leaf, Piece, piece_size
+from meshpacs.node.outgoing.gate import OpenStudy
+from meshpacs.query.query import CompletenessReport
+
+AHEAD_CHUNKS = 4
+"""Chunks read in one thread switch, which costs about as much as reading 100 KiB. At most twice as
+many are in memory."""
+
+POOL_BYTES = (2 * AHEAD_CHUNKS + 1) * LEAF_BYTES
+"""Memory that is used again for chunks: those ahead, and the one that is sent."""
+
+INSTANCES_PER_TURN = 16
+"""Instances returned before other tasks run, which takes half as long as finding one."""
+
+NextChunks = Callable[[Leaf, int], Sequence[Leaf]]
+"""`next_chunks(leaf, count)`: up to `count` chunks that are requested after `leaf`, in order."""
+
+
+class HeldInstances:
+    """Single instances that are here, with the interface of a finished fetch."""
+
+    def __init__(self, selection: Selection, entries: tuple[InstanceEntry, ...]) -> None:
+        """`entries` are all that is selected."""
+        self.selection = selection
+        self.entries = self.present = entries
+        self.stored: Sequence[InstanceEntry] = ()
+        self.fault: MeshError | None = None
+        self.report: CompletenessReport | None = None
+        self.ended = self.changed = trio.Event()
+        self.ended.set()
+
+
+class RetrievedInstances:
+    """The instances that a fetch brings, for C-GET, C-MOVE or WADO-RS. Iterate over it once.
+
+    `FileInstances` has the same methods for files.
+    """
+
+    def __init__(
+        self,
+        fetch: Fetch | HeldInstances,
+        executor: ArchiveExecutor,
+        open_study: Callable[[], Awaitable[OpenStudy]],
+        part: Selection | None = None,
+    ) -> None:
+        """The caller keeps the fetch running. With `part`, only those instances are returned."""
+        self._fetch = fetch
+        self._part = part
+        self._executor = executor
+        self._open_study: Callable[[], Awaitable[OpenStudy]] | None = open_study
+        self.study: OpenStudy
+        """Reads the instances that have arrived; known with the entries."""
+        self._read_ahead: ReadAhead
+        self._wanted: set[InstanceEntry] | None = None
+        """Known once the iteration has begun."""
+        self._ready: list[InstanceEntry] = []
+        """Instances that can be read and were not given yet, the next one last."""
+        self._awaited = 0
+        """Number of wanted instances that were not given yet."""
+        self._arrived = 0
+        """Number of fetched instances that went through `_ready`."""
+
+    async def entries(self) -> tuple[InstanceEntry, ...]:
+        """All wanted instances, from the holders' manifests; known before the first has arrived.
+
+        Raises:
+            NoHolderFound: no member that answered holds any.
+            Unavailable: the mesh could not be asked.
+        """
+        fetch = self._fetch
+        while not fetch.entries and not fetch.ended.is_set():
+            await fetch.changed.wait()
+        if not fetch.entries and fetch.fault is not None:
+            raise fetch.fault
+        if self._open_study is not None:
+            self.study, self._open_study = await self._open_study(), None
+            self._read_ahead = ReadAhead(self._executor, self.study, self._next_chunks)
+        if self._part is None:
+            return fetch.entries
+        if not (entries := self._part.of(fetch.entries)):
+            raise NoHolderFound("Nobody has this image.", "Copy its UIDs from a search.", silent=0)
+        return entries
+
+    async def is_corrected(self) -> bool:
+        """Whether the study has a correction. Ask after `entries`."""
+        return bool(await self.study.correction())
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the fetch has ended because the study is lost."""
+        return isinstance(self._fetch.fault, StudyLost)
+
+    @property
+    def report(self) -> CompletenessReport | None:
+        """The members that were asked for the study; None if none had to be."""
+        return self._fetch.report
+
+    # Not a generator: the caller may stop in the middle, and then nothing needs to be closed.
+
+    def __aiter__(self) -> AsyncIterator[InstanceEntry]:
+        """Each instance once it is verified and durable here, those that were here before first.
+
+        Ends early if some instances cannot be fetched.
+        """
+        return self
+
+    async def __anext__(self) -> InstanceEntry:
+        fetch = self._fetch
+        if self._wanted is None:
+            self._wanted = set(await self.entries())
+            self._ready = [entry for entry in reversed(fetch.present) if entry in self._wanted]
+            self._awaited = len(self._wanted)
+        while not self._ready:
+            if self._part is not None and not self._awaited:
+                raise StopAsyncIteration
+            if self._arrived < len(fetch.stored):
+                entry = fetch.stored[self._arrived]
+                self._arrived += 1
+                if entry in self._wanted:  # others are kept aside in a conflict
+                    self._ready.append(entry)
+            elif fetch.ended.is_set():
+                raise StopAsyncIteration
+            else:
+                await fetch.changed.wait()
+        if self._awaited % INSTANCES_PER_TURN == 0:
+            await trio.lowlevel.checkpoint()
+        self._awaited -= 1
+        return self._ready.pop()
+
+    @property
+    def is_next_ready(self) -> bool:
+        """Whether the next instance can be read without waiting for other members."""
+        return bool(self._ready) or self._arrived < len(self._fetch.stored)
+
+    async def read_together(self, parts: Sequence[Piece]) -> bytes:
+        """Join bytes and chunks of instances that have arrived, verified, in one thread switch.
+
+        Raises:
+            Damaged, Unavailable: one can no longer be read.
+        """
+
+        def fill(buffer: memoryview) -> None:
+            free = buffer
+
+            def place(size: int) -> memoryview:
+                nonlocal free
+                taken, free = free[:size], free[size:]
+                return taken
+
+            for part in parts:
+                if isinstance(part, memoryview):
+                    place(len(part))[:] = part
+                else:
+                    entry, index = part
+                    self.study.stored_leaf_into(entry.root, index, place, entry.transfer_syntax)
+
+        return await self._executor.read(partial(filled_bytes, sum(map(piece_size, parts)), fill))
+
+    def data_set(
+        self, entry: InstanceEntry, syntax: str, *, even: bool = False
+    ) -> AbstractAsyncContextManager[DataSet]:
+        """See `OpenStudy.data_set`. `leaf` and `read_together` read its stored pieces."""
+        return self.study.data_set(entry, syntax, even=even)
+
+    async def leaf(self, entry: InstanceEntry, index: int) -> memoryview:
+        """One chunk of an instance that has arrived, verified.
+
+        Raises:
+            Damaged, Unavailable: it can no longer be read.
+        """
+        return await self._read_ahead.leaf((entry, index))
+
+    async def read_ahead(self) -> None:
+        """Read chunks before they are requested, until cancelled. Runs in a task of its own."""
+        await self._read_ahead.run()
+
+    def _next_chunks(self, last: Leaf, count: int) -> Sequence[Leaf]:
+        """The rest of this instance, then the instances that are ready."""
+        entry, index = last
+        rest = [(entry, at) for at in range(index + 1, leaf_count(entry.size_bytes))]
+        for ready in islice(reversed(self._ready), count):
+            rest += [(ready, at) for at in range(min(leaf_count(ready.size_bytes), count))]
+        return rest[:count]
+
+
+class ReadAhead:
+    """Reads the chunks of one retrieval; if `run` runs, before they are requested."""
+
+    def __init__(
+        self, executor: ArchiveExecutor, study: OpenStudy, next_chunks: NextChunks
+    ) -> None:
+        self._executor = executor
+        self._study = study
+        self._next_chunks = next_chunks
+        self._pool = BufferPool(POOL_BYTES)
+        self._read: dict[Leaf, memoryview | MeshError] = {}
+        """Chunks, or why they cannot be read."""
+        self._reading: Sequence[Leaf] = ()
+        self._reading_done = trio.Event()
+        self._requested = trio.Event()
+        """Set when `run` has something to read."""
+        self._running = False
+
+    async def run(self) -> None:
+        """Read ahead, until cancelled."""
+        self._running = True
+        try:
+            while True:
+                await self._requested.wait()
+                self._requested = trio.Event()
+                results = await self._executor.read(partial(self._read_leaves, self._reading))
+                self._read.update(zip(self._reading, results, strict=True))
+                self._reading = ()
+                self._reading_done.set()
+        finally:
+            self._running, self._reading = False, ()
+            self._reading_done.set()
+
+    async def leaf(self, wanted: Leaf) -> memoryview:
+        """One chunk, verified. Starts to read the next ones.
+
+        Raises:
+            MeshError: it can no longer be read.
+        """
+        if wanted in self._reading:
+            await self._reading_done.wait()
+        result = self._read.pop(wanted, None)
+        if result is None:
+            (result,) = await self._executor.read(partial(self._read_leaves, (wanted,)))
+        if self._running and not self._reading:
+            self._request_after(wanted)
+        if isinstance(result, MeshError):
+            raise result
+        return result
+
+    def _request_after(self, last: Leaf) -> None:
+        """Let `run` read the next chunks, unless enough of them are in memory."""
+        coming = self._next_chunks(last, 2 * AHEAD_CHUNKS)
+        # Chunks of an instance that the caller has skipped are dropped.
+        self._read = {leaf: self._read[leaf] for leaf in coming if leaf in self._read}
+        missing = [leaf for leaf in coming if leaf not in self._read]
+        if missing and len(self._read) <= AHEAD_CHUNKS:
+            self._reading, self._reading_done = missing[:AHEAD_CHUNKS], trio.Event()
+            self._requested.set()
+
+    def _read_leaves(self, leaves: Sequence[Leaf]) -> list[memoryview | MeshError]:
+        """Read chunks. Runs in a thread."""
+        read, allocate = self._study.stored_leaf_into, self._pool.allocate
+        results: list[memoryview | MeshError] = []
+        for entry, index in leaves:
+            try:
+                results.append(read(entry.root, index, allocate, entry.transfer_syntax))
+            except MeshError as fault:
+                results.append(fault)
+        return results

@@ -1,0 +1,189 @@
+"""The file with the decisions of staff: which patients are one person, and which are not."""
+
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import msgspec
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.limits import MAX_IDS_OF_PERSON, MAX_PATIENT_LINKS
+from meshpacs.common.patient_id import PatientId
+from meshpacs.node.patients.person import Known, Person, are_same, is_meant, patient_in
+from meshpacs.node.patients.views import PatientLink, StudyPatient
+from meshpacs.query.merge import Match
+
+
+class _Document(msgspec.Struct, frozen=True):
+    links: tuple[PatientLink, ...] = ()
+    rejected: tuple[PatientLink, ...] = ()
+
+
+class _Decisions:
+    """Links or rejections, by the Patient IDs that they name."""
+
+    def __init__(self, decisions: Iterable[PatientLink]) -> None:
+        self._by_number: dict[str, list[tuple[PatientLink, Known, Known]]] = {}
+        for each in decisions:
+            one, other = each.patients or (each.first, each.second)
+            self._by_number.setdefault(one.number, []).append((each, one, other))
+            self._by_number.setdefault(other.number, []).append((each, other, one))
+
+    def naming(self, number: str) -> list[tuple[PatientLink, Known, Known]]:
+        """Each decision with its patient that has this Patient ID, and the other one."""
+        return self._by_number.get(number, [])
+
+    def about(self, patient: Known) -> Iterator[tuple[PatientLink, Known, Known]]:
+        """The same for one person."""
+        return (
+            each
+            for each in self.naming(patient.number)
+            if each[1] == patient or are_same(each[1], patient)
+        )
+
+
+class PatientLinks:
+    """All decisions of a node, which alone reads and writes the file while it runs.
+
+    Methods that change it return once that is durable: call them in a thread. All methods raise
+    `Damaged` if the file has been changed, and is wrong.
+    """
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._state: tuple[_Document, _Decisions, _Decisions] | None = None
+
+    def _read(self) -> tuple[_Document, _Decisions, _Decisions]:
+        return self._state or self._use(
+            read_json_file(self._file, _Document, "link the patients again")
+        )
+
+    def _use(self, document: _Document) -> tuple[_Document, _Decisions, _Decisions]:
+        self._state = document, _Decisions(document.links), _Decisions(document.rejected)
+        return self._state
+
+    def all(self) -> tuple[PatientLink, ...]:
+        """All links, the oldest first."""
+        return self._read()[0].links
+
+    def rejected(self) -> tuple[PatientLink, ...]:
+        """All rejected matches, the oldest first."""
+        return self._read()[0].rejected
+
+    def linked_ids(self, patient_id: PatientId) -> tuple[PatientId, ...]:
+        """This Patient ID, and then all with an issuer that are linked with it, also indirectly."""
+        return tuple(each for each in self._reached(patient_id) if isinstance(each, PatientId))
+
+    def linked_studies(self, patient_id: PatientId) -> list[str]:
+        """The studies without a Patient ID that are linked with this one, also indirectly."""
+        reached = self._reached(patient_id)
+        return [each.study_uid for each in reached if isinstance(each, StudyPatient)]
+
+    def _reached(self, patient_id: PatientId) -> list[Known]:
+        _, links, _ = self._read()
+        found: list[Known] = [patient_id]
+        for each in found:
+            for _, _, end in links.about(each):
+                other = PatientId(end.number, end.issuer) if end.number else end
+                if (other.issuer or not other.number) and other not in found:
+                    found.append(other)
+        return found
+
+    def with_name_of(self, patient: StudyPatient) -> list[PatientLink]:
+        """The links and rejections that hold a patient's name or birth date."""
+        _, links, rejections = self._read()
+        return [e for e, _, _ in (*links.about(patient), *rejections.about(patient)) if e.patients]
+
+    def person(self, study: Match) -> Person:
+        """The patient of a study, with what staff have decided."""
+        own = patient_in(study.record)
+        linked = tuple(other for _, other in self.links_of(own))
+        rejected = (pair[1:] for each in (own, *linked) for pair in self.rejections_of(each))
+        return Person(study, linked, tuple(rejected))
+
+    def links_of(self, patient: StudyPatient) -> list[tuple[PatientLink, Known]]:
+        """The links that lead from a patient to others, also indirectly, each with that other."""
+        _, links, _ = self._read()
+        rejections = self.rejections_of(patient)
+
+        def is_rejected(end: Known) -> bool:
+            return isinstance(end, StudyPatient) and any(
+                is_meant(end, theirs, ours) for _, ours, theirs in rejections
+            )
+
+        found: dict[PatientLink, Known] = {}
+        reached: list[Known] = [patient]
+        for each in reached:
+            for link, near, other in links.about(each):
+                if link not in found and not is_rejected(near) and not is_rejected(other):
+                    found[link] = other
+                    reached.append(other)
+        return list(found.items())
+
+    def rejections_of(self, patient: Known) -> list[tuple[PatientLink, StudyPatient, StudyPatient]]:
+        """The rejected matches of a patient, each with this patient and the other one."""
+        return [
+            (rejection, ours, theirs)
+            for rejection, ours, theirs in self._read()[2].about(patient)
+            if isinstance(ours, StudyPatient) and isinstance(theirs, StudyPatient)
+            if isinstance(patient, PatientId) or is_meant(patient, ours, theirs)
+        ]
+
+    def decide(self, one: StudyPatient, other: StudyPatient, by: str, *, same: bool | None) -> None:
+        """Link two patients, reject their match, or with None take back what was decided.
+
+        Raises:
+            LocalFault: there would be too many decisions.
+        """
+        document, links, _ = self._read()
+        former = {each for each, _, end in links.about(one) if end == other or are_same(end, other)}
+        former |= {each for each, *pair in self.rejections_of(one) if is_meant(other, *pair[::-1])}
+        kept, rejected = (
+            tuple(each for each in decisions if each not in former)
+            for decisions in (document.links, document.rejected)
+        )
+        if same is not None:
+            if len(kept) + len(rejected) >= MAX_PATIENT_LINKS:
+                raise LocalFault(f"There are {MAX_PATIENT_LINKS} links.", "Unlink old ones.")
+            # The time identifies a decision.
+            last_us = max((each.at_us for each in (*kept[-1:], *rejected[-1:])), default=0)
+            at_us = max(time.time_ns() // 1000, last_us + 1)
+            new = PatientLink(one.patient_id, other.patient_id, by, at_us, (one, other))
+            if same:
+                self._check_size(one, other, former)
+            kept, rejected = ((*kept, new), rejected) if same else (kept, (*rejected, new))
+        self._write(_Document(kept, rejected))
+
+    def _check_size(self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]) -> None:
+        links = {link for each in (one, other) for link, _ in self.links_of(each)} - former
+        if len(links) + 2 > MAX_IDS_OF_PERSON:
+            raise LocalFault(
+                f"One person would have {len(links) + 2} Patient IDs.",
+                "`meshpacs patient links` shows them. Unlink those of other people.",
+            )
+
+    def remove(self, is_wanted: Callable[[PatientLink], bool]) -> list[PatientLink]:
+        """Remove some links and rejections, and return them."""
+        both = self.all(), self.rejected()
+        removed = [each for decisions in both for each in decisions if is_wanted(each)]
+        if removed:
+            self._write(_Document(*(tuple(e for e in each if not is_wanted(e)) for each in both)))
+        return removed
+
+    def remove_names(self, decisions: Collection[PatientLink]) -> None:
+        """Remove these rejections. Of links the Patient IDs stay, which restrictions follow."""
+
+        def without_names(link: PatientLink) -> PatientLink:
+            if link not in decisions or link.patients is None:
+                return link
+            one, other = (replace(each, patient_name="", birth_date="") for each in link.patients)
+            return replace(link, patients=(one, other))
+
+        rejected = tuple(each for each in self.rejected() if each not in decisions)
+        self._write(_Document(tuple(map(without_names, self.all())), rejected))
+
+    def _write(self, document: _Document) -> None:
+        write_json_file(self._file, document)
+        self._use(document)

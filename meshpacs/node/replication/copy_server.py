@@ -1,0 +1,181 @@
+"""`CopyServer`: answers members on links for copies (PROTOCOL 10).
+
+The first message decides whether a link carries contents, as a bulk link does, or requests.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+
+import structlog
+import trio
+
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import MAX_COPY_BYTES
+from meshpacs.common.members import Role
+from meshpacs.mesh.fetching.bulk_server import BulkServer
+from meshpacs.mesh.protocol.messages import (
+    AskSpace,
+    DifferingGroups,
+    Message,
+    OfferAnswers,
+    OfferCopies,
+    Promises,
+    ProveCopies,
+    ReleaseCopies,
+    Released,
+    ReportRetrievals,
+    WantChunks,
+    WantLeaves,
+    WantManifests,
+)
+from meshpacs.mesh.replication import exchange
+from meshpacs.mesh.transport.link import Link
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.replication.copy_maker import CopyMaker
+from meshpacs.node.replication.database import CopyStore
+from meshpacs.node.replication.hourly_contacts import CopyContacts
+from meshpacs.node.replication.storage_proofs import CopyProofs
+from meshpacs.node.replication.study_rules import StudyRules
+from meshpacs.node.replication.takeover import StudyTakeover
+from meshpacs.node.replication.usage_reports import CopyDemand
+
+log = structlog.get_logger()
+
+IDLE_S = 120.0
+"""Seconds without a request after which a link is closed."""
+
+
+class CopyServer:
+    """Serves the links that other members have dialled."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        store: CopyStore,
+        maker: CopyMaker,
+        contacts: CopyContacts,
+        proofs: CopyProofs,
+        bulk_server: BulkServer,
+        on_copied: Callable[[int], None],
+        rules: StudyRules,
+        takeover: StudyTakeover,
+        demand: CopyDemand,
+    ) -> None:
+        """`on_copied` is called when a member has copied studies, with their size."""
+        self._context = context
+        self._store = store
+        self._maker = maker
+        self._contacts = contacts
+        self._proofs = proofs
+        self._bulk_server = bulk_server
+        self._on_copied = on_copied
+        self._rules = rules
+        self._takeover = takeover
+        self._demand = demand
+
+    async def serve(self, link: Link) -> None:
+        """Answer one member until its link ends. Nothing that a member does raises an error."""
+        peer = link.peer
+        member = self._context.roster.members().get(peer)
+        if member is None or member.role is not Role.MEMBER:
+            log.warning("copies_refused", peer=short(peer), reason="not of role member")
+            return
+        try:
+            message = await _receive(link)
+            if isinstance(message, WantManifests | WantLeaves | WantChunks):
+                await self._bulk_server.serve(_BegunLink(link, message))
+                return
+            self._contacts.heard(peer, link.boot)
+            while True:
+                await link.send(await self._answer(peer, message))
+                message = await _receive(link)
+        except PeerFault as fault:
+            self._context.connections.report_fault(peer, fault.what)
+        except Unavailable as lost:
+            log.debug("copies_link_ended", peer=short(peer), cause=lost.what)
+        except MeshError as fault:
+            log.warning("copies_unanswered", peer=short(peer), cause=fault.what)
+
+    async def _answer(self, peer: NodeId, message: Message) -> Message:
+        _check_sizes(message)
+        await self._takeover.note_owners()
+        match message:
+            case AskSpace():
+                return await self._maker.space()
+            case ProveCopies():
+                return await self._proofs.answer(message)
+            case OfferCopies(studies):
+                return OfferAnswers(await self._maker.answer_offers(peer, studies))
+            case ReportRetrievals():
+                has_space = peer in self._contacts.spaces
+                return await self._demand.answer(peer, message, has_space=has_space)
+            case _:
+                # Older versions would not end a surplus lease.
+                outdated, hours = self._context.outdated_members(), self._contacts.hours()
+                hours = {node: its for node, its in hours.items() if node not in outdated}
+                answer = await self._store.do(
+                    lambda _: self._answer_from_table(peer, message, hours)
+                )
+                if isinstance(message, Promises) and not message.groups:
+                    self._on_copied(sum(study.bytes for study, _ in message.studies))
+                return answer
+
+    def _answer_from_table(
+        self, peer: NodeId, message: Message, hours: Mapping[NodeId, int]
+    ) -> Message:
+        now_s = self._context.clock.wall_s()
+        answer = exchange.answer(self._store.table, peer, message, now_s)
+        if isinstance(answer, DifferingGroups):
+            return replace(answer, surplus=self._store.demand.surplus(peer, hours))
+        if isinstance(answer, Released):
+            # The member may not have heard of a legal hold yet.
+            is_cached = isinstance(message, ReleaseCopies) and message.cached
+            uids = [uid for uid in answer.studies if not (is_cached and self._rules.is_held(uid))]
+            self._store.demand.forget_cached(peer, uids if is_cached else ())
+            return Released(tuple(uids))
+        if isinstance(message, Promises):
+            uids = [study.study_uid for study, _ in message.studies]
+            self._store.offers.offers_fulfilled(peer, uids)
+            # A member that has missed an erasure or restriction may still give a lease.
+            restricted = self._rules.restricted()
+            for uid in uids:
+                self._store.set_restricted(uid, restricted=uid in restricted)
+                if self._rules.is_given_up(uid, self._context.archive):
+                    self._store.forget_study(uid)
+        return answer
+
+
+def _check_sizes(message: Message) -> None:
+    match message:
+        case OfferCopies(studies) | Promises(studies=studies):
+            sizes = [study.bytes for study, _ in studies]
+        case ReleaseCopies(released):
+            sizes = [study.bytes for study in released]
+        case _:
+            return
+    if max(sizes, default=0) > MAX_COPY_BYTES:
+        raise PeerFault("It named a study that is too large to be one.")
+
+
+async def _receive(link: Link) -> Message:
+    with trio.move_on_after(IDLE_S):
+        return await link.receive()
+    raise Unavailable("The link was idle.")
+
+
+class _BegunLink:
+    """A link whose first message was received."""
+
+    def __init__(self, link: Link, first: Message) -> None:
+        self.peer = link.peer
+        self.purpose = link.purpose
+        self._link = link
+        self._first: Message | None = first
+
+    async def send(self, *messages: Message) -> None:
+        await self._link.send(*messages)
+
+    async def receive(self) -> Message:
+        first, self._first = self._first, None
+        return await self._link.receive() if first is None else first

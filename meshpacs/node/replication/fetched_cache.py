@@ -1,0 +1,324 @@
+"""`CopyCache`: keeps the studies that users here have fetched within `copies.cache_gib`.
+
+A cached copy is dropped only if its coordinators confirm that enough members keep a state with all
+of its instances (PROTOCOL 10.11). `mesh/replication/lru.py` chooses which ones go.
+"""
+
+import sqlite3
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from math import ceil, inf
+
+import structlog
+import trio
+
+from meshpacs.archive.index.reader import ChangePosition
+from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.instances import Content, InstanceEntry, study_root
+from meshpacs.common.limits import GIB
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.manifest_store import contents_of
+from meshpacs.mesh.protocol.messages import LeasedStudy, ReleaseCopies, Released
+from meshpacs.mesh.replication.lru import CachedCopy, choose_dropped
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.periodic import logged
+from meshpacs.node.replication.archive_watcher import ArchiveWatcher
+from meshpacs.node.replication.database import CopyStore
+from meshpacs.node.replication.hourly_contacts import CopyContacts
+from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.link_pool import CopyLinks
+from meshpacs.node.replication.study_rules import StudyRules
+from meshpacs.node.replication.views import CacheView
+
+log = structlog.get_logger()
+
+BATCH = 1_000
+"""Studies that are compared with the archive at once."""
+
+DROPPED_AT_ONCE = 32
+"""Studies whose confirmation is asked for at once."""
+
+RETRY_S = 30.0
+"""Seconds until a copy that had to stay is tried again. Doubles with each time, up to an hour."""
+
+_UNLEASED = (
+    "NOT EXISTS (SELECT 1 FROM studies JOIN copies USING (study)"
+    " WHERE study_uid = cache.study_uid AND holder = ?1)"
+    " AND study_uid NOT IN (SELECT study_uid FROM accepted)"
+)
+_CACHED = (
+    "SELECT max(since_s, coalesce(used_s, 0)), study_uid, bytes"  # noqa: S608
+    f" FROM cache LEFT JOIN uses USING (study_uid) WHERE {_UNLEASED}"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Study:
+    """A cached copy as the archive has it."""
+
+    copy: CachedCopy
+    entries: tuple[InstanceEntry, ...]
+    contents: set[tuple[str, Content]]
+    """Also those of its inactive versions."""
+    origin: NodeId
+    owners: list[NodeId]
+
+
+class CopyCache:
+    """Lists the cached copies, and drops those that are too many."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        store: CopyStore,
+        fetcher: FetchManager,
+        links: CopyLinks,
+        contacts: CopyContacts,
+        watcher: ArchiveWatcher,
+        rules: StudyRules,
+        is_needed: Callable[[str], bool],
+    ) -> None:
+        """`is_needed` says whether a user or a link needs a study just now."""
+        self._context = context
+        self._store = store
+        self._fetcher = fetcher
+        self._links = links
+        self._contacts = contacts
+        self._watcher = watcher
+        self._rules = rules
+        self._is_needed = is_needed
+        self._position: ChangePosition | None = None
+        """Up to this change of the archive the table is right. None: all must be compared."""
+        self._following = trio.Lock()
+        self._retries: dict[str, tuple[float, float]] = {}
+        """By study that had to stay: when it is tried again, and after which pause."""
+        self._dropped = 0
+
+    @property
+    def _most_bytes(self) -> float:
+        return self._context.config.config.copies_cache_gib * GIB
+
+    async def view(self) -> CacheView:
+        """The size of the cache."""
+        count, size = await self._size()
+        most = None if self._most_bytes == inf else int(self._most_bytes)
+        return CacheView(count, size, most, self._dropped)
+
+    async def _size(self) -> tuple[int, int]:
+        total = f"SELECT count(*), total(bytes) FROM cache WHERE {_UNLEASED}"  # noqa: S608
+        count, size = await self._store.do(
+            lambda con: con.execute(total, (self._context.node,)).fetchone()
+        )
+        return count, int(size)
+
+    async def run(self, times: CopyTimes) -> None:
+        """Follow the archive and drop copies, until cancelled."""
+        await self._contacts.ready.wait()
+        compare_s, trim_s, most_bytes = -inf, -inf, self._most_bytes
+        while True:
+            await self._watcher.wait_compared()
+            with logged("cache_not_trimmed"):
+                if trio.current_time() >= compare_s:  # for ended leases, and new owners
+                    compare_s, self._position = trio.current_time() + times.hour_s, None
+                if most_bytes != self._most_bytes:
+                    most_bytes, trim_s, self._retries = self._most_bytes, -inf, {}
+                if await self.follow() or trio.current_time() >= trim_s:
+                    trim_s = trio.current_time() + RETRY_S
+                    if await self._trim(times.hour_s):
+                        trim_s = inf
+            await trio.sleep(times.uses_s)
+
+    # ------------------------------------------------------------ the list
+
+    async def follow(self) -> bool:
+        """Note the archive's changes; returns whether there were any."""
+        archive, read = self._context.archive, self._context.executor.read
+        async with self._following:
+            is_new = self._position is None
+            position, now_s = self._position or (0, 0), self._context.clock.wall_s()
+            if is_new:
+                await self._forget_absent()
+            place = 0
+            while changed := await read(partial(archive.changed_studies, position, BATCH)):
+                since = {
+                    each.study_uid: place + at if is_new else now_s
+                    for at, each in enumerate(changed)
+                }
+                await self._note(since)
+                position, place = changed[-1].position, place + len(changed)
+            self._position = position
+        return is_new or place > 0
+
+    async def _forget_absent(self) -> None:
+        node = self._context.node
+
+        def listed(con: sqlite3.Connection) -> list[str]:
+            con.execute(f"DELETE FROM cache WHERE NOT ({_UNLEASED})", (node,))  # noqa: S608
+            return [uid for (uid,) in con.execute("SELECT study_uid FROM cache")]
+
+        uids = await self._store.do(listed)
+        await self.forget(
+            await self._context.executor.read(lambda: self._context.archive.absent_studies(uids))
+        )
+
+    async def forget(self, study_uids: Collection[str]) -> None:
+        """Note that studies have left the archive."""
+        for uid in study_uids:
+            self._retries.pop(uid, None)
+        rows = [(uid,) for uid in study_uids]
+        await self._store.do(
+            lambda con: con.executemany("DELETE FROM cache WHERE study_uid = ?", rows)
+        )
+
+    async def _note(self, since: Mapping[str, int]) -> None:
+        """List those of these studies that are neither leased nor owned, with their times."""
+        store, archive = self._store, self._context.archive
+
+        def unleased(con: sqlite3.Connection) -> dict[str, int]:
+            listed = "SELECT coalesce(max(instances), 0) FROM cache WHERE study_uid = ?"
+            uids = (uid for uid in since if store.own_copy(uid) is None)
+            return {uid: con.execute(listed, (uid,)).fetchone()[0] for uid in uids}
+
+        def changed(listed: Mapping[str, int]) -> list[tuple[str, int, int, int]]:
+            return [
+                (uid, count, sum(e.size_bytes for e in archive.study_entries(uid)), since[uid])
+                for uid, count in archive.instance_counts(listed).items()
+                if count != listed[uid] and not self._rules.owns(uid)
+            ]
+
+        if rows := await self._context.executor.read(partial(changed, await store.do(unleased))):
+            await store.do(
+                lambda con: con.executemany("REPLACE INTO cache VALUES (?, ?, ?, ?)", rows)
+            )
+
+    # ------------------------------------------------------------ dropping
+
+    async def _trim(self, longest_pause_s: float) -> bool:
+        """Drop copies until the cache fits into its size; returns whether it does."""
+        context, tried = self._context, set[str]()
+
+        def must_stay(uid: str) -> bool:
+            waits = trio.current_time() < self._retries.get(uid, (-inf, 0))[0]
+            return waits or uid in tried or self._is_needed(uid)
+
+        while self._most_bytes < inf and (excess := (await self._size())[1] - self._most_bytes) > 0:
+            rows = await self._store.do(
+                lambda con: con.execute(f"{_CACHED} ORDER BY 1, 2", (context.node,)).fetchall()
+            )
+            copies = (CachedCopy(*row) for row in rows)
+            chosen = choose_dropped(copies, ceil(excess), context.clock.wall_s(), must_stay)
+            if not (chosen := chosen[:DROPPED_AT_ONCE]):
+                return False
+            for copy in chosen:  # until `forget` has it
+                pause_s = min(
+                    2 * self._retries.get(copy.study_uid, (0, RETRY_S / 2))[1], longest_pause_s
+                )
+                self._retries[copy.study_uid] = trio.current_time() + pause_s, pause_s
+                tried.add(copy.study_uid)
+            studies = await context.executor.read(partial(self._read, chosen))
+            for study in await self._confirmed(studies):
+                await self._drop(study)
+        return True
+
+    def _read(self, copies: Sequence[CachedCopy]) -> list[_Study]:
+        """Those of these copies that may go, as far as this node knows."""
+        archive, found = self._context.archive, []
+        conflicts = archive.conflicts()
+        for copy in copies:
+            uid = copy.study_uid
+            entries, origins = archive.study_entries(uid), archive.manifests(uid)
+            if entries and not self._rules.must_stay(uid):
+                aside = {(each.sop_uid, each.aside) for each in conflicts if each.study_uid == uid}
+                origin = NodeId(min(origins, default=self._context.node))
+                owners = self._rules.owners(uid, archive)
+                found.append(_Study(copy, entries, contents_of(entries) | aside, origin, owners))
+        return found
+
+    async def _confirmed(self, studies: Sequence[_Study]) -> list[_Study]:
+        """Those of these studies of which enough other members keep every instance.
+
+        Each coordinator is asked about the state that it has itself: this node may have only a
+        series, or also the instances of a second owner.
+        """
+        by_uid = {study.copy.study_uid: study for study in studies}
+        asked = [(uid, self._contacts.coordinators(study.owners)) for uid, study in by_uid.items()]
+        outdated = self._context.outdated_members()
+        states: dict[NodeId, dict[str, tuple[InstanceEntry, ...]]] = {}
+        for (member, uid), held in (await self._fetcher.holdings(asked)).items():
+            if held:
+                states.setdefault(member, {})[uid] = held
+            elif member in by_uid[uid].owners and member not in outdated:  # it has deleted its own
+                states.setdefault(member, {})[uid] = by_uid[uid].entries
+        unconfirmed = {uid: set(study.contents) for uid, study in by_uid.items()}
+        for member, some in states.items():
+            named = tuple(_state(uid, by_uid[uid].origin, held) for uid, held in some.items())
+            try:
+                async with self._links.requests(member) as requests:
+                    answer = await requests.ask_for(Released, ReleaseCopies(named, cached=True))
+            except (Unavailable, PeerFault) as fault:
+                log.info("cache_not_confirmed", peer=short(member), cause=fault.what)
+                continue
+            for uid in some.keys() & answer.studies:
+                unconfirmed[uid] -= contents_of(some[uid])
+        return [
+            by_uid[uid]
+            for uid, members in asked
+            if not unconfirmed[uid] and await self._is_undamaged(by_uid[uid], members)
+        ]
+
+    async def _is_undamaged(self, study: _Study, coordinators: Sequence[NodeId]) -> bool:
+        """Whether other members can read every instance: a lease says nothing of their disks."""
+        unread = {content.root for _, content in study.contents}
+        for member in dict.fromkeys((*coordinators, *self._contacts.spaces)):
+            read = await self._rules.verified_by(member, study.copy.study_uid, unread)
+            if read is None and member in coordinators:  # an older version
+                return True
+            if not (unread := unread.difference(read or ())):
+                return True
+        return False
+
+    async def _drop(self, study: _Study) -> None:
+        """Delete a confirmed copy, unless it has been used, offered or held meanwhile."""
+        context, store, uid = self._context, self._store, study.copy.study_uid
+
+        def begin(con: sqlite3.Connection) -> bool:
+            row = con.execute(f"{_CACHED} AND study_uid = ?2", (context.node, uid)).fetchone()
+            if row is None or CachedCopy(*row) != study.copy:
+                return False
+            store.dropping.add(uid)  # no offer is accepted from now on
+            return True
+
+        def remove() -> bool:
+            if self._rules.must_stay(uid):
+                return False
+            context.archive.remove_study(uid, study.entries)
+            return True
+
+        def end(con: sqlite3.Connection) -> bool:
+            for table in ("fetched", "uses"):
+                con.execute(f"DELETE FROM {table} WHERE study_uid = ?", (uid,))  # noqa: S608
+            return store.own_copy(uid) is not None
+
+        try:
+            if not await store.do(begin) or self._is_needed(uid):
+                return
+            with self._fetcher.block_fetches(uid):
+                if not await context.executor.write(remove):
+                    return
+        except LocalFault as fault:  # it is being fetched, or has changed
+            log.info("cached_copy_not_dropped", study=uid, cause=fault.what)
+            return
+        finally:
+            store.dropping.discard(uid)
+        self._dropped += 1
+        log.info("cached_copy_dropped", study=uid, bytes=study.copy.bytes)
+        await self.forget([uid])
+        if await store.do(end):  # its owner has left in this moment
+            await self._watcher.compare([uid])
+
+
+def _state(study_uid: str, origin: NodeId, entries: Sequence[InstanceEntry]) -> LeasedStudy:
+    size = sum(entry.size_bytes for entry in entries)
+    return LeasedStudy(study_uid, origin, study_root(entries), len(entries), size)

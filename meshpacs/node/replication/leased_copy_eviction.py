@@ -1,0 +1,105 @@
+"""`CopySpace`: removes copies for others when there is too little space (PROTOCOL 10.5).
+
+A copy is deleted only after its lease has expired and the study's coordinator has agreed.
+"""
+
+import structlog
+
+from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import GIB
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.replication.exchange import ask_release
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.replication.database import CopyStore
+from meshpacs.node.replication.link_pool import Requests
+from meshpacs.node.replication.study_rules import StudyRules
+
+log = structlog.get_logger()
+
+
+class CopySpace:
+    """Watches the space that copies take."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        store: CopyStore,
+        fetcher: FetchManager,
+        rules: StudyRules,
+    ) -> None:
+        """`fetcher` is told not to fetch studies that are being deleted."""
+        self._context = context
+        self._store = store
+        self._fetcher = fetcher
+        self._rules = rules
+
+    async def check(self) -> None:
+        """Begin to remove copies that take too much space or are not allowed here; once an hour."""
+        archive, config = self._context.archive, self._context.config.config
+        free = await self._context.executor.read(archive.free_bytes)
+        missing = archive.keep_free_bytes + LOW_DISK_BYTES - free
+
+        def check() -> None:
+            self._store.table.forget_lost(self._context.clock.wall_s())
+            excluded = self._store.table.excluded()
+            self._store.table.stop_renewing(
+                uid for uid in excluded if not self._rules.must_stay(uid)
+            )
+            excess = self._store.offers.held_bytes() - config.copies_space_gib * GIB
+            self._store.table.make_space(max(excess, missing), self._rules.must_stay)
+
+        await self._store.do(lambda _: check())
+
+    async def ask_release(self, peer: NodeId, requests: Requests) -> None:
+        """Ask a member which copies may be removed, and remove them.
+
+        Raises:
+            MeshError: the link is lost, or the disk is failing.
+        """
+        now_s = self._context.clock.wall_s()
+        ended = await self._store.do(lambda _: self._store.table.releasable(now_s).get(peer, ()))
+        uids = await self._context.executor.read(
+            lambda: [uid for uid in ended if not self._rules.must_stay(uid)]
+        )
+        if not uids:
+            return
+        released: list[str] = []
+        await requests.exchange(
+            self._store, lambda table: ask_release(table, uids, released, now_s)
+        )
+
+        def remove() -> None:
+            for uid in released:
+                if self._store.table.is_releasable(uid, now_s):
+                    self._store.table.forget_own(uid)
+                    self._store.begin_removal(uid)
+
+        await self._store.do(lambda _: remove())
+        await self.remove_released()
+
+    async def remove_released(self) -> None:
+        """Delete the data of released copies, also of those that a crash has left."""
+        for uid, fetched in await self._store.do(lambda _: self._store.removals()):
+            if not fetched:
+                try:
+                    with self._fetcher.block_fetches(uid):
+                        await self._remove(uid)
+                except LocalFault as fault:  # it is being fetched, or changes
+                    log.info("copy_not_removed", study=uid, cause=fault.what)
+                    continue
+            await self._store.do(lambda _, uid=uid: self._store.end_removal(uid))  # type: ignore[misc]
+
+    async def _remove(self, study_uid: str) -> None:
+        archive = self._context.archive
+
+        def work() -> int:
+            entries = archive.study_entries(study_uid)
+            if not entries or self._rules.must_stay(study_uid):
+                return 0
+            archive.remove_study(study_uid, entries)
+            return len(entries)
+
+        removed = await self._context.executor.write(work)
+        log.info("copy_removed", study=study_uid, instances=removed)

@@ -1,0 +1,1 @@
+"""Research and teaching: reviews of de-identified studies, collections, data sets and cases."""

@@ -1,0 +1,171 @@
+"""The signed documents of a collection: its definition, and each source's releases (PROTOCOL 16).
+
+Each has the keys of its signer, so it can be verified without a node, as in an exported data set.
+"""
+
+import re
+from dataclasses import dataclass
+from datetime import date
+from hashlib import sha256
+from typing import TypeVar
+
+from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.ids import Digest, MeshId, NodeId
+from meshpacs.common.limits import MAX_COLLECTION_MEMBERS, MAX_COLLECTION_TEXT_CHARACTERS
+from meshpacs.mesh.membership.keys import Identity, StatementChain, read_chain, verify
+from meshpacs.mesh.protocol.codec import pack, unpack
+
+T = TypeVar("T")
+
+NAME = re.compile(r"\w[\w-]{0,39}")
+
+LATEST_US = 250_000_000_000 * 1_000_000
+"""In the year 9892. A later time could not be shown."""
+
+
+def _is_day(text: str) -> bool:
+    try:
+        return date.fromisoformat(text).isoformat() == text
+    except ValueError:
+        return False
+
+
+@dataclass(frozen=True, slots=True)
+class Definition:
+    """What a collection is for, and who takes part. It never changes."""
+
+    name: str
+    creator: NodeId
+    created_us: int
+    community: bool
+    """All members of a community publish and read cases. A project has one reader, its creator."""
+    sources: tuple[NodeId, ...]
+    purpose: str = ""
+    permit: str = ""
+    query: str = ""
+    until: str = ""
+    """Its last day as YYYY-MM-DD. A community may have none."""
+
+    @property
+    def readers(self) -> tuple[NodeId, ...]:
+        return self.sources if self.community else (self.creator,)
+
+    def has_ended(self, today: date) -> bool:
+        return bool(self.until) and self.until < today.isoformat()
+
+    def check(self) -> None:
+        """Raises `LocalFault` if a value is missing or invalid."""
+        if not NAME.fullmatch(self.name):
+            raise LocalFault(
+                "This cannot be the name of a collection.",
+                "Use up to 40 letters, digits and hyphens, such as lungs-2027.",
+            )
+        texts = (self.purpose, self.permit, self.query)
+        if any(len(t) > MAX_COLLECTION_TEXT_CHARACTERS or not t.isprintable() for t in texts):
+            raise LocalFault(
+                "Purpose, permit and query must each be one line.",
+                f"Write up to {MAX_COLLECTION_TEXT_CHARACTERS} characters.",
+            )
+        if not 0 < len(set(self.sources)) == len(self.sources) <= MAX_COLLECTION_MEMBERS:
+            raise LocalFault(
+                f"A collection has 1 to {MAX_COLLECTION_MEMBERS} different clinics.",
+                "Name each with --from, or with --community.",
+            )
+        if (self.until and not _is_day(self.until)) or not 0 <= self.created_us < LATEST_US:
+            raise LocalFault("There is no such day.", "Write it like 2026-01-31.")
+        if self.community != (self.creator in self.sources):
+            raise LocalFault(
+                "A project cannot ask its own clinic, and a community must include it.",
+                "`meshpacs export --deidentify` gives a clinic's own studies.",
+            )
+        if not self.community and not all((*texts, self.until)):
+            raise LocalFault(
+                "A project needs a query, a purpose, a permit and an end.",
+                "Clinics decide by them: give --purpose, --permit and --until.",
+            )
+
+
+@dataclass(frozen=True, slots=True)
+class OfferedStudy:
+    """A study of a release. All values are pseudonymised."""
+
+    study_uid: str
+    root: Digest
+    """`study_root` of its instances."""
+    instances: int
+    pseudonym: str
+    linked: tuple[str, ...] = ()
+    """The pseudonyms of this patient's other Patient IDs."""
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """All that one source offers of a collection."""
+
+    collection: str
+    number: int
+    at_us: int
+    clinic: str
+    """The source's name."""
+    offered: tuple[OfferedStudy, ...]
+    withdrawn: tuple[str, ...]
+    """Readers delete these, and none because a release lacks it: its source may be a backup."""
+
+
+@dataclass(frozen=True, slots=True)
+class Signed:
+    body: bytes
+    signature: bytes
+    chain: StatementChain
+    mesh: MeshId
+
+
+@dataclass(frozen=True, slots=True)
+class SignedRelease:
+    """A verified release."""
+
+    packed: bytes
+    source: NodeId
+    release: Release
+
+    @property
+    def digest(self) -> bytes:
+        return sha256(self.packed).digest()
+
+
+CONTEXTS = {Definition: b"meshpacs/collection/1", Release: b"meshpacs/release/1"}
+
+
+def sign(document: Definition | Release, identity: Identity, mesh: MeshId) -> bytes:
+    body = pack(document)
+    signature = identity.sign(CONTEXTS[type(document)], mesh, body)
+    return pack(Signed(body, signature, identity.chain, mesh))
+
+
+def read_definition(packed: bytes) -> tuple[str, Definition]:
+    """The id of a collection, and its definition.
+
+    Raises:
+        PeerFault: it is invalid, or not signed by its creator.
+    """
+    signer, definition = _read(Definition, packed)
+    if signer != definition.creator:
+        raise PeerFault("A collection's definition is not signed by its creator.")
+    try:
+        definition.check()
+    except LocalFault as fault:
+        raise PeerFault(fault.what) from None
+    return sha256(pack(definition)).hexdigest()[:32], definition
+
+
+def read_release(packed: bytes) -> SignedRelease:
+    """Raises `PeerFault` if it cannot be read, or its signature is wrong."""
+    return SignedRelease(packed, *_read(Release, packed))
+
+
+def _read(kind: type[T], packed: bytes) -> tuple[NodeId, T]:
+    signed = unpack(Signed, packed)
+    keys = read_chain(signed.chain)
+    if not verify(keys.signing, CONTEXTS[kind], signed.mesh, signed.body, signed.signature):
+        raise PeerFault(f"The signature of a {kind.__name__.lower()} is wrong.")
+    return keys.node, unpack(kind, signed.body)

@@ -1,0 +1,136 @@
+"""`Reports`: the state of collections and opt-outs, from what has really happened."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.patient_id import PatientId
+from meshpacs.node.research.collections.collection_archive import Collection
+from meshpacs.node.research.collections.counts import check_terms
+from meshpacs.node.research.collections.opt_outs import OptOut
+from meshpacs.node.research.collections.registry import Registry
+from meshpacs.node.research.collections.sources import Sources, review_name
+from meshpacs.node.research.collections.state import Answer, Offer
+from meshpacs.node.research.collections.views import (
+    CollectionView,
+    OptOutView,
+    OwnPartView,
+    Receipt,
+    SourceView,
+)
+
+
+class Reports:
+    def __init__(self, registry: Registry, sources: Sources) -> None:
+        self._registry = registry
+        self._sources = sources
+        self._context = registry.shared.context
+
+    async def collection(self, collection: Collection, *, matches: bool = True) -> CollectionView:
+        """Without `matches` a source does not search its archive."""
+        context, definition = self._context, collection.definition
+        others = [n for n in definition.sources if n != context.node and collection.is_reader]
+        own, failure = None, collection.failure
+        if collection.is_source:
+            found: tuple[int, int, tuple[str, ...], bool] = 0, 0, (), False
+            if matches and not definition.community:
+                try:
+                    found = await context.executor.read(partial(self._matches, collection))
+                except LocalFault as fault:  # the text index is off
+                    failure = str(fault)
+            own = await self._own_part(collection, *found[:3], is_partial=found[3])
+        return CollectionView(
+            collection.id, definition.name, definition.community,
+            context.name_of(definition.creator), definition.creator == context.node,
+            definition.created_us, definition.purpose, definition.permit, definition.query,
+            definition.until, tuple(map(context.name_of, definition.sources)),
+            tuple(self._source(collection, node) for node in others), own, failure,
+        )  # fmt: skip
+
+    def _source(self, collection: Collection, node: NodeId) -> SourceView:
+        answer = collection.state.answers.get(node.hex(), Answer("unasked"))
+        signed = collection.releases.get(node)
+        taken = [study for source, study in collection.offered.values() if source == node]
+        return SourceView(
+            clinic=self._context.name_of(node),
+            status=answer.status if node in self._context.roster.members() else "left",
+            reason=answer.reason,
+            is_silent=node in collection.silent,
+            release=signed.release.number if signed else 0,
+            studies=len(taken),
+            fetched=sum(collection.complete.get(each.study_uid) == each.root for each in taken),
+            withdrawn=len(signed.release.withdrawn) if signed else 0,
+        )
+
+    def _matches(self, collection: Collection) -> tuple[int, int, tuple[str, ...], bool]:
+        found, index = self._sources.new_matches(collection), self._context.archive.text
+        patients = set(map(self._sources.cohorts.identity, found.values()))
+        words = check_terms(collection.definition.query)
+        rare = tuple(sorted(words - index.frequent(words)))
+        return len(patients), len(found), rare, index.pending() > 0
+
+    async def _own_part(
+        self,
+        collection: Collection,
+        patients: int,
+        studies: int,
+        rare: tuple[str, ...],
+        *,
+        is_partial: bool,
+    ) -> OwnPartView:
+        state = collection.state
+        withdrawn = sum(bool(each.withdrawn) for each in state.offers.values())
+        owing = {
+            reader
+            for offer, reader, is_deleted in await self._sent(collection)
+            if offer.withdrawn and not is_deleted
+        }
+        return OwnPartView(
+            state.decision, state.reason, state.work, *await self._sources.progress(collection),
+            review_name(collection), max(state.issued.values(), default=0),
+            len(state.offers) - withdrawn, withdrawn, len(state.left_out),
+            tuple(sorted(map(self._context.name_of, owing))), patients, studies, rare, is_partial,
+        )  # fmt: skip
+
+    async def _sent(self, collection: Collection) -> list[tuple[Offer, NodeId, bool]]:
+        """Each study that a reader has got bytes of, and whether it has confirmed a deletion."""
+        select, state = "SELECT study_uid, reader FROM sent WHERE collection = ?", collection.state
+        rows = await self._registry.execute(select, collection.id)
+        return [
+            (offer, reader, 0 < offer.withdrawn <= state.receipts.get(reader.hex(), 0))
+            for uid, reader in rows
+            if (offer := state.offers.get(uid))
+        ]
+
+    async def opt_outs(self, of: Sequence[PatientId] | None = None) -> list[OptOutView]:
+        """All opt-outs, the newest first, or those of some Patient IDs."""
+        entries = await self._context.executor.read(self._sources.cohorts.opt_outs.all)
+        wanted = None if of is None else {*of, *(PatientId(each.number, "") for each in of)}
+        chosen = [each for each in reversed(entries) if wanted is None or each.patient in wanted]
+        sent = {each: await self._sent(each) for each in self._registry.all()} if chosen else {}
+        return await self._context.executor.read(lambda: [self._opt_out(e, sent) for e in chosen])
+
+    def _opt_out(
+        self, entry: OptOut, sent: Mapping[Collection, list[tuple[Offer, NodeId, bool]]]
+    ) -> OptOutView:
+        context, opt_outs = self._context, self._sources.cohorts.opt_outs
+        numbers = [each.number for each in opt_outs.ids_of([entry.patient])]
+        studies = opt_outs.studies_of([entry.patient])
+        owners = [self._sources.cohorts.owners(uid) for uid in studies]
+        received, deleted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
+        for collection, rows in sent.items():
+            absent = self._sources.absent_of(collection, (offer for offer, _, _ in rows), numbers)
+            for offer, reader, is_deleted in rows:
+                uid = offer.original and offer.original.study_uid
+                if uid in studies or uid in absent:
+                    key = collection.definition.name, context.name_of(reader)
+                    received[key] += 1
+                    deleted[key] += is_deleted
+        return OptOutView(
+            entry.patient, entry.by, entry.at_us, context.archive.patient_names(studies),
+            sum(context.node in each for each in owners),
+            tuple(sorted({context.name_of(n) for each in owners for n in each - {context.node}})),
+            tuple(Receipt(*key, n, deleted[key]) for key, n in received.items()),
+        )  # fmt: skip

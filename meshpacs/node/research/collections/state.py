@@ -1,0 +1,85 @@
+"""What a node stores about its collections, in `collections.sqlite`. Backups have it."""
+
+from typing import Literal
+
+import msgspec
+
+from meshpacs.node.research.collections.documents import OfferedStudy
+
+SCHEMA = """
+CREATE TABLE IF NOT EXISTS collections (collection TEXT PRIMARY KEY, state BLOB NOT NULL);
+-- Which reader has been sent bytes of which study.
+CREATE TABLE IF NOT EXISTS sent (
+    collection TEXT NOT NULL REFERENCES collections ON DELETE CASCADE,
+    study_uid TEXT NOT NULL, reader BLOB NOT NULL, PRIMARY KEY (collection, study_uid, reader)
+) WITHOUT ROWID;
+-- The studies that are written for a release which is not signed yet.
+CREATE TABLE IF NOT EXISTS written (
+    collection TEXT NOT NULL REFERENCES collections ON DELETE CASCADE,
+    study_uid TEXT NOT NULL, offer BLOB NOT NULL, PRIMARY KEY (collection, study_uid)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS counts (
+    asker BLOB NOT NULL, month TEXT NOT NULL, used INTEGER NOT NULL, PRIMARY KEY (asker, month)
+) WITHOUT ROWID;
+PRAGMA user_version = 1;
+"""
+
+Decision = Literal["waiting", "accepted", "declined"]
+Work = Literal["", "preparing", "reviewing", "releasing"]
+
+
+class Original(msgspec.Struct, frozen=True):
+    """The study from which a released one was made, as it was then."""
+
+    study_uid: str
+    patient: bytes
+    """A keyed digest of the patient, which a correction can change."""
+    number: bytes
+    """The same of the Patient ID alone, for an opt-out when the study is not here any more."""
+    notes: frozenset[bytes]
+    """The erasures that applied already."""
+
+
+class Offer(msgspec.Struct):
+    """A study that this source has released."""
+
+    study: OfferedStudy
+    original: Original | None
+    """None if it was released after the backup from which this home was restored."""
+    reviewed: int = 0
+    """The instances that the original had at its review, if that is known."""
+    withdrawn: int = 0
+    """The release that has withdrawn it."""
+    is_blocked: bool = False
+    """It was withdrawn after that backup, perhaps for an opt-out, so it is never offered again."""
+
+
+class Answer(msgspec.Struct, frozen=True):
+    """The last answer of a source to this reader."""
+
+    status: str
+    reason: str = ""
+
+
+class State(msgspec.Struct):
+    """One collection. Nodes are keys as hexadecimal text."""
+
+    signed: bytes
+    decision: Decision = "waiting"
+    reason: str = ""
+    is_notified: bool = False
+    is_ended: bool = False
+    """Its creator has ended it here, and not all others know."""
+    key: bytes = b""
+    releases: dict[str, bytes] = {}
+    answers: dict[str, Answer] = {}
+    offers: dict[str, Offer] = {}
+    issued: dict[str, int] = {}
+    """The number of each release of this node, by its digest."""
+    receipts: dict[str, int] = {}
+    """The newest release whose withdrawals each reader has carried out."""
+    left_out: dict[str, int] = {}
+    """Originals of which a review has let nothing leave, each with its number of instances."""
+    work: Work = ""
+    prepared: dict[str, int] = {}
+    """The original studies in the review, each with its number of instances."""

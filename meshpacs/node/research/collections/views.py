@@ -1,0 +1,109 @@
+"""Counts, collections and opt-outs, as commands and the page show them."""
+
+from dataclasses import dataclass
+
+from meshpacs.common.ids import Micros
+from meshpacs.common.patient_id import PatientId
+
+
+@dataclass(frozen=True, slots=True)
+class CountView:
+    clinic: str
+    status: str
+    """`answered`, `refused`, `unsupported` or `unreachable`."""
+    patients: int = 0
+    """With noise, and rounded. 0: fewer than 10."""
+    left: int = 0
+    """Counts of this month."""
+    is_partial: bool = False
+    """Its text index is still being filled."""
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceView:
+    """A source, as a reader knows it."""
+
+    clinic: str
+    status: str
+    """`unasked`, `waiting`, `open`, `declined`, `refused`, `ended`, `unsupported` or `left`."""
+    reason: str
+    is_silent: bool
+    """It has not answered last time."""
+    release: int
+    studies: int
+    fetched: int
+    withdrawn: int
+
+
+@dataclass(frozen=True, slots=True)
+class OwnPartView:
+    """A collection at its source."""
+
+    decision: str
+    """`waiting`, `accepted` or `declined`."""
+    reason: str
+    work: str
+    """Empty, `preparing`, `reviewing` or `releasing`."""
+    done: int
+    total: int
+    """Steps of the work."""
+    review: str
+    """The name of its review."""
+    release: int
+    studies: int
+    withdrawn: int
+    left_out: int
+    """Studies of which a review has let nothing leave."""
+    unconfirmed: tuple[str, ...]
+    """Readers that have received a withdrawn study, and not confirmed its deletion."""
+    new_patients: int
+    new_studies: int
+    """Matches that wait for a release."""
+    rare_words: tuple[str, ...]
+    """Words of the query that few patients have, or that are in a name. They may identify."""
+    is_partial: bool
+    """The text index is still being filled, so more may match."""
+
+
+@dataclass(frozen=True, slots=True)
+class CollectionView:
+    id: str
+    name: str
+    community: bool
+    creator: str
+    is_creator: bool
+    created_us: Micros
+    purpose: str
+    permit: str
+    query: str
+    until: str
+    members: tuple[str, ...]
+    sources: tuple[SourceView, ...]
+    """The other sources, if this node is a reader."""
+    own: OwnPartView | None
+    failure: str
+
+
+@dataclass(frozen=True, slots=True)
+class Receipt:
+    """A reader that has received studies of a patient."""
+
+    collection: str
+    reader: str
+    studies: int
+    deleted: int
+    """Those whose deletion it has confirmed."""
+
+
+@dataclass(frozen=True, slots=True)
+class OptOutView:
+    patient: PatientId
+    by: str
+    at_us: Micros
+    names: tuple[str, ...]
+    studies: int
+    """This patient's studies that this clinic owns."""
+    other_owners: tuple[str, ...]
+    """Clinics of which this archive has studies of the patient. The opt-out does not bind them."""
+    receipts: tuple[Receipt, ...]

@@ -1,0 +1,54 @@
+"""`LinkRules`: the decisions about a study that end its links.
+
+A link remembers the decisions that were known when it was made, and ends with any further one.
+Notes are never removed, so it stays ended after a crash, and when the decision is withdrawn.
+"""
+
+from collections.abc import Iterator
+
+from meshpacs.archive.index.stored_corrections import read_rule
+from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, first_text
+from meshpacs.mesh.signed_notes.study_notes import WITHDRAWALS, Act, SignedNote, parts_of
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.signed_notes.store import NoteStore
+from meshpacs.query.query import Query
+
+NAME_BYTES = 8
+"""A link names a note by so many bytes of its digest."""
+
+
+class LinkRules:
+    """Tells what has happened to a shared study."""
+
+    def __init__(self, context: NodeContext, notes: NoteStore) -> None:
+        self._context = context
+        self._store = notes
+
+    def decisions(self, study_uid: str) -> dict[str, int]:
+        """The erasures, restrictions and changes of the patient, each with its Unix time.
+
+        An erasure of single instances is none of them: it only takes these out of the link.
+        """
+        notes = self._notes(study_uid)
+        return {each.digest[:NAME_BYTES].hex(): each.note.at_s for each in notes}
+
+    def _notes(self, study_uid: str) -> Iterator[SignedNote]:
+        notes, digest = self._store.table.notes, self._store.digest(study_uid)
+        yield from (each for each in notes.about(digest, *WITHDRAWALS) if not parts_of(each.note))
+        for each in notes.about(digest, Act.CORRECT):
+            content = self._store.unseal(study_uid, each.note.sealed)
+            rule = None if content is None else read_rule(content)
+            if rule is not None and rule.changes_patient:
+                yield each
+                yield from notes.about(each.digest, Act.END)
+
+    async def patients(self, study_uid: str) -> frozenset[str]:
+        """Keyed digests of the study's Patient IDs in this archive.
+
+        They can change without a note: a study may be deleted, and stored for another patient.
+        """
+        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),), (PATIENT_ID,))
+        found = await self._context.executor.read(lambda: self._context.archive.search(query))
+        patient_ids = (first_text(row.record, PATIENT_ID) for row in found.rows)
+        digests = (self._store.digest(f"patient\0{study_uid}\0{each}") for each in patient_ids)
+        return frozenset(digest[:NAME_BYTES].hex() for digest in digests)

@@ -1,0 +1,293 @@
+"""`NoteExchange`: keeps the notes about studies equal at all members (PROTOCOL 11.5).
+
+A node compares notes hourly, after it has dialled a control link, and when it has written one. It
+uses bulk links, which every version serves: one that does not know notes says so.
+
+A node that was offline may have missed an erasure, so it waits for a neighbour's notes before it
+answers or serves others again.
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
+
+import structlog
+import trio
+
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ids import NodeId, short
+from meshpacs.common.members import Role
+from meshpacs.mesh.protocol.messages import (
+    CompareNotes,
+    ExchangeNotes,
+    LinkPurpose,
+    Message,
+    NoteNames,
+    Unsupported,
+)
+from meshpacs.mesh.signed_notes.erasure_steps import notes_needed_since
+from meshpacs.mesh.signed_notes.note_sync import NoteConversation, answer, compare_notes
+from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, WITHDRAWALS, Act, SignedNote
+from meshpacs.mesh.transport.link import Link
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.signed_notes.store import NoteStore
+
+log = structlog.get_logger()
+
+HOUR_S = 3600.0
+
+CONTACTS_AN_HOUR = 32
+"""Members contacted each hour, least recent first. A larger mesh needs a few hours."""
+
+AT_ONCE = 8
+"""Members that are contacted at the same time."""
+
+ANSWER_S = 20.0
+"""Seconds that a member has to answer."""
+
+CATCH_UP_S = 5.0
+"""Seconds that an answer may wait for notes: some neighbours are unreachable or too old."""
+
+LINK_CHECK_S = 2.0
+"""Seconds between two looks for new control links."""
+
+
+class NoteExchange:
+    """Compares notes with other members, and answers them."""
+
+    def __init__(self, context: NodeContext, store: NoteStore) -> None:
+        self._context = context
+        self.store = store
+        self._listeners: list[tuple[Collection[Act], Callable[[], Awaitable[None]]]] = []
+        context.requests.serve(CompareNotes, self.answer)
+        context.requests.serve(ExchangeNotes, self.answer)
+        self._nursery: trio.Nursery | None = None
+        """None while the node starts or stops."""
+        self._limiter = trio.CapacityLimiter(AT_ONCE)
+        self._contacted_s: dict[NodeId, float] = {}
+        """When each member was last contacted, in trio's clock."""
+        self._contacting: dict[NodeId, bool] = {}
+        """Members that are being contacted, and whether they must be contacted again."""
+        self.unsupporting: dict[NodeId, str] = {}
+        """Members that do not know notes, and their software versions."""
+        self._changed = trio.Event()
+        """Set, and replaced, when a contact has ended."""
+        self._caught_up_s = -math.inf
+        """When this node last had all notes of a member, in trio's clock."""
+        self._applied = self._count_decisions()
+        """How many decisions it had when it last applied all."""
+        self._gave_up_s = -math.inf
+        """When it last waited for them in vain."""
+
+    def on_new(self, acts: Collection[Act], apply: Callable[[], Awaitable[None]]) -> None:
+        """Call `apply` when a member has sent new notes with one of these acts."""
+        self._listeners.append((acts, apply))
+
+    async def announce(self, acts: Collection[Act]) -> None:
+        """Apply new notes that no member has sent, and pass them on."""
+        self.contact()
+        await self._apply_new(acts)
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Contact members until cancelled."""
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            task_status.started()
+            try:
+                await self._contact_when_due()
+            finally:
+                self._nursery = None
+
+    async def _contact_when_due(self) -> None:
+        hour_s, table, signed_s = -math.inf, self.store.table, self._newest_withdrawal_s()
+        count = len(table.notes)
+        while True:
+            if count != len(table.notes):  # after a restore, own ones come from the others
+                count, before_s = len(table.notes), signed_s
+                if (signed_s := self._newest_withdrawal_s()) != before_s:
+                    self.contact(n for n in self._members() if table.compared_s(n) < signed_s)
+            if hour_s + HOUR_S <= trio.current_time():
+                hour_s = trio.current_time()
+                members = self._members()
+                members.sort(key=lambda node: self._contacted_s.get(node, -math.inf))
+                self.contact(members[:CONTACTS_AN_HOUR])
+            self.contact(
+                link.peer
+                for link in self._control_links()
+                if link.outbound or table.compared_s(link.peer) < signed_s
+                if self._contacted_s.get(link.peer, 0) < link.ready_s
+            )
+            await trio.sleep(LINK_CHECK_S)
+
+    def _newest_withdrawal_s(self) -> int:
+        """When this node got its newest own erasure or restriction.
+
+        Commands wait for each member until this node has compared notes with it since.
+        """
+        table, node = self.store.table, self._context.node
+        own = (each for act in WITHDRAWALS for each in table.notes.all(act) if each.note.by == node)
+        return max(map(table.learnt_s, own), default=0)
+
+    def contact(self, nodes: Iterable[NodeId] | None = None) -> None:
+        """Compare notes with these members, or all, as soon as possible."""
+        if self._nursery is None:
+            return
+        members = self._members()
+        for node in members if nodes is None else [each for each in nodes if each in members]:
+            running = node in self._contacting
+            self._contacting[node] = True
+            if not running:
+                self._nursery.start_soon(self._contact_repeatedly, node)
+
+    async def _contact_repeatedly(self, node: NodeId) -> None:
+        try:
+            while self._contacting[node]:
+                async with self._limiter:
+                    self._contacting[node] = False
+                    await self._contact(node)
+        finally:
+            del self._contacting[node]
+            self._note_change()
+
+    def _note_change(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+    def _members(self) -> list[NodeId]:
+        """The other members that have archives and may know notes; none if this node has none."""
+        members = self._context.roster.members()
+        if self._context.node not in members or not members[self._context.node].answers:
+            return []
+        return [
+            member.node
+            for member in members.values()
+            if member.role is Role.MEMBER
+            and member.node != self._context.node
+            and self.unsupporting.get(member.node) != member.version
+        ]
+
+    async def _contact(self, peer: NodeId) -> None:
+        """Synchronize the notes with a member, and apply the new ones."""
+        self._contacted_s[peer] = began_s = trio.current_time()
+        known = len(self.store.table.notes)
+        try:
+            async with self._context.connections.bulk(peer) as link:
+                added = await self._compare(peer, link)
+            await self._apply_new(signed.note.act for signed in added)
+        except MeshError as fault:
+            if isinstance(fault, PeerFault):
+                self._context.connections.report_fault(peer, fault.what)
+            else:
+                log.info("notes_not_compared", peer=short(peer), cause=fault.what)
+            if len(self.store.table.notes) != known:  # some came before the link ended
+                await self._apply_new(Act)
+        else:
+            if peer not in self.unsupporting:
+                await self._note_caught_up(began_s)
+
+    async def _note_caught_up(self, at_s: float) -> None:
+        """This node had all notes of a member. Another contact may still be applying them."""
+        count = self._count_decisions()
+        if self._caught_up_s < self._missed_s() and count != self._applied:
+            await self._apply_new(Act)
+            self._applied = count
+        self._caught_up_s = max(self._caught_up_s, at_s)
+        self._note_change()
+
+    def _count_decisions(self) -> int:
+        return sum(len(self.store.table.notes.all(act)) for act in Act if act not in AUTOMATIC)
+
+    async def _apply_new(self, acts: Iterable[str]) -> None:
+        """Apply new notes. Most are receipts and digests, which change nothing here."""
+        new = set(acts)
+        try:
+            for wanted, apply in self._listeners:
+                if not new.isdisjoint(wanted):
+                    await apply()
+        except trio.Cancelled:  # their link has ended, and stored notes are never new again
+            if self._nursery is not None:
+                self._nursery.start_soon(self._apply_new, new)
+            raise
+
+    async def _compare(self, peer: NodeId, link: Link) -> tuple[SignedNote, ...]:
+        store, now_s, withdrawals = self.store, self.store.now_s, self.store.withdrawals
+        steps = compare_notes(store.table, store.reader(), now_s)
+        request, added = await store.do(partial(_next, steps, None))
+        while request is not None:
+            with trio.move_on_after(ANSWER_S) as scope:
+                await link.send(request)
+                reply = await link.receive()
+            if scope.cancelled_caught:
+                raise Unavailable("A member did not answer about notes in time.")
+            if isinstance(reply, Unsupported):
+                member = self._context.roster.members().get(peer)
+                self.unsupporting[peer] = "" if member is None else member.version
+                return ()
+            request, added = await store.do(partial(_next, steps, reply))
+        self.unsupporting.pop(peer, None)
+
+        def note_compared(_con: object) -> None:
+            # The member may lack an erasure that was signed meanwhile, within the same second.
+            store.table.set_compared(peer, now_s if store.withdrawals == withdrawals else now_s - 1)
+
+        await store.do(note_compared)
+        return added
+
+    # ------------------------------------------------------------ other members
+
+    async def answer(self, _peer: NodeId, message: Message) -> Message:
+        """Answer a request about notes.
+
+        Raises:
+            PeerFault: it is invalid.
+        """
+        store, read = self.store, self.store.reader()
+        reply, added = await store.do(lambda _: answer(store.table, read, message, store.now_s))
+        await self._apply_new(signed.note.act for signed in added)
+        if isinstance(reply, NoteNames) and not reply.groups:
+            await self._note_caught_up(trio.current_time())
+        return reply
+
+    async def catch_up(self) -> None:
+        """Wait for the notes of a neighbour, unless this node had some since it was last cut off.
+
+        If none comes in time, continue without: the neighbours may be of older versions.
+        """
+        links, missed_s = self._control_links(), self._missed_s()
+        if max(self._caught_up_s, self._gave_up_s) >= missed_s:
+            return
+        self.contact(link.peer for link in links)
+        with trio.move_on_after(CATCH_UP_S):
+            while self._caught_up_s < missed_s and self._can_tell(links):
+                await self._changed.wait()
+        if self._caught_up_s < missed_s:
+            self._gave_up_s = trio.current_time()
+
+    def _missed_s(self) -> float:
+        ready_s = (link.ready_s for link in self._control_links())
+        return notes_needed_since(trio.current_time(), ready_s)
+
+    def _can_tell(self, links: Iterable[Link]) -> bool:
+        """Whether some neighbour may know notes."""
+        members = self._members()
+        return any(link.peer in members for link in links)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether this node has recently had the notes of a member, or is alone."""
+        since_s = notes_needed_since(trio.current_time(), ())
+        return not self._members() or self._caught_up_s >= since_s
+
+    def _control_links(self) -> list[Link]:
+        links = self._context.connections.links()
+        return [link for link in links if link.purpose is LinkPurpose.CONTROL]
+
+
+def _next(
+    steps: NoteConversation, reply: Message | None, _con: object
+) -> tuple[Message | None, tuple[SignedNote, ...]]:
+    """The next request of a conversation; at the end None, and the new notes."""
+    try:
+        return (next(steps) if reply is None else steps.send(reply)), ()
+    except StopIteration as end:
+        return None, end.value

@@ -1,0 +1,295 @@
+"""`PerformedSteps`: stores what modalities report by MPPS, and counts the images that they list.
+
+The first step creates the file. Nothing is added to the work for a received instance: the lists are
+compared with the archive when they are shown, and a few seconds after a study has changed.
+"""
+
+import json
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from sqlite3 import Connection, Error
+
+import msgspec
+import trio
+
+from meshpacs.archive.files.folder_id import ArchiveMissing
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, Digest
+from meshpacs.common.limits import MAX_PERFORMED_STEPS, MAX_PERFORMED_STEPS_BYTES
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.periodic import logged, repeat
+from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
+from meshpacs.node.core.study_changes import StudyChanges
+from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
+from meshpacs.node.signed_notes.store import NoteStore
+from meshpacs.node.worklist.mpps_status import SCHEMA, PerformedStep, State, decode_step
+
+KEPT_S = 30 * 24 * 3600
+"""Seconds after its last change until a step is removed."""
+
+LOOK_S = 5.0
+"""Seconds between two looks for arrived images and expired steps."""
+
+CLOSE_S = 0.4
+
+
+class StepExists(LocalFault):
+    """There is a step with this SOP Instance UID already."""
+
+
+class NoSuchStep(LocalFault):
+    """There is no step with this SOP Instance UID."""
+
+
+class TooManySteps(LocalFault):
+    """The file has reached a limit."""
+
+
+@dataclass(frozen=True, slots=True)
+class PerformedView:
+    """A performed step, and where the instances are that the modality has listed."""
+
+    uid: str
+    state: State
+    station: str
+    start_date: str
+    start_time: str
+    end_time: str
+    reason: str
+    listed: int
+    missing: int
+    """They have never arrived."""
+    removed: int
+    """They have arrived, and were rejected, moved, erased or deleted afterwards."""
+    other_patient: int
+    """The archive has them for another patient, perhaps after a correction."""
+
+
+class _Store(SqliteStore):
+    async def empty_log(self) -> None:
+        """Overwrite removed steps also in SQLite's log."""
+        checkpoint = partial(self._con.executescript, "PRAGMA wal_checkpoint(TRUNCATE)")
+        with suppress(Error):  # the next checkpoint does it
+            await trio.to_thread.run_sync(checkpoint, limiter=self._one_thread)
+
+
+class PerformedSteps:
+    """The performed procedure steps of a running node."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        notes: NoteStore,
+        audit: AuditLog,
+        wait_hidden: Callable[[str], Awaitable[None]],
+    ) -> None:
+        """`wait_hidden` waits until the rejection notes of a study are applied."""
+        self._context = context
+        self._notes = notes
+        self._audit = audit
+        self._wait_hidden = wait_hidden
+        self._file = context.home.performed_steps
+        self._has_file = self._file.exists()
+        self._store: _Store | None = None
+        self._opening = trio.Lock()
+        self._changes = StudyChanges(context.executor, self._note_arrivals)
+
+    async def run(self) -> None:
+        """Note arrivals and remove expired steps, until cancelled."""
+        try:
+            await repeat(self.look, LOOK_S, "performed_steps_not_updated")
+        finally:
+            if self._store is not None:
+                with trio.move_on_after(CLOSE_S, shield=True):
+                    await self._store.close()
+
+    async def look(self) -> None:
+        if self._has_file:
+            await self._changes.look()
+            oldest = self._now_s() - KEPT_S
+            await self.remove(await self._select("changed_s < ? LIMIT 1000", oldest))
+
+    def _now_s(self) -> float:
+        return self._context.clock.wall() / SECOND
+
+    async def _opened(self) -> _Store:
+        async with self._opening:
+            if self._store is None:
+                con, _ = await trio.to_thread.run_sync(open_sqlite, self._file, SCHEMA)
+                self._store, self._has_file = _Store(self._file, con), True
+            return self._store
+
+    # ------------------------------------------------------------ changes; durable on return
+
+    async def create(self, step: PerformedStep, listed: Collection[str]) -> None:
+        """Add a step. Raises `StepExists` or `TooManySteps`."""
+        step = replace(step, changed_s=self._now_s())
+
+        def work(con: Connection) -> None:
+            if con.execute("SELECT 1 FROM steps WHERE uid = ?", (step.uid,)).fetchone():
+                raise StepExists("A step with this SOP Instance UID exists.")
+            con.execute(
+                "INSERT INTO steps VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+                (step.uid, step.patient.number, step.orders[0].study_uid, step.start_date,
+                 step.changed_s, _encode(step), _encode([*listed]), b"[]"),
+            )  # fmt: skip
+            _check_limits(con)
+
+        await (await self._opened()).do(work)
+        self._note(step)
+
+    async def change(
+        self,
+        uid: str,
+        change: Callable[[PerformedStep], PerformedStep],
+        listed: Collection[str] | None,
+    ) -> None:
+        """Change a step, and its list of instances unless that is None.
+
+        Raises:
+            NoSuchStep, TooManySteps: or what `change` raises. Nothing has changed.
+        """
+        now_s = self._now_s()
+
+        def work(con: Connection) -> PerformedStep:
+            row = con.execute("SELECT document FROM steps WHERE uid = ?", (uid,)).fetchone()
+            if row is None:
+                raise NoSuchStep("There is no step with this SOP Instance UID.")
+            step = replace(change(decode_step(row[0])), changed_s=now_s)
+            con.execute(
+                "UPDATE steps SET changed_s = ?, document = ?, listed = coalesce(?, listed)"
+                " WHERE uid = ?",
+                (now_s, _encode(step), None if listed is None else _encode([*listed]), uid),
+            )
+            if listed:
+                _check_limits(con)
+            return step
+
+        step = await (await self._opened()).do(work)
+        if step.state.final:
+            self._note(step)
+        if listed:
+            with logged("performed_steps_not_updated"):
+                await self._count(step)
+
+    def _note(self, step: PerformedStep) -> None:
+        patient = step.patient.patient_id if step.patient.number else None
+        detail = f"procedure step {step.uid} {step.state.lower()}"
+        self._audit.note(Event.PERFORMED, step.orders[0].study_uid, patient=patient, detail=detail)
+
+    async def remove(self, steps: Collection[PerformedStep]) -> None:
+        """Remove steps. The entries that they have ended stay ended."""
+
+        def work(con: Connection) -> None:
+            for step in steps:
+                con.execute("DELETE FROM steps WHERE uid = ?", (step.uid,))
+                if step.state.final and not step.wrong_entry:
+                    con.executemany(
+                        "INSERT INTO ended VALUES (?, ?, ?) ON CONFLICT DO UPDATE SET"
+                        " state = excluded.state, at_s = excluded.at_s WHERE state != 'COMPLETED'",
+                        [(key, step.state, step.changed_s) for key in sorted(step.keys())],
+                    )
+            con.execute(
+                "DELETE FROM ended WHERE rowid <= (SELECT max(rowid) FROM ended) - ?",
+                (2 * MAX_PERFORMED_STEPS,),
+            )
+
+        if steps:
+            store = await self._opened()
+            await store.do(work)
+            await store.empty_log()
+
+    # ------------------------------------------------------------ reading
+
+    async def _select(self, condition: str, value: object) -> list[PerformedStep]:
+        def work(con: Connection) -> list[PerformedStep]:
+            rows = con.execute(f"SELECT document FROM steps WHERE {condition}", (value,))  # noqa: S608
+            return [decode_step(document) for (document,) in rows]
+
+        return await (await self._opened()).do(work) if self._has_file else []
+
+    async def of_day(self, day: str) -> list[PerformedStep]:
+        """The steps that have begun on a day (DA)."""
+        return await self._select("day = ?", day)
+
+    async def of_studies(self, uids: Collection[str]) -> list[PerformedStep]:
+        among = "study_uid IN (SELECT value FROM json_each(?))"
+        return await self._select(among, json.dumps([*uids])) if uids else []
+
+    async def with_patient_id(self, number: str) -> list[PerformedStep]:
+        return await self._select("patient_id = ?", number)
+
+    @property
+    def may_have_steps(self) -> bool:
+        return self._has_file
+
+    async def _note_arrivals(self, study_uids: set[str]) -> None:
+        for step in await self.of_studies(study_uids):
+            await self._count(step)
+
+    async def view(self, step: PerformedStep) -> PerformedView:
+        """A step with the present counts of its instances; none while their disk is absent."""
+        counts = 0, 0, 0, 0
+        with suppress(ArchiveMissing):  # the worklist works without it
+            await self._wait_hidden(step.orders[0].study_uid)
+            counts = await self._count(step)
+        return PerformedView(
+            step.uid, step.state, step.station, step.start_date, step.start_time, step.end_time,
+            step.reason, *counts,
+        )  # fmt: skip
+
+    async def _count(self, step: PerformedStep) -> tuple[int, int, int, int]:
+        """The counts of `PerformedView`. Remembers which instances are in the archive."""
+        context, store = self._context, await self._opened()
+
+        def read(con: Connection) -> tuple[set[str], set[str]]:
+            row = con.execute("SELECT listed, seen FROM steps WHERE uid = ?", (step.uid,))
+            listed, seen = row.fetchone() or (b"[]", b"[]")
+            return {*json.loads(listed)}, {*json.loads(seen)}
+
+        listed, seen = await store.do(read)
+
+        def compare() -> tuple[set[str], int, int]:
+            found = context.archive.patients_of_instances(listed)
+            here = {uid for _, uids in found for uid in uids}
+            patients = ((replace(patient_in(record), study_uid=""), uids) for record, uids in found)
+            other = sum(
+                len(uids)
+                for each, uids in patients
+                if not are_same_at_one_issuer(each, step.patient)
+            )
+            # An instance may be rejected before it is listed, or hidden as soon as it arrives.
+            erased = self._notes.erased(step.orders[0].study_uid, context.node, restricted=False)
+            absent = listed - here - seen
+            missing = sum(not (erased and erased.covers(uid, Digest(b""))) for uid in absent)
+            return here, missing, other
+
+        here, missing, other = await context.executor.read(compare) if listed else (set(), 0, 0)
+        if not here <= seen:
+            update = "UPDATE steps SET seen = ? WHERE uid = ?"
+            with logged("performed_steps_not_updated"):  # a full disk must not hide the counts
+                await store.do(
+                    lambda con: con.execute(
+                        update, (_encode((read(con)[1] | here) & listed), step.uid)
+                    ).close()
+                )
+        return len(listed), missing, len(listed) - len(here) - missing, other
+
+
+_encode = msgspec.json.encode
+
+
+def _check_limits(con: Connection) -> None:
+    count, size = con.execute(
+        "SELECT (SELECT count(*) FROM steps), (page_count - freelist_count) * page_size"
+        " FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
+    ).fetchone()
+    if count > MAX_PERFORMED_STEPS or size > MAX_PERFORMED_STEPS_BYTES:
+        raise TooManySteps(
+            "This node has no room for more performed steps.",
+            "Steps are removed after 30 days. Check whether a modality repeats its reports.",
+        )

@@ -1,0 +1,36 @@
+"""Whether a link can be opened, after all that has happened to it and to its study."""
+
+from meshpacs.common.ids import SECOND
+from meshpacs.node.core.periodic import logged
+from meshpacs.node.outgoing.gate import LinkVisitor
+from meshpacs.node.service import NodeService
+from meshpacs.web.sharing.shares import ENDED, Share, Shares, ShareState
+
+
+async def present_state(node: NodeService, shares: Shares, share: Share) -> ShareState:
+    """Whether somebody can open a link now. One that is found to have ended stays revoked."""
+    present = shares.find(bytes.fromhex(share.id))
+    if present is None:
+        return ShareState.REVOKED
+    state = shares.state(present)
+    if state in ENDED or not await _has_ended(node, present):
+        return state
+    with logged("link_not_revoked"):
+        await shares.mark_revoked(present)
+        await node.access_changes.remove(present.credential)
+    return ShareState.REVOKED
+
+
+async def _has_ended(node: NodeService, share: Share) -> bool:
+    study, rules = share.study_uid, node.link_rules
+    decisions = rules.decisions(study)
+    if share.decisions is None:
+        decided = any(at_s >= share.created_us // SECOND for at_s in decisions.values())
+    else:
+        decided = not share.decisions.issuperset(decisions)
+    return (
+        decided
+        or node.access_changes.is_removed(share.credential)
+        or study in await node.gate.withheld(LinkVisitor())
+        or (share.patients is not None and not await rules.patients(study) <= share.patients)
+    )

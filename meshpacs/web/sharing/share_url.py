@@ -1,0 +1,79 @@
+"""Chooses the address with which a link begins: a meeting place, or else this node's own page."""
+
+from dataclasses import dataclass
+from urllib.parse import urlsplit
+
+from meshpacs.common.addresses import is_loopback, is_wildcard, parse_address, write_address
+from meshpacs.common.errors import LocalFault
+from meshpacs.dicom.tls_key_store import read_credentials
+from meshpacs.dicom.x509_certificates import hosts_of
+from meshpacs.node.service import NodeService
+
+
+class NoLinkAddress(LocalFault):
+    """No browser of another computer could open a link."""
+
+
+@dataclass(frozen=True, slots=True)
+class LinkAddress:
+    url: str
+    local: bool = False
+    """It is this node's page, which only browsers in the clinic's network may reach."""
+
+
+def link_address(node: NodeService, wanted: str = "", seen_at: str = "") -> LinkAddress:
+    """The address of the `wanted` or configured meeting place; without one that of the page.
+
+    `seen_at` is the address at which the user who shares has opened the page.
+
+    Raises:
+        LocalFault: there is none, or the wanted member is no meeting place.
+    """
+    config, names = node.context.config.config, node.names()
+    wanted = (wanted or config.sharing_through).strip()
+    own = config.sharing_meeting_place.rstrip("/")
+    if own and wanted.casefold() in ("", config.name.casefold()):
+        return LinkAddress(own)
+    if not wanted and (page := _page_address(node, seen_at)):
+        return LinkAddress(page, local=True)
+    others = {
+        member_id: member.meeting_place
+        for member_id, member in node.context.roster.members().items()
+        if member.meeting_place and member_id != node.node
+    }
+    if not others:
+        raise NoLinkAddress(
+            "No clinic of this mesh is a meeting place, at which browsers could open the link."
+            + ("" if wanted else " This node's page is open to its own host only."),
+            "For links within the clinic's network, open the page to it (`web.listen`), and leave "
+            "`sharing.through` empty. For others, a node that browsers can reach sets "
+            "`sharing.meeting_place`.",
+        )
+    chosen = others.get(node.membership.find_member(wanted)) if wanted else None
+    if chosen is None:
+        known = ", ".join(f"{names[each]} ({address})" for each, address in others.items())
+        raise NoLinkAddress(
+            f"{wanted} is no meeting place." if wanted else "Choose a meeting place.",
+            "Whoever runs it could read what is shared, so choose one that you trust with "
+            f"--through or with `sharing.through` in config.toml: {known}.",
+        )
+    return LinkAddress(chosen)
+
+
+def _page_address(node: NodeService, seen_at: str) -> str:
+    """Where other computers reach the page by HTTPS, which browsers need to open links; or ""."""
+    home, public = node.context.home, node.context.config.config.web_public_url
+    for url in (public, seen_at):
+        parts = urlsplit(url)
+        if parts.scheme == "https" and parts.hostname and not is_loopback(parts.hostname):
+            return url.rstrip("/")
+    listening = str((home.running() or {}).get("web", ""))
+    if not listening:
+        return ""
+    host, port = parse_address(listening)
+    if is_loopback(host) or (credentials := read_credentials(home)) is None:
+        return ""
+    certified = [each for each in hosts_of(credentials.own) if not is_loopback(each)]
+    if is_wildcard(host) or host not in certified:
+        host = next(iter(certified), host)
+    return "" if is_wildcard(host) else f"https://{write_address(host, port)}"

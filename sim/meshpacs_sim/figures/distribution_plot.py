@@ -1,0 +1,183 @@
+"""Plots of distributions: cumulative distribution functions and Lorenz curves."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from meshpacs_sim.figures.figure import (
+    FAINT,
+    Plot,
+    colour,
+    dash,
+    legend_below,
+    legend_height,
+    logarithmic_axis,
+    panels_height,
+    percent,
+    percent_axis,
+    plain,
+    refuse_too_many,
+    styled_figure,
+)
+from meshpacs_sim.statistics.intervals import Floats, Numbers, floats, gini_of, lorenz_of
+
+STEPS = 400
+"""Maximum number of points of one curve. More are not visible, and make a page large."""
+
+
+@dataclass(frozen=True, slots=True)
+class Observed:
+    """The values of one series."""
+
+    name: str
+    values: Numbers
+    """Values of the trials that gave one."""
+    tries: int
+    """All trials. The curve ends at the share of those that gave a value."""
+
+
+Panels = Sequence[tuple[str, Sequence[Observed]]]
+"""Titles and series. Series with the same name look the same in all panels."""
+
+
+def cumulative_plot(
+    name: str, title: str, panels: Panels, label: str, *, logarithmic: bool = False
+) -> Plot:
+    """Draw the share of all trials that had given a value by x, panels below each other.
+
+    Raises:
+        ValueError: there is nothing to draw, or too much.
+    """
+    panels = [(head, [each for each in series if each.tries]) for head, series in panels]
+    names = list(dict.fromkeys(each.name for _, series in panels for each in series))
+    refuse_too_many(panels)
+    refuse_too_many(names)
+    filled = [each.values for _, series in panels for each in series if len(each.values)]
+    end = max((float(np.max(values)) for values in filled), default=1.0)
+    height = panels_height(len(panels)) + legend_height(names)
+    with styled_figure(len(panels), 1, height_in=height, sharex=True) as (figure, axes):
+        for each, (head, series) in zip(axes, panels, strict=True):
+            for observed in series:
+                x, y = _steps(observed, end)
+                number = names.index(observed.name)
+                look = {"color": colour(number), "linestyle": dash(number)}
+                each.step(x, 100 * y, where="post", label=observed.name, **look)
+            each.set_title(head)
+            each.set_ylim(0, 102)
+            percent_axis(each.yaxis)
+            each.set_ylabel("share of all queries")
+        if logarithmic and end > 0:
+            least = min(float(np.min(values)) for values in filled)
+            if least > 0:
+                axes[0].set_xscale("log")
+            else:  # 0 needs a place on the axis, too
+                every = np.concatenate([floats(values) for values in filled])
+                above = float(every[every > 0].min())
+                axes[0].set_xscale("symlog", linthresh=above, linscale=ZERO_DISTANCE)
+                axes[0].set_xlim(left=0)
+            logarithmic_axis(axes[0].xaxis)
+        else:
+            axes[0].set_xlim(left=0)
+        axes[-1].set_xlabel(label)
+        legend_below(figure, max(axes, key=lambda each: len(each.get_legend_handles_labels()[1])))
+    description = " ".join(
+        (f"{head}. " if head else "") + " ".join(map(_words, series)) for head, series in panels
+    )
+    return Plot(name, title, f"{label}. {description}", figure)
+
+
+ZERO_DISTANCE = 0.3
+"""Distance from 0 to the smallest other value on a logarithmic axis that begins at 0, in powers of
+ten."""
+
+
+def lorenz_plot(
+    name: str,
+    title: str,
+    panels: Sequence[tuple[str, Sequence[tuple[str, Numbers]]]],
+    label: str,
+) -> Plot:
+    """Draw Lorenz curves: which share of the whole the least loaded nodes have. Two panels in a
+    row.
+
+    Each series is a name and the load of each node.
+
+    Raises:
+        ValueError: there is nothing to draw, or too much.
+    """
+    panels = [(head, [each for each in series if len(each[1])]) for head, series in panels]
+    names = list(dict.fromkeys(each for _, series in panels for each, _ in series))
+    refuse_too_many(panels)
+    refuse_too_many(names)
+    columns = min(2, len(panels))
+    rows = -(-len(panels) // columns)
+    height = (4.6 if columns == 1 else 3.7) * rows + legend_height([EVEN, *names])
+    with styled_figure(rows, columns, height_in=height) as (figure, axes):
+        for each, (head, series) in zip(axes, panels, strict=False):
+            each.plot([0, 100], [0, 100], color=FAINT, linewidth=1, label=EVEN)
+            for series_name, shares in series:
+                number = names.index(series_name)
+                nodes, cumulative = lorenz_of(shares)
+                kept = _drawn_indexes(len(nodes))
+                look = {"color": colour(number), "linestyle": dash(number)}
+                each.plot(100 * nodes[kept], 100 * cumulative[kept], label=series_name, **look)
+            each.set_title(head)
+            each.set(xlim=(0, 100), ylim=(0, 100), aspect="equal")
+            percent_axis(each.xaxis)
+            percent_axis(each.yaxis)
+            each.set(xlabel="nodes, the least loaded first", ylabel=label)
+        for each in axes[len(panels) :]:
+            each.remove()
+        legend_below(figure, max(axes, key=lambda each: len(each.get_legend_handles_labels()[1])))
+    description = " ".join(
+        (f"{head}. " if head else "") + " ".join(_lorenz_words(*each) for each in series)
+        for head, series in panels
+    )
+    return Plot(name, title, description, figure)
+
+
+EVEN = "equal load"
+"""Label of the diagonal."""
+
+
+def _lorenz_words(name: str, shares: Numbers) -> str:
+    gini = plain(gini_of(shares), 2)
+    return f"{name}: Gini {gini}, the busiest tenth has {percent(_busiest_tenth(shares))}."
+
+
+def _busiest_tenth(shares: Numbers) -> float:
+    """Share of the whole that the busiest tenth of nodes has; at least one node."""
+    rising = np.sort(np.asarray(shares, np.float64))
+    total = float(rising.sum())
+    return float(rising[-max(1, len(rising) // 10) :].sum()) / total if total else 0.0
+
+
+def _steps(observed: Observed, end: float) -> tuple[Floats, Floats]:
+    """The points of a cumulative distribution, with a flat end up to `end`."""
+    values = np.sort(np.asarray(observed.values, np.float64))
+    if not len(values):
+        return np.zeros(1), np.zeros(1)
+    x, last = np.unique(values, return_index=True)
+    y = np.append(last[1:], len(values)) / observed.tries
+    kept = _drawn_indexes(len(x))
+    return (
+        np.concatenate((x[:1], x[kept], [end])),
+        np.concatenate(([0.0], y[kept], y[-1:])),
+    )
+
+
+def _drawn_indexes(count: int) -> "np.typing.NDArray[np.int64]":
+    """Indexes of the points to draw, with the first and the last."""
+    if count <= STEPS:
+        return np.arange(count, dtype=np.int64)
+    return np.arange(STEPS, dtype=np.int64) * (count - 1) // (STEPS - 1)
+
+
+def _words(observed: Observed) -> str:
+    values = np.sort(np.asarray(observed.values, np.float64))
+    if not len(values):
+        return f"{observed.name}: none."
+    half, most = plain(values[(len(values) - 1) // 2]), plain(values[-1])
+    share = percent(len(values) / observed.tries)
+    return f"{observed.name}: {share} of all; half of these by {half}, the last at {most}."

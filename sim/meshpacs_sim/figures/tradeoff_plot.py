@@ -1,0 +1,335 @@
+"""Plots success against messages per query, with a name beside each strategy's mark."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import inf, log10
+from typing import TYPE_CHECKING, Any
+
+from meshpacs_sim.figures.figure import (
+    FAINT,
+    Plot,
+    colour,
+    logarithmic_axis,
+    marker,
+    percent,
+    percent_axis,
+    refuse_too_many,
+    styled_figure,
+    with_interval,
+)
+from meshpacs_sim.statistics.intervals import CONFIDENCE, Estimate
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+
+TITLE = "Success and cost"
+
+LOWEST_MESSAGES = 0.1
+"""A logarithmic axis has no 0. Strategies with fewer messages per query, which have an index of
+everything, are drawn here."""
+
+
+@dataclass(frozen=True, slots=True)
+class StrategyPoint:
+    """Success and cost of one strategy."""
+
+    name: str
+    messages: Estimate
+    """Per query."""
+    retrievable: Estimate
+    """Share of queries that found a copy online."""
+    discovered: Estimate
+    """Share of queries that discovered a holder, online or not."""
+
+
+@dataclass(frozen=True, slots=True)
+class TradeoffPanel:
+    """All strategies under the same conditions."""
+
+    title: str
+    strategies: Sequence[StrategyPoint]
+
+
+def tradeoff(
+    panels: Sequence[TradeoffPanel],
+    name: str = "tradeoff",
+    title: str = TITLE,
+    confidence: float = CONFIDENCE,
+) -> Plot:
+    """Plot the share of successful queries against messages per query, on a logarithmic axis.
+
+    A strategy has the same colour and marker in every panel. If it discovered more holders than
+    were online, a hollow marker above shows them.
+
+    Raises:
+        ValueError: there is nothing to draw, or too much.
+    """
+    refuse_too_many(panels)
+    names = list(dict.fromkeys(strategy.name for panel in panels for strategy in panel.strategies))
+    refuse_too_many(names)
+    offline = any(_only_offline(strategy) for panel in panels for strategy in panel.strategies)
+    with styled_figure(len(panels), 1, height_in=0.6 + 3.6 * len(panels), sharex=True) as (
+        figure,
+        axes,
+    ):
+        for each in axes:
+            each.set_xscale("log")
+        axes[0].set_xlim(*_range(panels))
+        logarithmic_axis(axes[0].xaxis)
+        for each, panel in zip(axes, panels, strict=True):
+            _points(each, panel, names)
+        axes[-1].set_xlabel("messages per query, sent by all nodes together (logarithmic)")
+        figure.suptitle(_legend(offline, confidence), x=0.01, ha="left", fontsize=8.5, color=FAINT)
+        # Labels come last, because titles and axes change the position of the panels.
+        for each, panel in zip(axes, panels, strict=True):
+            _add_labels(each, panel, names)
+    description = " ".join(_words(panel, len(panels) > 1) for panel in panels)
+    return Plot(name, title, description, figure)
+
+
+def _legend(offline: bool, confidence: float) -> str:
+    text = f"Higher: more is found. Left: less traffic. Bars: {100 * confidence:g} % confidence."
+    if offline:
+        text += "\nHollow: a holder was found, but none that was online."
+    return text
+
+
+def _only_offline(strategy: StrategyPoint) -> bool:
+    return strategy.discovered.value > strategy.retrievable.value
+
+
+def _points(axes: "Axes", panel: TradeoffPanel, names: Sequence[str]) -> None:
+    if len(panel.title):
+        axes.set_title(panel.title)
+    axes.set_ylim(-4, 106)
+    percent_axis(axes.yaxis)
+    axes.set_ylabel("queries that found a copy online")
+    for strategy in panel.strategies:
+        index = names.index(strategy.name)
+        x, y = max(strategy.messages.value, LOWEST_MESSAGES), 100 * strategy.retrievable.value
+        left, low, right, high = _error_bars(strategy)
+        axes.errorbar(
+            x,
+            y,
+            xerr=[[x - left], [right - x]],
+            yerr=[[y - low], [high - y]],
+            fmt=marker(index),
+            color=colour(index),
+            elinewidth=1.2,
+            capsize=2.5,
+            zorder=3,
+        )
+        if _only_offline(strategy):
+            axes.plot(
+                [x, x],
+                [y, 100 * strategy.discovered.value],
+                color=colour(index),
+                marker=marker(index),
+                markerfacecolor="white",
+                markevery=[1],
+                linewidth=0.8,
+                linestyle=":",
+                zorder=2,
+            )
+
+
+def _range(panels: Sequence[TradeoffPanel]) -> tuple[float, float]:
+    """Limits of the axis: the outermost error bars, and space for labels."""
+    reaches = [_error_bars(strategy) for panel in panels for strategy in panel.strategies]
+    low, high = min(reach[0] for reach in reaches), max(reach[2] for reach in reaches)
+    margin = 10 ** (0.25 + 0.1 * log10(high / low))
+    return low / margin, high * margin
+
+
+def _error_bars(strategy: StrategyPoint) -> tuple[float, float, float, float]:
+    """Left, low, right and high end of the error bars; an unknown end is at the value itself."""
+    x = max(strategy.messages.value, LOWEST_MESSAGES)
+    left = (
+        min(x, max(strategy.messages.low, LOWEST_MESSAGES)) if strategy.messages.low > -inf else x
+    )
+    right = max(x, strategy.messages.high) if strategy.messages.high < inf else x
+    y = strategy.retrievable
+    low = 100 * (max(0.0, y.low) if y.low > -inf else y.value)
+    high = 100 * (min(1.0, y.high) if y.high < inf else y.value)
+    return left, low, right, high
+
+
+def _add_labels(axes: "Axes", panel: TradeoffPanel, names: Sequence[str]) -> None:
+    points, bars = [], []
+    for strategy in panel.strategies:
+        x, y = max(strategy.messages.value, LOWEST_MESSAGES), 100 * strategy.retrievable.value
+        points.append(LabelledPoint(x, y, strategy.name, colour(names.index(strategy.name))))
+        left, low, right, high = _error_bars(strategy)
+        bars += [(x * 0.98, low, x * 1.02, high), (left, y - 0.5, right, y + 0.5)]
+        if _only_offline(strategy):
+            top = 100 * strategy.discovered.value
+            bars += [(x * 0.98, y, x * 1.02, top), (x * 0.93, top - 2, x * 1.07, top + 2)]
+    label_points(axes, points, bars)
+
+
+def _words(panel: TradeoffPanel, titled: bool) -> str:
+    strategies = [
+        f"{strategy.name}: {with_interval(strategy.retrievable, share=True)} found at"
+        f" {with_interval(strategy.messages)} messages"
+        + (
+            f", a holder known in {percent(strategy.discovered.value)}"
+            if _only_offline(strategy)
+            else ""
+        )
+        for strategy in panel.strategies
+    ]
+    head = f"{panel.title}. " if titled else ""
+    return head + "; ".join(strategies) + "."
+
+
+# Labels beside points, where they cover neither a point nor another label.
+
+DIRECTIONS = ((1, 0), (-1, 0), (0, 1), (0, -1), (1, 1), (1, -1), (-1, 1), (-1, -1))
+"""From a point to its label, the best first."""
+
+DISTANCES_PT = (8.0, 14.0, 22.0, 34.0, 48.0)
+"""From the middle of a point to its label, in typographic points."""
+
+MARKER_RADIUS_PT = 4.5
+
+FONT_PT = 8.5
+
+CROSSING_COST = 20.0
+"""Cost of a line that crosses something, at each of its `STEPS` places, in square points covered.
+Nobody has measured better values."""
+
+STEPS = 12
+
+
+@dataclass(frozen=True, slots=True)
+class LabelledPoint:
+    """A point in the units of the axes, with its label."""
+
+    x: float
+    y: float
+    name: str
+    colour: str
+
+
+@dataclass(frozen=True, slots=True)
+class Box:
+    """A rectangle in the figure, in pixels."""
+
+    left: float
+    low: float
+    right: float
+    high: float
+
+    def common(self, other: "Box") -> float:
+        """Area of the intersection with another box."""
+        wide = min(self.right, other.right) - max(self.left, other.left)
+        tall = min(self.high, other.high) - max(self.low, other.low)
+        return max(0.0, wide) * max(0.0, tall)
+
+    def holds(self, x: float, y: float) -> bool:
+        """Whether a point lies inside."""
+        return self.left < x < self.right and self.low < y < self.high
+
+    @property
+    def area(self) -> float:
+        return (self.right - self.left) * (self.high - self.low)
+
+
+def label_points(
+    axes: "Axes",
+    points: Sequence[LabelledPoint],
+    bars: Sequence[tuple[float, float, float, float]] = (),
+) -> None:
+    """Write each point's name beside it.
+
+    Labels are placed in turn, each where it covers least: points, other labels, `bars` (left, low,
+    right, high in the units of the axes), and the outside of the panel. A thin line connects a
+    distant label with its point. The result does not depend on chance.
+    """
+    from matplotlib.backends.backend_agg import FigureCanvasAgg
+
+    figure = axes.get_figure(root=True)
+    assert figure is not None
+    canvas: Any = FigureCanvasAgg(figure)
+    canvas.draw()  # computes the position of the panel
+    renderer = canvas.get_renderer()
+    pixels_per_point = figure.dpi / 72
+    panel = axes.get_window_extent(renderer)
+    frame = Box(panel.x0, panel.y0, panel.x1, panel.y1)
+
+    def to_pixels(x: float, y: float) -> tuple[float, float]:
+        across, up = axes.transData.transform((x, y))
+        return float(across), float(up)
+
+    occupied = [
+        Box(*to_pixels(left, low), *to_pixels(right, high)) for left, low, right, high in bars
+    ]
+    marks = [to_pixels(point.x, point.y) for point in points]
+    mark = MARKER_RADIUS_PT * pixels_per_point
+    occupied += [Box(x - mark, y - mark, x + mark, y + mark) for x, y in marks]
+    for point, middle in zip(points, marks, strict=True):
+        note = axes.text(point.x, point.y, point.name, fontsize=FONT_PT)
+        size = note.get_window_extent(renderer)
+        note.remove()
+        right, up, distance, box = _best_place(
+            middle, (size.width, size.height), occupied, frame, pixels_per_point
+        )
+        occupied.append(box)
+        line = {
+            "arrowstyle": "-",
+            "color": point.colour,
+            "linewidth": 0.7,
+            "shrinkB": MARKER_RADIUS_PT,
+        }
+        written = axes.annotate(
+            point.name,
+            (point.x, point.y),
+            (right * distance, up * distance),
+            textcoords="offset points",
+            ha=("right", "center", "left")[right + 1],
+            va=("top", "center", "bottom")[up + 1],
+            fontsize=FONT_PT,
+            arrowprops=line if distance > DISTANCES_PT[1] else None,
+        )
+        written.set_in_layout(False)  # keeps the panel at its position
+
+
+def _best_place(
+    middle: tuple[float, float],
+    size: tuple[float, float],
+    occupied: Sequence[Box],
+    frame: Box,
+    pixels_per_point: float,
+) -> tuple[int, int, float, Box]:
+    """Direction, distance and box of the place with the lowest cost; the first of equal ones."""
+    places = []
+    for distance in DISTANCES_PT:
+        for right, up in DIRECTIONS:
+            left = middle[0] + right * distance * pixels_per_point - size[0] * (1 - right) / 2
+            low = middle[1] + up * distance * pixels_per_point - size[1] * (1 - up) / 2
+            box = Box(left, low, left + size[0], low + size[1])
+            covered = sum(box.common(other) for other in occupied)
+            outside = box.area - box.common(frame)
+            cost = (
+                covered
+                + 4 * outside
+                + pixels_per_point * pixels_per_point * _crossing_cost(middle, box, occupied)
+            )
+            places.append((cost, right, up, distance, box))
+    return min(places, key=lambda place: place[0])[1:]
+
+
+def _crossing_cost(middle: tuple[float, float], box: Box, occupied: Sequence[Box]) -> float:
+    """The cost of a line from a point to its label for everything that it crosses."""
+    end = ((box.left + box.right) / 2, (box.low + box.high) / 2)
+    cost = 0.0
+    for step in range(1, STEPS):
+        x, y = (
+            start + (stop - start) * step / STEPS for start, stop in zip(middle, end, strict=True)
+        )
+        if not box.holds(x, y):
+            cost += CROSSING_COST * any(
+                other.holds(x, y) and not other.holds(*middle) for other in occupied
+            )
+    return cost

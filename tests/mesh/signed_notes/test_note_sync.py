@@ -1,0 +1,179 @@
+"""Notes about studies are stored, limited, and made equal at all members."""
+
+import sqlite3
+from contextlib import suppress
+
+import pytest
+
+from meshpacs.common import limits
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import NodeId
+from meshpacs.mesh.protocol.codec import decode, encode
+from meshpacs.mesh.protocol.messages import (
+    CompareNotes,
+    ExchangeNotes,
+    MissingNotes,
+    Noted,
+    NoteNames,
+    Unsupported,
+)
+from meshpacs.mesh.signed_notes import note_sync as note_book
+from meshpacs.mesh.signed_notes.note_sync import NoteTable, answer, compare_notes
+from meshpacs.mesh.signed_notes.study_notes import ERASURES_AN_HOUR, HOUR_S, Act, ErasureState
+from tests.mesh.signed_notes.test_study_notes import (
+    ERASE,
+    KEY,
+    NORTH,
+    NOW,
+    SOUTH,
+    founder_note,
+    note,
+    read,
+    study_digest,
+)
+
+
+def new_book() -> NoteTable:
+    return NoteTable(sqlite3.connect(":memory:"))
+
+
+def notes_about(count: int, by: NodeId = NORTH, act: str = Act.HOLD, at_s: int = NOW):
+    return [note(by, act, study_digest(KEY, f"1.2.{each}"), at_s) for each in range(count)]
+
+
+def compare(one: NoteTable, other: NoteTable) -> tuple[int, int]:
+    """Let one node ask the other; return the new notes here, and the requests."""
+    conversation = compare_notes(one, read, NOW)
+    request, requests = next(conversation), 1
+    while True:
+        reply, _ = answer(other, read, decode(encode(request)), NOW)
+        try:
+            request = conversation.send(decode(encode(reply)))
+        except StopIteration as end:
+            return len(end.value), requests
+        requests += 1
+
+
+def test_notes_survive_a_restart():
+    con = sqlite3.connect(":memory:")
+    table = NoteTable(con)
+    stop = founder_note(Act.END, ERASE.digest)
+    assert table.add([ERASE, stop], NOW) == (ERASE, stop)
+    assert table.add([ERASE], NOW + 1) == ()
+    table.set_compared(SOUTH, NOW)
+    table.name_study(ERASE.note.about, "1.2.3")
+    again = NoteTable(con)
+    assert again.notes.state(ERASE) is ErasureState.STOPPED
+    assert again.learnt_s(ERASE) == NOW
+    assert (again.compared_s(SOUTH), again.compared_s(NORTH)) == (NOW, 0)
+    assert again.study_uids() == {ERASE.note.about: "1.2.3"}
+
+
+@pytest.mark.parametrize("count", [0, 1, 500])
+def test_two_members_have_the_same_notes_after_a_comparison(count, monkeypatch):
+    monkeypatch.setattr(note_book, "MAX_NOTES_PER_MESSAGE", 200)
+    one, other = new_book(), new_book()
+    common = notes_about(50, SOUTH)
+    one.add(common + notes_about(count), NOW)
+    other.add([*common, ERASE], NOW)
+    assert compare(one, other)[0] == 1
+    assert len(one.notes) == len(other.notes) == 51 + count
+    assert one.digests() == other.digests()
+    assert compare(one, other) == (0, 1)
+
+
+def test_more_than_twenty_erasures_an_hour_wait_for_a_founder():
+    table = new_book()
+    erasures = notes_about(ERASURES_AN_HOUR + 1, act=Act.ERASE)
+    table.add(erasures, NOW)
+    states = [table.notes.state(each) for each in erasures]
+    assert states.count(ErasureState.WAITING) == 1
+    table.add([founder_note(Act.APPROVE, erasures[-1].digest)], NOW)
+    assert table.notes.state(erasures[-1]) is ErasureState.APPLIES
+
+
+def test_erasures_of_several_hours_apply_also_if_they_are_heard_late():
+    table = new_book()
+    for hour in range(3):
+        table.add(notes_about(ERASURES_AN_HOUR, act=Act.ERASE, at_s=NOW - hour * HOUR_S), NOW)
+    states = {table.notes.state(each) for each in table.notes.all(Act.ERASE)}
+    assert states == {ErasureState.APPLIES}
+
+
+def test_a_thief_cannot_date_erasures_back():
+    table = new_book()
+    table.set_compared(NORTH, NOW - 60)
+    old = notes_about(ERASURES_AN_HOUR, act=Act.ERASE, at_s=NOW - 5 * HOUR_S)
+    older = notes_about(ERASURES_AN_HOUR, act=Act.ERASE, at_s=NOW - 9 * HOUR_S)
+    table.add(old, NOW)
+    table.add(older, NOW)
+    assert {table.notes.state(each) for each in older} == {ErasureState.WAITING}
+
+
+def test_no_member_can_fill_the_disk(monkeypatch):
+    monkeypatch.setattr(note_book, "MAX_NOTES_PER_MEMBER", 3)
+    table = new_book()
+    assert len(table.add(notes_about(5), NOW)) == 3
+    assert len(table.add(notes_about(2, SOUTH), NOW)) == 2
+
+
+def test_notes_beyond_the_limit_are_not_sent_again_and_again(monkeypatch):
+    monkeypatch.setattr(note_book, "MAX_NOTES_PER_MEMBER", 3)
+    one, other = new_book(), new_book()
+    notes = notes_about(5)
+    one.add(notes[:3], NOW)
+    other.add(notes[2:], NOW)
+    assert compare(one, other)[0] == 0
+    assert compare(one, other) == compare(other, one) == (0, 1)
+    assert len(one.notes) == len(other.notes) == 3
+    third = new_book()
+    assert compare(third, one) == (3, 5)
+    assert compare(third, one) == (0, 3)  # names of notes that nobody has any more cost little
+
+
+def test_who_sends_an_erasure_gets_its_receipt_in_the_same_conversation():
+    one, other = new_book(), new_book()
+    one.add([ERASE], NOW)
+    conversation = compare_notes(one, read, NOW)
+    request = next(conversation)
+    receipt = note(SOUTH, Act.HIDDEN, ERASE.digest)
+    with suppress(StopIteration):
+        while True:
+            reply, added = answer(other, read, request, NOW)
+            other.add([receipt] if added else [], NOW)
+            request = conversation.send(reply)
+    assert one.notes.receipt(ERASE, SOUTH) == receipt
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        CompareNotes(()),
+        CompareNotes((b"", b"", b"")),
+        ExchangeNotes((), (bytes(16),) * (limits.MAX_NOTES_PER_MESSAGE + 1)),
+        Noted(),
+    ],
+)
+def test_an_invalid_request_is_a_fault_of_the_peer(request_):
+    with pytest.raises(PeerFault):
+        answer(new_book(), read, request_, NOW)
+
+
+@pytest.mark.parametrize(
+    "replies",
+    [
+        [Unsupported(27)],
+        [NoteNames(((1, bytes(16)),))],
+        [NoteNames(((0, bytes(15)),))],
+        [NoteNames(((0, bytes(16)),)), Noted()],
+        [NoteNames(((0, bytes(16)),)), MissingNotes((b"",))],
+    ],
+)
+def test_an_invalid_answer_is_a_fault_of_the_peer(replies):
+    conversation = compare_notes(new_book(), read, NOW)
+    next(conversation)
+    *first, last = replies
+    for reply in first:
+        conversation.send(reply)
+    with pytest.raises(PeerFault):
+        conversation.send(last)

@@ -1,0 +1,63 @@
+"""A hidden copy of a restricted study stays until its owner has the study, and gets it back."""
+
+from meshpacs.mesh.protocol.messages import ConfirmHeld, ReadHidden
+from tests.mesh.fetching.fetch_nodes import STUDY
+from tests.node.erasure.test_erasure_plan import hidden
+from tests.node.erasure.test_mesh_erasure import FILES, held, pass_a_week, until
+from tests.node.whole_nodes import local_mesh
+
+
+async def restricted_at_two(mesh, folder):
+    nord = await mesh.founder()
+    sued = await mesh.member("Sued", nord)
+    await nord.take_in(folder / "in", FILES)
+    await sued.fetch(STUDY)
+    (row,) = (await nord.find()).matches
+    await nord.service.restrictions.restrict(row.record[0x0010_0020][0])
+    await until(lambda: hidden(sued) == 3)
+    return nord, sued
+
+
+def copies_of(node):
+    return node.service.erasures.erased_copies._hidden_copies
+
+
+async def test_the_last_copy_is_kept_until_the_owner_has_got_it_back(tmp_path, monkeypatch):
+    async with local_mesh(tmp_path) as mesh:
+        nord, sued = await restricted_at_two(mesh, tmp_path)
+        await nord.stop()
+        for file in nord.home.archive.glob("blobs/*/*.dcm"):
+            file.unlink()
+        await pass_a_week(sued, monkeypatch)
+        assert hidden(sued) == 3
+        await nord.start()
+        await until(lambda: held(nord) == 3 and any(nord.home.archive.glob("blobs/*/*.dcm")))
+        assert not held(sued)
+        assert not (await sued.find()).matches
+        await pass_a_week(sued, monkeypatch)
+        assert not hidden(sued)
+
+
+async def test_other_members_get_no_hidden_copy_and_no_confirmation(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord, sued = await restricted_at_two(mesh, tmp_path)
+        west = (await mesh.member("West", nord)).context.node
+        study = nord.service.erasures._store.digest(STUDY)
+        root = nord.context.archive.study_entries(STUDY)[0].root
+        for message in (ReadHidden(study), ReadHidden(study, root)):
+            assert (await copies_of(sued)._read(nord.context.node, message)).data
+            answer = await copies_of(sued)._read(west, message)
+            assert (answer.study_uid, answer.data) == ("", b"")
+        assert not (await copies_of(nord)._confirm(west, ConfirmHeld(STUDY, (root,)))).roots
+
+
+async def test_a_whole_study_is_not_read_again_at_every_look(tmp_path, monkeypatch):
+    async with local_mesh(tmp_path) as mesh:
+        nord, _ = await restricted_at_two(mesh, tmp_path)
+        copies, read = copies_of(nord), []
+        await until(copies._hidden_elsewhere)
+        monkeypatch.setattr(copies._store.table, "compared_s", lambda _: 0)
+        await copies.get_back()
+        monkeypatch.setattr(copies, "_is_whole", lambda *study: read.append(study))
+        await copies.get_back()
+        assert not read

@@ -1,0 +1,49 @@
+"""A node signs notes about studies, and knows whose notes count."""
+
+import pytest
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.mesh.engine_driver import wall_us
+from meshpacs.mesh.membership.founder_chains import Founder, Remove
+from meshpacs.mesh.signed_notes import note_sync as note_book
+from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.node.core.init_join import StoredIdentity
+from meshpacs.node.signed_notes.store import NoteStore
+from tests.mesh.membership.sample_mesh import founder, mesh_of
+
+
+@pytest.fixture
+async def anna(tmp_path):
+    """A mesh with a second founder, and the notes of its first member, who has that key."""
+    mesh, second = mesh_of(), founder("second")
+    mesh.decide(Founder(second.public))
+    identity = StoredIdentity(mesh.anna, second, b"secret", mesh.mesh, mesh.roster, "")
+    store = await NoteStore.open(tmp_path / "notes.sqlite", identity, wall_us)
+    yield mesh, store
+    await store.close()
+
+
+async def test_notes_of_a_founder_count_also_after_its_removal(anna):
+    mesh, store = anna
+    erasure = await store.write(Act.ERASE, store.digest("1.2.3"), number=3)
+    stop = await store.write(Act.END, erasure.digest, as_founder=True)
+    mesh.decide(Remove(founder("second").public, 0))
+    assert founder("second").public not in mesh.roster.state.founders
+    assert store.reader()(stop.packed) == stop
+
+
+async def test_who_has_signed_too_many_notes_is_told_and_receipts_leave_room_for_holds(
+    anna, monkeypatch
+):
+    _, store = anna
+    monkeypatch.setattr(note_book, "MAX_NOTES_PER_MEMBER", 10)
+    study = store.digest("1.2.3")
+    for _ in range(9):
+        last = await store.write(Act.HIDDEN, study)
+    with pytest.raises(LocalFault, match="maximum number"):
+        await store.write(Act.HIDDEN, study)
+    hold = await store.write(Act.HOLD, study, after_s=last.note.at_s + 60)
+    assert hold.note.at_s == last.note.at_s + 61
+    with pytest.raises(LocalFault, match="maximum number"):
+        await store.write(Act.END, hold.digest)
+    assert len(store.table.notes) == 10
