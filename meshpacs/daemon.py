@@ -80,7 +80,7 @@ STOP_S = 5.0
 """Seconds that a clean stop may take. Then the process ends at once, which the archive survives."""
 
 RESTART_STOP_S = 60.0
-"""The same before a restart, where a process that ends may not be started again."""
+"""Like `STOP_S`, before a restart: a process that ends may not be started again."""
 
 OPEN_FILES = 4096
 """Files that the process may open: about 1,750 sockets (`limits.py`), and those of the archive."""
@@ -306,7 +306,7 @@ async def _serve_web(
         callers=web_connection_limiter(),
         tls=tls,
         send_s=SEND_S,
-        else_any_port=address == WEB_LISTEN,  # of several nodes on one host, one has the port
+        else_any_port=address == WEB_LISTEN,  # only one of a host's nodes can have it
         task_status=task_status,
     )
 
@@ -474,19 +474,19 @@ M_ARENA_MAX = -8
 """Option of mallopt(3)."""
 
 RETURN_MEMORY_S = 60.0
-"""Seconds between two times. Returning free memory takes a thread a few milliseconds."""
+"""Seconds between two returns of free memory, which take a thread a few milliseconds."""
 
 
 NEW_OBJECTS = 20_000
-"""New containers after which Python looks for garbage in cycles; its default is 700."""
+"""New containers after which Python collects cyclic garbage; its default is 700."""
 
 
 def collect_seldom() -> None:
-    """Let Python look for garbage less often, and no more in what the start has created.
+    """Collect garbage less often, and exclude the objects that the start has created.
 
-    Otherwise a list of 10,000 studies makes it look through all modules again and again.
+    Otherwise a list of 10,000 studies makes the collector scan all modules again and again.
     """
-    gc.unfreeze()  # the node before a restart
+    gc.unfreeze()  # frees the node from before a restart
     gc.collect()
     gc.freeze()
     gc.set_threshold(NEW_OBJECTS, 10, 10)
@@ -515,5 +515,5 @@ def trim() -> bool:
 
 
 def _glibc_function(name: str) -> "ctypes._NamedFuncPointer | None":
-    """None on systems other than Linux, and with musl, which has neither function."""
+    """A function of glibc's allocator; None outside Linux, and with musl, which lacks them."""
     return getattr(ctypes.CDLL(None), name, None) if sys.platform.startswith("linux") else None

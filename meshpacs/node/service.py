@@ -155,7 +155,7 @@ class NodeService:
 
     @property
     def renderable(self) -> frozenset[str]:
-        """Transfer syntaxes of images that this node can render: none without that extra."""
+        """Transfer syntaxes that this node can render: none without the extra `pixel`."""
         return self.transcoder.renderable
 
     def failed_to_decode(self, entry: InstanceEntry) -> bool:
@@ -169,7 +169,7 @@ class NodeService:
         return await context.executor.read(work)
 
     async def date_of_newest(self, count: int) -> str:
-        """The date (DA) since which this archive has so many studies; empty if it has fewer."""
+        """The date (DA) since which this archive has `count` studies; empty if it has fewer."""
         archive = self.context.archive
         return await self.context.executor.read(lambda: archive.date_of_newest(count))
 

@@ -142,7 +142,7 @@ class ExportBody(Body):
 Endpoint = Callable[[Request], Awaitable[ASGIApp]]
 
 ROUTES = Routes[NodeService]()
-"""Those that belong to no feature."""
+"""The routes that belong to no feature."""
 
 FEATURES: tuple[Routes[NodeService], ...] = (
     ROUTES,

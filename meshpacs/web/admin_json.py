@@ -109,7 +109,7 @@ class EventStream:
         self._work = work
         self._started = False
         self.translate: Callable[[str], str] = str
-        """Gives the sentences of an error in the client's language."""
+        """Translates the sentences of an error into the client's language."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Do the work. An error is the response's status, or after the first event its last one."""

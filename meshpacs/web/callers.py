@@ -34,7 +34,7 @@ class Caller:
     name: str
     role: UserRole
     session: Session | None = None
-    """None for an API client."""
+    """The user's session; None for an API client."""
 
 
 class Callers:
@@ -54,7 +54,7 @@ class Callers:
         something.
         """
         headers = Headers(scope=scope)
-        # Without a known token it may be a person: some proxies pass on a password of their own.
+        # Without a known token it may be a user: some proxies pass on a password of their own.
         token = self._tokens.find(_token_text(headers.get("authorization", "")))
         caller = None
         if token is not None:

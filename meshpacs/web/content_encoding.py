@@ -23,7 +23,7 @@ else:
     from backports import zstd
 
 SAMPLE_BYTES = 16 * 1024
-"""So much of the middle of the first piece shows whether the data is compressed already."""
+"""The sample from the middle of the first piece that shows whether the data is compressible."""
 
 WORTH_SHARE = 0.9
 
@@ -44,7 +44,7 @@ def _gzip() -> Encoder:
 
 
 ENCODERS = {"zstd": _zstd, "gzip": _gzip}
-"""The better one first."""
+"""The encoders by content coding, the better one first."""
 
 
 def compressed_on_request(response: ASGIApp) -> ASGIApp:
@@ -70,7 +70,7 @@ async def _respond(response: ASGIApp, scope: Scope, receive: Receive, send: Send
             del headers["Content-Length"], headers["Accept-Ranges"]
         if encode is not None:
             message = {**message, "body": await trio.to_thread.run_sync(encode, body, is_last)}
-        if start is not None:  # only now, as the browser measures bandwidth from the headers on
+        if start is not None:  # not earlier: browsers measure bandwidth from the headers on
             await send(start)
             start = None
         await send(message)

@@ -30,7 +30,7 @@ class Session:
 
     user: str
     password: str
-    """The digest with which the session began. If the user's is another one, the session ends."""
+    """The password's digest at sign-in. The session ends when the user's digest changes."""
     used_s: float
     _kept: OrderedDict[str, object] = field(default_factory=OrderedDict)
 
@@ -57,7 +57,7 @@ class Sessions:
         """`clock` returns seconds."""
         self._clock = clock
         self._sessions: OrderedDict[bytes, Session] = OrderedDict()
-        """By the digest of their secret, the ones that are idle for longest first."""
+        """The sessions by the digest of their secret, the least recently used first."""
 
     def begin(self, user: str, password: str) -> str:
         """Begin a session and return its secret for the browser's cookie."""
@@ -78,7 +78,6 @@ class Sessions:
         return session
 
     def end(self, secret: str) -> None:
-        """End a session."""
         self._sessions.pop(_digest(secret), None)
 
     def _end_idle(self) -> None:

@@ -125,7 +125,7 @@ class ViewerFiles:
     """The viewer's files, for a running node."""
 
     def __init__(self, folder: Path) -> None:
-        """`package` reads what is there when it has changed."""
+        """`package` reads the folder again when it has changed."""
         self._folder = folder
         self._stamp: tuple[int, int] | None = None
         self._package: ViewerPackage | None = None

@@ -28,7 +28,7 @@ class WatchedFile(Generic[Item]):
         """All items by key."""
         try:
             stat = self.file.stat()
-            # The time of the last `chmod`, too: a secret file that others can read is refused.
+            # Includes the time of the last `chmod`: a secret file that others can read is refused.
             stamp = (stat.st_mtime_ns, stat.st_ctime_ns, stat.st_size, stat.st_ino)
         except OSError:
             stamp = None

@@ -22,19 +22,19 @@ from meshpacs.transcoding.transfer_syntax import PIXEL_DATA
 PHOTOGRAPHIC_IMAGE = "1.2.840.10008.5.1.4.1.1.77.1.4"
 
 SERIES_NUMBER = 9000
-"""It sorts attachments after the series of modalities."""
+"""Sorts attachments after the series of modalities."""
 
 PATIENT = ("PatientName", "PatientID", "PatientBirthDate", "PatientSex")
 STUDY = (
     "StudyInstanceUID", "StudyDate", "StudyTime", "StudyID", "AccessionNumber",
     "ReferringPhysicianName",
 )  # fmt: skip
-"""The attributes of these two are in every instance, if necessary without a value."""
+"""`PATIENT` and `STUDY` attributes are in every instance, if necessary without a value."""
 
 
 @dataclass(frozen=True, slots=True)
 class Attachment:
-    """What a document or photo is called, and where it belongs."""
+    """The title of a document or photo, and its place in a study."""
 
     title: str
     study: Json
@@ -43,7 +43,7 @@ class Attachment:
 
 
 def new_study(of: Json, title: str, now: datetime) -> Json:
-    """The attributes of a new study, with the patient of another one."""
+    """The attributes of a new study for the patient of the study `of`."""
     patient = {tag: of[tag] for tag in map(tag_of, (*PATIENT, "IssuerOfPatientID")) if tag in of}
     return patient | attributes(
         StudyInstanceUID=new_uid(),

@@ -24,7 +24,7 @@ log = structlog.get_logger()
 
 
 class AccessChanges:
-    """Takes over the changes of `pending_changes.py`, and knows the removed credentials."""
+    """Audits the changes of `pending_changes.py`, and knows the removed credentials."""
 
     def __init__(self, context: NodeContext, exchange: NoteExchange, audit: AuditLog) -> None:
         self._node = context.node
@@ -34,11 +34,11 @@ class AccessChanges:
         self._audit = audit
 
     async def run(self) -> None:
-        """Take over pending changes, until cancelled."""
+        """Audit pending changes, until cancelled."""
         await repeat(self._take_over, WRITE_S, "changes_not_recorded")
 
     async def _take_over(self) -> None:
-        """After a crash in between, a change is in the audit log twice."""
+        """Audit the pending changes. A crash before they are cleared logs them twice."""
         if not (self._home / FILE).exists():
             return
         changes = await trio.to_thread.run_sync(pending_changes, self._home)
@@ -65,7 +65,7 @@ class AccessChanges:
             self._exchange.contact()
 
     def is_removed(self, credential: str) -> bool:
-        """Whether this node has signed its removal. For any thread."""
+        """Whether this node has signed a credential's removal. For any thread."""
         found = self._store.table.notes.about(self._digest(credential), Act.REMOVE)
         return any(each.note.by == self._node for each in found)
 

@@ -35,7 +35,7 @@ class AuditFilter:
     """Perhaps with its issuer: 4711^^^CLINIC-NORTH."""
     study_uid: str = ""
     user: str = ""
-    """A part of the name, in any case."""
+    """A part of the user's name, ignoring case."""
     event: str = ""
     """As in `AccessView`."""
     since_us: Micros = 0
@@ -51,12 +51,12 @@ class AuditFilter:
         )
 
     def may_be_in(self, file: str) -> bool:
-        """Whether a file can have such entries: none is later than the month in its name."""
+        """Whether a file can have matching entries: none is later than the month in its name."""
         return file >= datetime.fromtimestamp(max(0, self.since_us) / 1e6, UTC).strftime("%Y-%m")
 
 
 def csv_text(rows: Iterable[Sequence[str]], delimiter: str) -> str:
-    """Write rows. A text that would not stay one in a spreadsheet gets an apostrophe before it."""
+    """Rows as CSV. Text that a spreadsheet would interpret gets a leading apostrophe."""
     text = io.StringIO()
     csv.writer(text, delimiter=delimiter, quoting=csv.QUOTE_ALL).writerows(
         map(as_text, row) for row in rows
@@ -65,7 +65,7 @@ def csv_text(rows: Iterable[Sequence[str]], delimiter: str) -> str:
 
 
 def as_text(cell: str) -> str:
-    """A cell with the apostrophes that keep it a text."""
+    """A cell with the apostrophes that keep a spreadsheet from interpreting it."""
     return "'" * bool(_NOT_TEXT.fullmatch(cell)) + _INNER_FORMULA.sub("'", cell)
 
 

@@ -32,8 +32,6 @@ Withholds = Callable[[NodeId, Collection[str], str], Awaitable[bool]]
 
 
 class AuditRequests:
-    """Sends and answers requests for audit entries."""
-
     def __init__(self, context: NodeContext, record: AuditLog, withholds: Withholds) -> None:
         self._context = context
         self._record = record

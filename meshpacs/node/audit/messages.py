@@ -26,16 +26,16 @@ class Event(Enum):
 
     OPENED = ("110103", "DICOM Instances Accessed", "R")
     SENT = ("110104", "DICOM Instances Transferred", "R")
-    """To another clinic."""
+    """Sent to another clinic."""
     PREFETCHED = ("110104", "DICOM Instances Transferred", "C")
-    """From another clinic, before any user has asked for it."""
+    """Received from another clinic before any user has asked for it."""
     EXPORTED = ("110106", "Export", "R")
     IMPORTED = ("110107", "Import", "C")
     """A user has attached a document or a photo."""
     DELETED = ("110105", "DICOM Study Deleted", "D")
     SIGNED_IN = ("110114", "User Authentication", "E")
     CHANGED = ("110113", "Security Alert", "E")
-    """Users, tokens, AEs or other settings."""
+    """Users, tokens, AEs or other settings were changed."""
     PERFORMED = ("110111", "Procedure Record", "U")
     """A modality has begun or ended a procedure step."""
     COUNTED = ("110112", "Query", "E")
@@ -54,7 +54,7 @@ class Entry:
     clinic: str
     study_uid: str
     patient: PatientId | None
-    """If the study is not in the archive any more."""
+    """Set only if the study is not in the archive any more."""
     detail: str
     failed: bool
 

@@ -35,7 +35,7 @@ class AccessState(StrEnum):
     NOT_SHARED = "not shared"
     """Its configuration does not allow it."""
     UNSUPPORTED = "unsupported"
-    """Its version cannot."""
+    """Its version does not know the request."""
     SILENT = "no answer"
 
 
@@ -67,8 +67,8 @@ class AccessCheckView:
     broken_us: tuple[Micros, ...]
     """Times of the entries before which something was removed or changed."""
     digest: str
-    """Of the last entry."""
+    """The digest of the last entry."""
     found: int
-    """Daily digests held by the members that are in the audit log."""
+    """Daily digests at the members that match the audit log."""
     lost_us: tuple[Micros, ...]
-    """Times of those that are not: the entries until then were written anew or removed."""
+    """Times of the digests that do not match: earlier entries were rewritten or removed."""

@@ -1,8 +1,8 @@
-"""`Catalog`: what a backup has of each study.
+"""`Catalog`: the images and manifests of each study in a backup.
 
 The backup's copy of the index lists the images that the archive had at the last run. A second
 database lists the *retained* ones: those that the archive had deleted, hidden or lost by then. It
-has what the index knew of them, because the images alone do not say who owns them.
+keeps their index rows, because the images alone do not say who owns them.
 """
 
 import sqlite3
@@ -40,7 +40,7 @@ Key = tuple[Digest, str]
 
 
 class ImageState(StrEnum):
-    """What had become of an image in the archive when the backup was made."""
+    """An image's state in the archive when the backup was made."""
 
     PRESENT = "present"
     MISSING = "missing"
@@ -73,7 +73,7 @@ class SavedImage:
 
 @dataclass(slots=True)
 class SavedStudy:
-    """All that a backup has of one study."""
+    """The images and manifests of one study in a backup."""
 
     uid: str
     images: dict[Key, SavedImage] = field(default_factory=dict)
@@ -125,7 +125,7 @@ class Decisions:
         return all(e.note.act == Act.RESTRICT for e in self.notes.erasures(self.digest(study_uid)))
 
     def erasure(self, study_uid: str, origin: bytes) -> Erasure:
-        """What is withdrawn of an origin's manifests."""
+        """The withdrawn part of an origin's manifests."""
         return self.notes.erased(self.digest(study_uid), NodeId(origin)) or Erasure(0, 0)
 
     def erased(self, study: SavedStudy) -> set[Key]:
@@ -164,7 +164,7 @@ class Catalog:
         self.index = index
         self.retained = retained
         self.decisions = decisions
-        """Those that the node knew when the backup was made."""
+        """The notes that the node had when the backup was made."""
         self._databases = [each for each in (index, retained) if each is not None]
 
     def study_uids(self, *, only_retained: bool = False) -> list[str]:
@@ -231,7 +231,7 @@ class Catalog:
         )
         erasure = self.decisions.erasure(uid, self.decisions.node)
         for instance in (*map(_instance, rows), *self._inactive[0].get(uid, ())):
-            # An older one is here only because the node had not hidden it yet.
+            # An instance older than the erasure is here only because it was not hidden yet.
             is_newer = instance.arrived_us >= erasure.at_s * SECOND
             yield SavedImage(instance, erasure.version if is_newer else 0)
 
@@ -260,7 +260,7 @@ def _instance(row: tuple) -> SavedInstance:  # type: ignore[type-arg]
 
 
 def as_inactive(image: SavedImage) -> SavedImage:
-    """An image that another version has replaced."""
+    """The image as an inactive version, which another version has replaced."""
     return replace(image, instance=replace(image.instance, active=False, settled=True))
 
 

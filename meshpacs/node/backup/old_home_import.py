@@ -34,7 +34,7 @@ MANIFESTS_AT_ONCE = 256
 
 
 class OldHomeImport:
-    """Decides about the files of one import that a node has stored. Close it afterwards."""
+    """Screens the files of one import that come from a node's home. Close it afterwards."""
 
     def __init__(
         self,
@@ -161,7 +161,7 @@ class OldHomeImport:
         return False
 
     def _origins(self, home: OldHome | None, uid: str) -> dict[Digest, set[NodeId]]:
-        """Take over a study's manifests. Returns by content who lists it and has not erased it."""
+        """Take over a study's manifests. Returns by content the origins that still list it."""
         manifests, store = self._services.manifest_store, self._store
         if home is not None:
             manifests.keep(uid, [home.manifests(uid)])
@@ -187,7 +187,7 @@ class OldHomeImport:
         return has_notes or saved is not None
 
     def _is_old(self, home: OldHome | None, origin: bytes) -> bool:
-        """Whether this is the old node or a predecessor; if that is unknown, any that has left."""
+        """Whether an origin is the old node or a predecessor; if unknown, whether it has left."""
         if home is not None and home.node == UNKNOWN:
             return self._store.has_left(NodeId(origin))
         return home is not None and home.node in self._store.table.notes.line_of(origin)
@@ -241,7 +241,7 @@ class OldHomeImport:
         for uid in home.study_uids() if notes.all(Act.RESTRICT) else ():
             restrictions = notes.restrictions(store.digest(uid))
             if any(self._is_old(home, each.note.by) for each in restrictions):
-                patients.update(  # such as linked IDs
+                patients.update(  # including linked Patient IDs
                     patient
                     for patient in home.patients(uid)
                     if not any(_covers(each, patient) for each in patients)

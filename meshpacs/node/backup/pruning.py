@@ -1,4 +1,4 @@
-"""Decides about the images that a backup has and the archive's index does not list.
+"""Pruning: decides how long a backup keeps the images that the archive's index does not list.
 
 | the image | stays in the backup |
 |---|---|
@@ -83,7 +83,12 @@ class MissingImage:
 
 @dataclass(slots=True)
 class Review:
-    """One run's decisions. `write` makes them; files are changed after the record is durable."""
+    """The pruning decisions of one backup run, which `write` makes.
+
+    Invariant: an image is never removed merely because the archive lacks it. `write` only collects
+    `removable` and `moves`. The caller applies them after the new record is durable, so that an
+    interrupted run leaves the previous backup whole.
+    """
 
     backup: BackupFolder
     previous: Catalog
@@ -91,7 +96,7 @@ class Review:
     """The new copy of the index."""
     decisions: Decisions
     hidden: Mapping[Key, str]
-    """Paths in the archive's folder `hidden/`."""
+    """The paths of the images in the archive's folder `hidden/`."""
     now_s: int
     """`BackupRecord.counted_s` of this run."""
     missing: list[MissingImage] = field(default_factory=list)
@@ -155,7 +160,7 @@ class Review:
                 yield uid
 
     def _review(self, uid: str, files: Mapping[Key, tuple[BlobName, Path]]) -> SavedStudy:
-        """What is retained of a study."""
+        """The retained part of a study. Its expired images are added to `removable`."""
         study = self.previous.study(uid)
         study.add_manifests(
             self.index.execute(
@@ -225,7 +230,7 @@ class Review:
         if any(notes.state(each) is ErasureState.WAITING for each in erasures):
             return False
         if any(e.note.act == Act.WITHDRAW and e.note.number > time.time() for e in erasures):
-            return False  # they are to be kept until then
+            return False  # their retention period has not ended
         receipts = [notes.receipt(each, node) for each in erasures]
         is_final = all(each is not None and each.note.act == Act.DELETED for each in receipts)
         period_s = RECOVERABLE_S if self.decisions.is_only_restricted(uid) else STOPPABLE_S

@@ -16,7 +16,7 @@ from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, Gate, Othe
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 LOOK_S = 0.2
-"""Seconds between two looks whether the notes have come."""
+"""Poll interval in seconds for the arrival of the notes."""
 
 CONTACT_S = 30.0
 """Seconds until all members are asked again."""
@@ -54,7 +54,7 @@ class RestoredHome:
         self._apply = apply
         self._current = trio.Event()
         if context.home.restored.exists():
-            gate.rules.insert(0, self._withheld)  # first, so that the others see the notes
+            gate.rules.insert(0, self._withheld)  # first, so that the other rules see the notes
         else:
             self._current.set()
 

@@ -22,7 +22,7 @@ M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 
 AT_ONCE = 32
-"""Members that are asked at the same time."""
+"""Maximum members that are asked at the same time."""
 
 
 class MemberRequests:
@@ -33,7 +33,7 @@ class MemberRequests:
         self._openers: dict[type, Callable[[Link], Awaitable[None]]] = {}
         self._opened: Counter[NodeId] = Counter()
         self.handlers: dict[type, Callable[[NodeId, Any], Awaitable[Message]]] = {}
-        """By the type of a request on a bulk link. `BulkServer` calls them."""
+        """The handlers by request type on a bulk link. `BulkServer` calls them."""
         self._servers: dict[LinkPurpose, Callable[[Link], Awaitable[None]]] = {}
 
     def serve(self, kind: type[M], handler: Callable[[NodeId, M], Awaitable[Message]]) -> None:
@@ -41,13 +41,13 @@ class MemberRequests:
         self.handlers[kind] = handler
 
     def serve_links(self, purpose: LinkPurpose, server: Callable[[Link], Awaitable[None]]) -> None:
-        """Serve whole links of this purpose. `server` raises nothing for what a member does."""
+        """Serve whole links of this purpose. `server` must not raise for a member's faults."""
         self._servers[purpose] = server
 
     def serve_opened(self, kind: type[M], server: Callable[[Link], Awaitable[None]]) -> None:
         """Serve the links for transfers that begin with this message, whatever the peer's role.
 
-        No other server sees them. `server` may raise for what a member does.
+        No other server sees them. `server` may raise for a member's faults.
         """
         self._openers[kind] = server
 
@@ -78,10 +78,10 @@ class NoAnswer(Enum):
     """Why a member has given no result."""
 
     UNSUPPORTED = "unsupported"
-    """Its version does not know the request."""
+    """The member's version does not know the request."""
     SILENT = "silent"
     FAULTY = "faulty"
-    """It has broken the protocol, and would do so again."""
+    """The member has broken the protocol, and would do so again."""
 
 
 class _Unsupported(Unavailable):

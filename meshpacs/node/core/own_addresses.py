@@ -22,7 +22,7 @@ PROBES = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
 but reveals this host's address for other networks."""
 
 ADDRESS_CHECK_S = 15.0
-"""Seconds between two looks at this host's addresses."""
+"""Poll interval in seconds for this host's addresses."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,13 +19,13 @@ FILE = "pending-changes.json"
 
 
 class PendingChange(msgspec.Struct, frozen=True):
-    """One change."""
+    """A change that is not in the audit log yet."""
 
     at_us: Micros
     user: ActingUser
     detail: str
     removed: str = ""
-    """The credential that it has removed, if any."""
+    """The credential that the change has removed, if any."""
 
 
 class _Document(msgspec.Struct, frozen=True):

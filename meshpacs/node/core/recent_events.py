@@ -24,10 +24,10 @@ SHOWN = frozenset(
 """Names of events in the log. The page has a text for each."""
 
 OF_USERS = frozenset({"fetch_done", "fetch_failed"})
-"""These are not shown for replication, which fetches all day, nor if all was here already."""
+"""Events that are not shown for replication, which fetches all day, nor if nothing was fetched."""
 
 KEPT = 200
-"""Until the history takes them."""
+"""Maximum events that wait for the history to store them."""
 
 NOT_KEPT = frozenset({"event", "level", "timestamp", "study", "mend"})
 

@@ -9,7 +9,7 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.node.core.periodic import logged
 
 LOOK_S = 1.0
-"""Seconds between two looks for changed studies."""
+"""Poll interval in seconds for changed studies."""
 
 AT_ONCE = 1000
 
@@ -20,7 +20,7 @@ class StudyChanges:
     def __init__(
         self, executor: ArchiveExecutor, apply: Callable[[set[str]], Awaitable[None]]
     ) -> None:
-        """`apply` is called at every look. After an error it gets the same studies again."""
+        """`apply` is called at every poll. After an error it gets the same studies again."""
         self._executor = executor
         self._apply = apply
         self._position = executor.archive.position_after_open(None)
@@ -31,11 +31,11 @@ class StudyChanges:
 
     @property
     def are_pending(self) -> bool:
-        """Whether the archive may have changed since the last look."""
+        """Whether the archive may have changed since the last poll."""
         return self._executor.archive.transactions[0] != self._seen
 
     async def look(self) -> None:
-        """Apply the changes since the last look."""
+        """Apply the changes since the last poll."""
         archive, studies = self._executor.archive, set[str]()
         async with self._looking:
             position, (_, ended) = self._position, archive.transactions
@@ -46,13 +46,13 @@ class StudyChanges:
             ):
                 studies.update(each.study_uid for each in changed)
                 position = changed[-1].position
-                if len(changed) < AT_ONCE:  # an import would keep this going
+                if len(changed) < AT_ONCE:  # or a running import would keep this loop going
                     break
             await self._apply(studies)
             self._position, self._seen = position, ended
 
     async def run(self, failed: str) -> None:
-        """Look until cancelled. `failed` is the log event for an error."""
+        """Poll until cancelled. `failed` is the log event for an error."""
         while True:
             looked, self._looked, self._wanted = self._looked, trio.Event(), trio.Event()
             with logged(failed):
@@ -62,6 +62,6 @@ class StudyChanges:
                 await self._wanted.wait()
 
     async def wait(self) -> None:
-        """Have `run` look now, and wait for it: a request that is cancelled must not stop it."""
+        """Make `run` poll now, and wait for it, so that a cancelled request cannot abort it."""
         self._wanted.set()
         await self._looked.wait()

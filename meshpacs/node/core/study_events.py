@@ -48,15 +48,15 @@ class StudyEvents:
     """The events of one node. Studies are named by their Study Instance UID."""
 
     used: Listeners[str] = field(default_factory=Listeners)
-    """A user here fetches or retrieves it."""
+    """A local user fetches or retrieves the study."""
     opened: Listeners[str] = field(default_factory=Listeners)
-    """It was found, and a user here gets its images or metadata."""
+    """The study was found, and a local user gets its images or metadata."""
     deleted: Listeners[RemovedStudy] = field(default_factory=Listeners)
-    """A user has deleted it from this archive."""
+    """A user has deleted the study from this archive."""
     erased: Listeners[RemovedStudy] = field(default_factory=Listeners)
-    """It is hidden here, because its owner has erased or restricted it."""
+    """The study is hidden here, because its owner has erased or restricted it."""
     restored: Listeners[str] = field(default_factory=Listeners)
-    """It is here again, because its erasure was stopped."""
+    """The study is visible again, because its erasure was stopped."""
     restricted: Listeners[list[str]] = field(default_factory=Listeners)
     """No other clinic may have these studies any more."""
     being_read: Counter[str] = field(default_factory=Counter)

@@ -20,7 +20,7 @@ class ConflictView:
     aside_bytes: int
     arrived_us: Micros
     origin: str
-    """The sender of the second, as text."""
+    """The sender of the second content, as text."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,5 +91,5 @@ class MoveView:
     images: int
     source_patient: str
     target_patient: str
-    """Both with name, birth date and Patient ID; empty if a move is undone."""
+    """Like `source_patient`: name, birth date and Patient ID; empty if a move is undone."""
     moved: bool

@@ -9,7 +9,7 @@ from meshpacs.node.signed_notes.store import NoteStore
 
 
 class InstanceErasures:
-    """Names each erasure by the digests of its notes, which the caller stores."""
+    """Identifies each erasure by the digests of its notes, which the caller stores."""
 
     def __init__(self, erasures: Erasures, store: NoteStore) -> None:
         self._erasures = erasures
@@ -32,7 +32,7 @@ class InstanceErasures:
         return frozenset(e.digest for e in found if e.digest.hex()[:ID_CHARACTERS] in view.ids)
 
     def in_force(self, digests: Collection[bytes]) -> list[bytes]:
-        """Those of these notes that nobody has stopped."""
+        """The given notes that nobody has stopped."""
         notes = self._store.table.notes
         found = ((digest, notes.get(Digest(digest))) for digest in sorted(digests))
         return [digest for digest, note in found if note is None or notes.ended_s(note) is None]

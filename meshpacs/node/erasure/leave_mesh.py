@@ -24,7 +24,7 @@ SILENT_AFTER = 3
 
 
 class CopiesRemoval:
-    """One run."""
+    """One run of the removal."""
 
     def __init__(self, context: NodeContext, ownership: Ownership, deletion: StudyDeletion) -> None:
         self._context = context
@@ -35,7 +35,7 @@ class CopiesRemoval:
     async def run(
         self, on_progress: Callable[[int, int], Awaitable[None]], *, confirmed: bool
     ) -> CopiesRemovalView:
-        """Delete what may go, if `confirmed`. `on_progress` gets the studies done, and all.
+        """Delete the removable studies if `confirmed`. `on_progress` gets done and total.
 
         Raises:
             LocalFault: this clinic is not retired, or is revoked.
@@ -77,7 +77,7 @@ class CopiesRemoval:
             )
 
     async def _remove(self, study_uid: str) -> int:
-        """Ask the owners, who mostly have all of it, and else all members. Returns the bytes."""
+        """Delete a study if its owners, or else all members, hold it. Returns its bytes."""
         context, deletion = self._context, self._deletion
         read, members = context.executor.read, context.roster.members()
         staying = [
@@ -86,7 +86,7 @@ class CopiesRemoval:
             if not members[member].retired and self._unanswered.get(member, 0) < SILENT_AFTER
         ]
         entries = await read(partial(context.archive.study_entries, study_uid))
-        # After the entries: with an instance that arrives later, the archive refuses the removal.
+        # Checked after reading the entries: the archive refuses the removal if more arrive.
         if await read(partial(self._ownership.owns, study_uid)):
             raise LocalFault("This clinic has received instances of it meanwhile.")
         owners = await read(partial(self._ownership.parts, study_uid))

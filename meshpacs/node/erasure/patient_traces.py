@@ -26,7 +26,7 @@ from meshpacs.node.worklist.mpps_store import PerformedSteps
 
 @dataclass(frozen=True, slots=True)
 class Traces:
-    """What an erasure removes beside the images."""
+    """The records beside the images that an erasure removes."""
 
     view: TracesView
     decisions: frozenset[PatientLink] = frozenset()
@@ -101,7 +101,7 @@ class PatientTraces:
         return erasure is not None and not left
 
     async def remove(self, traces: Traces) -> None:
-        """Remove what `find` has found; durable when this returns."""
+        """Remove the traces that `find` has returned, durably."""
         if traces.decisions:
             await self._patients.remove_names(traces.decisions)
         await self._performed.remove(traces.steps)

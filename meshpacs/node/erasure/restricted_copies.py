@@ -44,7 +44,7 @@ MANIFESTS_BYTES = 64 * MIB
 ANSWER_S = 60.0
 
 LOOK_S = 5.0
-"""Seconds between two looks for hidden copies that this node lacks."""
+"""Poll interval in seconds for hidden copies with instances that this node lacks."""
 
 AGAIN_S = 3600.0
 """Seconds until a holder is asked again for a study that is still not whole here."""
@@ -69,7 +69,7 @@ class RestrictedCopies:
         self._asked: dict[tuple[Digest, NodeId], tuple[float, int]] = {}
         """By study and holder: when it was asked in vain, and when notes were last compared."""
         self._whole: dict[tuple[Digest, NodeId], tuple[int, int, int]] = {}
-        """The same if the study was whole: instances here and there, and the last comparison."""
+        """By complete study and holder: instance counts here and there, and the last comparison."""
         context.requests.serve(ConfirmHeld, self._confirm)
         context.requests.serve(ReadHidden, self._read)
         context.events.used.add(self._get_from_owners)
@@ -79,7 +79,7 @@ class RestrictedCopies:
     async def held_by(
         self, member: NodeId, study_uid: str, roots: Collection[Digest]
     ) -> set[Digest] | None:
-        """Those of these contents that a member has verified now; None if its version cannot."""
+        """The given contents that a member has just verified; None if its version cannot."""
         held: set[Digest] = set()
         asked = sorted(roots)
 
@@ -100,7 +100,7 @@ class RestrictedCopies:
         return held
 
     async def _read(self, peer: NodeId, message: ReadHidden) -> HiddenPart:
-        """Answer only an owner of a restricted study, and only with what is its own."""
+        """Answer only an owner of a restricted study, and only with its own instances."""
         table, study, offset = self._store.table, message.study, max(0, message.offset)
         study_uid = (await self._store.do(lambda _: table.study_uids())).get(study, "")
         if not study_uid or not table.notes.restrictions(study):
@@ -151,7 +151,7 @@ class RestrictedCopies:
         return receipt.note.number if self._ownership.is_ours(restriction.note.by) else 0
 
     async def run(self) -> None:
-        """Get back what only hidden copies have, until cancelled."""
+        """Fetch back the instances that only hidden copies have, until cancelled."""
         await repeat(self.get_back, LOOK_S, "hidden_copies_not_fetched")
 
     async def get_back(self) -> None:
@@ -185,7 +185,7 @@ class RestrictedCopies:
                 del self._asked[study, holder]
 
     async def _get_from_owners(self, study_uid: str) -> None:
-        """A user wants a study: get this clinic's part from other owners that withhold it."""
+        """For a study that a user opens, fetch this clinic's part from owners that withhold it."""
         study, now_s = self._store.digest(study_uid), trio.current_time()
         owners = [
             owner

@@ -1,4 +1,4 @@
-"""Results of `delete`, `expired`, `erase` and `hold`, and the reasons for the last two."""
+"""Results of `delete`, `expired`, `erase` and `hold`, and the reasons for erasures and holds."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -27,7 +27,7 @@ class DeleteView:
     """Members that did not answer completely and may have copies."""
     names: Mapping[NodeId, str] = field(default_factory=dict)
     wanted: int = 0
-    """After the deletion, how many clinics shall hold it; 0 if another clinic sees to that."""
+    """Clinics that shall hold it after the deletion; 0 if another clinic coordinates it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,9 +45,9 @@ class ExpiredErasure:
 
     erased: tuple[str, ...]
     waiting: tuple[str, ...]
-    """They wait for a founder's approval."""
+    """Studies that wait for a founder's approval."""
     left: Mapping[str, str]
-    """Why others stay."""
+    """The reason for each study that stays."""
 
 
 class EraseReason(StrEnum):
@@ -56,7 +56,7 @@ class EraseReason(StrEnum):
     WRONG_PATIENT = "wrong-patient"
     FAULTY = "faulty"
     REQUESTED = "requested"
-    """By the patient."""
+    """The patient has requested it."""
     EXPIRED = "expired"
     """Its retention period has ended."""
     TEST = "test"
@@ -83,7 +83,7 @@ class ErasureView:
     reason: str
     at_us: Micros
     delete_us: Micros
-    """When copies are deleted that are hidden now."""
+    """When the hidden copies are deleted."""
     state: str
     """`applies`, `waiting` (for a founder), `stopped` or `held`."""
     receipts: tuple[ReceiptView, ...]
@@ -92,7 +92,7 @@ class ErasureView:
     held_by: tuple[str, ...] = ()
     """Clinics whose legal holds keep the hidden copies from being deleted."""
     kept_by: str = ""
-    """Of a restriction: the owner, whose copy it does not concern."""
+    """For a restriction: the owner, which keeps its copy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,12 +108,12 @@ class ErasedPatient:
 
 @dataclass(frozen=True, slots=True)
 class TracesView:
-    """What else names the patients of an erased study at this clinic."""
+    """Other records at this clinic that name the patients of an erased study."""
 
     decisions_removed: int = 0
     """Confirmed and rejected matches that lose the names and birth dates."""
     decisions_kept: int = 0
-    """Those that stay, as the patient has further images, or may have."""
+    """Decisions that stay, because the patient has or may have further images."""
     entries_removed: tuple[str, ...] = ()
     """Worklist entries, by their accession numbers."""
     entries_kept: tuple[str, ...] = ()
@@ -142,7 +142,7 @@ class EraseView:
     owners: tuple[str, ...] = ()
     """The clinics that own the `others`."""
     former_owners: tuple[str, ...] = ()
-    """Those of them that have left the mesh."""
+    """The `owners` that have left the mesh."""
     ids: tuple[str, ...] = ()
     """The ids of the erasure, for `stop`."""
     traces: TracesView = field(default_factory=TracesView)

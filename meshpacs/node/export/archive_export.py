@@ -111,7 +111,7 @@ class ArchiveExport:
         self._erased: dict[str, int] = {}
         """By study with an erasure: the number of instances that were erased singly."""
         self._erased_here: set[str] = set()
-        """Those of them that this clinic has erased."""
+        """The studies in `_erased` that this clinic has erased."""
         self._lost: dict[str, set[str]] = {}
         self._losses = 0
         self._inactive = Counter[str]()
@@ -183,7 +183,7 @@ class ArchiveExport:
         await self._read_losses()
 
     async def _read_losses(self) -> None:
-        """Any read can find a loss, also one of this export."""
+        """Update the archive's losses: any read can find one, even a read of this export."""
         count = (await self._read(partial(self._archive.counts, only_losses=True))).losses
         if count == self._losses:
             return
@@ -259,7 +259,7 @@ class ArchiveExport:
         missing: set[str],
         matched_patients: int,
     ) -> tuple[WrittenStudy | None, Counter[str]]:
-        """Write a study unless the folder has it; return what that has now, and the failures."""
+        """Write a study unless the folder has it; return its state there, and the failures."""
         earlier = await trio.to_thread.run_sync(folder.find, uid)
         kept = earlier[1] if earlier else None
         is_intact = earlier is not None and await trio.to_thread.run_sync(
@@ -291,7 +291,7 @@ class ArchiveExport:
         return written, failed
 
     def _check_space(self, size: int) -> None:
-        """An export must not fill a disk on which the node stores."""
+        """Refuse to fill a disk on which the node stores its own data."""
         own = {
             path.stat().st_dev for path in (self._node.context.home.folder, self._archive.folder)
         }
@@ -305,7 +305,7 @@ class ArchiveExport:
     # ------------------------------------------------------------ what is not here
 
     async def _list_absent_studies(self, folder: ArchiveFolder) -> None:
-        """Name the own studies of which nothing is here, and remove the erased ones of these.
+        """List the own studies that are not here, and remove erased ones from the folder.
 
         Keys cannot be matched against them, so only an export of all names them.
         """
@@ -317,7 +317,7 @@ class ArchiveExport:
         if not self._query.keys:
             signed = await self._read(partial(absent_studies_from, self._archive, ours))
             expected = await node.copies.studies_from(ours)  # also after the loss of a disk
-            if ours != {own}:  # of a predecessor's studies only the holders may know
+            if ours != {own}:  # a predecessor's studies may be known only to the holders
                 expected.update((await node.own_studies.lacking()).studies)
         known = sorted({*self._lost, *self._erased, *signed, *expected})
         for uid in await self._read(partial(self._archive.absent_studies, known)):
@@ -347,7 +347,7 @@ class ArchiveExport:
 
 
 def _parse(keys: Sequence[str]) -> Query:
-    for key in keys:  # as from a variable of a script that is not set
+    for key in keys:  # e.g. from an unset variable in a script
         if all(universal(value) for _, value in parse_query([key], Level.STUDY).keys):
             raise LocalFault(f"{key} matches every study.", "Give it a value, or use --all.")
     query = parse_query(keys, Level.STUDY, rules=Rules(empty_value=True))

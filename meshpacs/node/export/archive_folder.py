@@ -65,7 +65,7 @@ COLUMNS = (
     "patient_id", "issuer", "patient_name", "birth_date", "study_date", "description", "accession",
     "modalities", "study_uid", "owners", "restricted", "legal_hold",
 )  # fmt: skip
-"""Those of contents.csv that the caller gives, after `folder`, `instances` and `bytes`."""
+"""The columns of contents.csv that the caller fills, after `folder`, `instances` and `bytes`."""
 
 UNFINISHED = "This export is not finished. Repeat the command to continue it.\n"
 
@@ -90,7 +90,7 @@ Rows = Sequence[Sequence[str]]
 
 class WrittenFile(NamedTuple):
     path: str
-    """In the folder of its study."""
+    """The path within the folder of its study."""
     sop_uid: str
     size: int
     sha256: bytes
@@ -157,7 +157,7 @@ class ArchiveFolder:
 
     def _claim(self, node: bytes) -> uuid.UUID:
         """Create the tables if they are missing; returns the id of the export."""
-        self._con.execute("PRAGMA secure_delete = ON")  # of the names of erased patients
+        self._con.execute("PRAGMA secure_delete = ON")  # overwrites erased patients' names
         self._con.execute(FULL_FLUSH)
         self._con.executescript(SCHEMA)
         with self._con:
@@ -382,7 +382,7 @@ def _unpacked(packed: bytes) -> WrittenStudy:
 
 
 def _digest_on_disk(path: Path) -> bytes:
-    """Reads the disk and not the system's cache, where that can be emptied."""
+    """Hash a file from the disk, after dropping it from the page cache where possible."""
     with path.open("rb", buffering=0) as file:
         _drop_cached(file.fileno())
         digest = hashlib.file_digest(file, "sha256").digest()

@@ -98,7 +98,7 @@ class DeidentifiedMedium:
         if not text_in(document, "Rows"):
             return
         series.frames += frames_of(document)
-        # The size of the series is not known yet, so pictures become rarer as it goes on.
+        # The size of the series is not known yet, so pictures are taken at growing intervals.
         is_shown = series.instances % (series.instances // 12 + 1) == 0
         if is_shown and len(series.pictures) < MAX_EXPORT_PICTURES and self._transcoder.renderable:
             frame = spread(frames_of(document), 1)[0] + 1
@@ -111,7 +111,7 @@ class DeidentifiedMedium:
                 await add_file(new_file, series.pictures[-1], picture)
 
     def _place(self, document: Json, original_study: str) -> tuple[list[Record], ExportedSeries]:
-        """The records and the view of an instance's series, which it may begin."""
+        """The records and the view of an instance's series, which are created if it is new."""
         text = partial(text_in, document)
         uids = text("StudyInstanceUID"), text("SeriesInstanceUID")
         if not self._patient:

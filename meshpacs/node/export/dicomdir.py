@@ -21,7 +21,7 @@ RECORD_TYPES = {
     "481.4": "RT TREAT RECORD", "481.5": "RT PLAN", "481.6": "RT TREAT RECORD",
     "481.7": "RT TREAT RECORD", "481.8": "RT PLAN", "481.9": "RT TREAT RECORD",
 }  # fmt: skip
-"""By the end of a SOP Class UID, or the first number of that end. All others are images."""
+"""Record types by the suffix of a SOP Class UID, or its first number. All others are images."""
 
 _CONTENT = ("InstanceNumber", "ContentDate", "ContentTime")
 _LABEL = ("ContentLabel", "ContentDescription", "ContentCreatorName")
@@ -60,7 +60,7 @@ KEYS: dict[str, tuple[str, ...]] = {
 """The attributes of each type of record (PS3.3 F.5)."""
 
 ORDINALS = ("StudyID", "SeriesNumber", "InstanceNumber")
-"""A record needs them although an instance may lack them. It then has its position."""
+"""Keys that a record needs although an instance may lack them. Its position is used then."""
 
 LINKS_BYTES = 34
 """The three elements at the beginning of a record, by which it points to others."""
@@ -75,7 +75,7 @@ class Record:
 
     @property
     def size(self) -> int:
-        """Its bytes in the file, with all that are below it."""
+        """The record's size in the file, including the records below it."""
         return 8 + LINKS_BYTES + len(self.content) + sum(each.size for each in self.below)
 
 
@@ -109,7 +109,7 @@ def file_record(
 
 
 def write_dicomdir(patients: Sequence[Record], uid: str) -> bytes:
-    """The file. `uid` identifies the medium."""
+    """The bytes of a DICOMDIR. `uid` identifies the medium."""
 
     def head(first: int) -> bytes:
         size = sum(each.size for each in patients)

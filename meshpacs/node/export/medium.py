@@ -39,7 +39,7 @@ from meshpacs.transcoding.documents import encapsulated_document
 from meshpacs.transcoding.jobs import Rendering
 
 PICTURE_SIDE = 1600
-"""Larger images are reduced to so many pixels."""
+"""Maximum side of a picture in pixels. Larger images are reduced."""
 
 PICTURE_QUALITY = 90
 
@@ -53,7 +53,7 @@ WriteIndex = Callable[[Sequence[ExportedStudy]], str]
 
 @dataclass(frozen=True, slots=True)
 class SelectedStudy:
-    """A study that has passed the gate, and those of its instances that are exported."""
+    """A study that has passed the gate, with the instances to export."""
 
     study: OpenStudy
     entries: tuple[InstanceEntry, ...]

@@ -10,15 +10,15 @@ class ExportedSeries:
     description: str
     instances: int
     frames: int = 0
-    """Of its images."""
+    """The total frames of its images."""
     pictures: list[str] = field(default_factory=list)
     documents: list[str] = field(default_factory=list)
-    """These two are paths in the export."""
+    """`pictures` and `documents` are paths in the export."""
 
 
 @dataclass(slots=True)
 class ExportedStudy:
-    """A study, or of one with several patients the part of one."""
+    """A study, or one patient's part of a study with several patients."""
 
     study_uid: str
     patient_name: str
@@ -48,11 +48,11 @@ class OmissionKind(StrEnum):
     """Why an export of the archive lacks instances."""
 
     FAILED = "failed"
-    """They are here, and could not be written."""
+    """The instances are here, and could not be written."""
     LOST = "lost"
-    """The archive's disk has lost them."""
+    """The archive's disk has lost the instances."""
     ABSENT = "absent"
-    """This clinic owns them, and they are not in its archive."""
+    """This clinic owns the instances, and they are not in its archive."""
     ERASED = "erased"
     INACTIVE = "inactive"
     """Other versions of exported instances."""
@@ -69,7 +69,7 @@ class Omission:
     study_uid: str
     kind: OmissionKind
     instances: int
-    """0 if their number is not known."""
+    """The number of omitted instances; 0 if it is unknown."""
     reason: str
 
 
@@ -81,11 +81,11 @@ class ArchiveExportView:
     studies: int = 0
     instances: int = 0
     bytes: int = 0
-    """These three count the selected studies that are in the folder now."""
+    """`studies`, `instances` and `bytes` count the selected studies that are in the folder."""
     unchanged: int = 0
-    """Those of the studies that an earlier run has written."""
+    """Selected studies that an earlier run has written."""
     restricted: int = 0
-    """Those of them that are restricted, or migrated and not released."""
+    """Selected studies that are restricted, or migrated and not released."""
     others: int = 0
     """Matching studies here that only other clinics own."""
     parts: int = 0

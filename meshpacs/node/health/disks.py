@@ -15,7 +15,7 @@ from meshpacs.node.core.periodic import logged
 log = structlog.get_logger()
 
 LOOK_S = 2.0
-"""Seconds between two looks for a missing archive."""
+"""Poll interval in seconds for a missing archive."""
 
 
 async def databases_on_share(context: NodeContext) -> tuple[Problem, ...]:

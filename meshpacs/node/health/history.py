@@ -39,13 +39,13 @@ T = TypeVar("T")
 DAYS = 30
 
 EVENTS_PER_NAME = 20
-"""So frequent events do not displace rare ones."""
+"""Maximum events of one name, so that frequent events do not displace rare ones."""
 
 OUTAGE_MINUTES = 5
 """Missed minutes in a row from which an absence is an event."""
 
 LOOK_S, MINUTE_S, WRITE_S, STORAGE_S = 10, 60, 600, 3600
-"""Seconds between two looks at events, at members, writes without an event, and counts."""
+"""Seconds between polls of events, polls of members, writes without an event, and counts."""
 
 RATE_S = 2.0
 """The shortest time over which a transfer rate is measured."""
@@ -55,7 +55,7 @@ STOP_S = 0.3
 
 
 class _History(msgspec.Struct):
-    """Days are in the order in which they were recorded, so that a wrong clock removes few."""
+    """The history file. Days are in recording order, so that a wrong clock removes few."""
 
     members: dict[str, dict[str, DayView]] = {}
     """By day and node id."""
@@ -64,8 +64,6 @@ class _History(msgspec.Struct):
 
 
 class MeshHistory:
-    """Observes the mesh while `run` runs."""
-
     def __init__(self, context: NodeContext, status: StatusReporter, copies: CopyService) -> None:
         self._context = context
         self._status = status
@@ -130,7 +128,7 @@ class MeshHistory:
         self._rates(peers)
         online = {peer: state for peer in peers if (state := self._is_online(peer)) is not None}
         if sum(peer.expected for peer in online) > 1 and not any(online.values()):
-            online = {}  # rather this node is cut off than all others
+            online = {}  # more likely this node is cut off than all others
         day = self._history.members.setdefault(self._today().isoformat(), {})
         _forget_old(self._history.members)
         _count(day, self._context.node, "online")
@@ -144,7 +142,7 @@ class MeshHistory:
                     log.info("member_missed", peer=short(peer.node))
 
     def _is_online(self, peer: PeerView) -> bool | None:
-        """None if nothing tells: a member that is no neighbour shows itself only now and then."""
+        """Whether a member is online; None if unknown, as non-neighbours are rarely heard."""
         before_us = self._seen_us.get(peer.node, peer.last_seen_us)
         self._seen_us[peer.node] = peer.last_seen_us
         match peer.state:

@@ -13,9 +13,9 @@ class DayView:
 
     online: int = 0
     missed: int = 0
-    """It was off in its usual hours."""
+    """Minutes in which it was off during its usual hours."""
     closed: int = 0
-    """It was off as usual, or as announced."""
+    """Minutes in which it was off as usual, or as announced."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,11 +38,11 @@ class StorageView:
     studies: int
     """Studies whose coordinator is this node."""
     owed: int
-    """Those with too few copies."""
+    """Coordinated studies with too few copies."""
     bytes: int
-    """Of the whole archive."""
+    """The size of the whole archive."""
     held_bytes: int
-    """The part that is kept for other clinics."""
+    """The part of `bytes` that is kept for other clinics."""
     cache_bytes: int
     free_bytes: int
 
@@ -65,11 +65,11 @@ class HistoryView:
     days: tuple[str, ...]
     """As YYYY-MM-DD, by this host's time zone."""
     members: tuple[MemberHistoryView, ...]
-    """First this node."""
+    """All members, this node first."""
     storage: tuple[StorageView | None, ...]
-    """None for a day on which this node did not run."""
+    """One entry per day; None if this node did not run on it."""
     events: tuple[EventView, ...]
-    """The newest first."""
+    """The events, the newest first."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,8 +17,6 @@ ANSWER_S = 5.0
 
 
 class QueryPath:
-    """Asks the members, and answers them."""
-
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         context.requests.serve(AskTrace, self._answer)
@@ -63,7 +61,7 @@ class QueryPath:
 
 
 def _trace(engine: Engine, asker: NodeId, query_id: QueryId) -> Trace:
-    """Only the origin of a query learns anything about it."""
+    """A query's trace at this node, which only the query's origin may see."""
     for trail in engine.trails.all():
         if (trail.query_id, trail.origin) == (query_id, asker):
             parents = tuple(step.parent for step in trail.passes if step.parent is not None)

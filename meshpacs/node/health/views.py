@@ -66,15 +66,14 @@ class PeerView:
     messages_dropped: int
     """Messages that were not sent because the outbox was full."""
     clock_offset_us: Micros | None
-    """The member's clock minus that of this node, corrected by half a round trip; None until
-    measured."""
+    """The member's clock minus this node's, corrected by half a round trip; None until measured."""
     last_error: str
     mend: str
     """The remedy for the last error."""
     blamed: int
     """Violations of the protocol since this node started."""
     away_until_us: Micros = 0
-    """Until when it has announced that it is away; 0: it is not."""
+    """The end of the member's announced absence; 0 if there is none."""
     expected: bool = True
     """Whether it is usually online at this hour, and not away."""
     relays: tuple[str, ...] = ()
@@ -92,8 +91,7 @@ class QueryCopyView:
     children: tuple[NodeId, ...]
     """Members that it was forwarded to, in this order."""
     unreached: tuple[NodeId, ...] = ()
-    """Members that did not answer this node in time, or that these members reported as
-    unreached."""
+    """Members that did not answer in time, or that the children reported as unreached."""
     pruned: int = 0
     """Neighbours that it was not forwarded to, because they get it elsewhere."""
 
@@ -145,7 +143,7 @@ class ArchiveView:
     checked: bool = True
     """Whether all files have been compared with the index since the start."""
     text_index: TextIndexView | None = None
-    """None if it cannot be read."""
+    """The state of the text index; None if it cannot be read."""
 
 
 @dataclass(frozen=True, slots=True)

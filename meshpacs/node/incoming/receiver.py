@@ -72,11 +72,11 @@ class InstanceReceiver:
         self._filled = 0
         """Bytes in the buffer."""
         self._written = 0
-        """Those of them that are written."""
+        """Bytes of the buffer that are already written."""
         self._holds_all = announced is not None
-        """Whether the buffer has all of the data set so far. A file does not begin with it."""
+        """Whether the buffer holds the whole data set so far. False for a file: it has a header."""
         self._writer: InstanceWriter | None = None
-        """Open: neither committed nor discarded."""
+        """The open writer; None once it is committed or discarded."""
 
     async def __aenter__(self) -> Self:
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -186,7 +186,7 @@ class InstanceReceiver:
 
     def _take_buffer(self) -> memoryview:
         try:
-            # Without asking first whether there is one: another thread may take it in between.
+            # Pop without checking first: another thread may take the last buffer in between.
             return self._executor.spare_buffers.pop()
         except IndexError:
             return memoryview(bytearray(BUFFER_BYTES))
@@ -201,7 +201,7 @@ class TemporaryFile:
     """Data that waits on the archive's disk until it is closed."""
 
     def __init__(self, executor: ArchiveExecutor) -> None:
-        """Use `NodeService.temporary_file`."""
+        """Use `NodeService.temporary_file` instead."""
         self._executor = executor
         self._file: BinaryIO | None = None
         self._unwritten = bytearray()
@@ -324,7 +324,7 @@ class TemporaryArchive:
     """
 
     def __init__(self, executor: ArchiveExecutor) -> None:
-        """Use `open_temporary_archive`."""
+        """Use `open_temporary_archive` instead."""
         self._executor = executor
 
     def receive_instance(

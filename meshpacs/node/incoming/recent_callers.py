@@ -25,7 +25,7 @@ class RecentCaller:
 
 
 class RecentCallers:
-    """In memory only. The oldest are forgotten."""
+    """The recent callers, in memory only. The oldest are forgotten."""
 
     def __init__(self) -> None:
         self._callers: dict[tuple[str, str], RecentCaller] = {}
@@ -53,5 +53,5 @@ class RecentCallers:
             self._callers[title, host] = replace(caller, echo_us=time.time_ns() // 1000)
 
     def all(self) -> tuple[RecentCaller, ...]:
-        """The newest first."""
+        """All recent callers, the newest first."""
         return tuple(reversed(self._callers.values()))

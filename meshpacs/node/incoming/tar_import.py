@@ -35,10 +35,10 @@ class ZipOutput:
         return len(data)
 
     def flush(self) -> None:
-        """Nothing is kept back."""
+        """Do nothing; `ZipFile` requires this method."""
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing; `ZipFile` requires this method."""
 
     def take(self) -> bytes:
         """Return the bytes written since the last call."""

@@ -14,7 +14,7 @@ from meshpacs.node.core.context import NodeContext
 log = structlog.get_logger()
 
 WRITE_S = 600.0
-"""Seconds between two writes. After a crash the times are too early by up to so much."""
+"""Seconds between two writes, and so the maximum error of the times after a crash."""
 
 NEW_MEMBER_S = 10.0
 """Seconds after which a member is written that was heard for the first time."""

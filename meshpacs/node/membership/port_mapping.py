@@ -25,13 +25,13 @@ LEASE_S = 3600
 """The lease that is asked for. It is renewed after half of the granted one, as RFC 6886 says."""
 
 RENEW_S = 5.0, 300.0
-"""Least and most seconds between two renewals. Each restores a mapping that a router has lost."""
+"""Minimum and maximum seconds between renewals. Each restores a mapping that a router has lost."""
 
 EPOCH_S = 60.0
-"""Seconds between two questions whether a router of NAT-PMP has restarted."""
+"""Poll interval in seconds for a restart of a NAT-PMP router."""
 
 RETRY_S = 600.0
-"""Until the next attempt if the router refused or did not answer. Less after a mapping was lost."""
+"""Seconds until a retry if the router refused or was silent. Less after a mapping was lost."""
 
 NAT_PMP_PORT = 5351
 MAP_TCP, OK = 2, 0
@@ -39,7 +39,7 @@ FIRST_WAIT_S, ATTEMPTS = 0.25, 4
 """For NAT-PMP: each wait doubles. RFC 6886 says 9 attempts, which take two minutes."""
 
 UPNP_WAIT_MS = 2000
-"""For answers of routers."""
+"""Milliseconds to wait for routers to answer UPnP discovery."""
 
 REMOVE_S = 1.0
 """Seconds that a stop of the node waits for the router."""
@@ -55,7 +55,7 @@ PROVIDER_NETWORK = ipaddress.ip_network("100.64.0.0/10")
 """Addresses of routers that share the provider's public address (RFC 6598)."""
 
 ROUTES = Path("/proc/net/route")
-"""On Linux. Elsewhere the router is asked by UPnP alone."""
+"""The routing table of Linux. Elsewhere the router is asked by UPnP alone."""
 
 
 class _NoAnswer(Unavailable):
@@ -67,10 +67,10 @@ class _Mapping:
     """A port of the router that leads to this node."""
 
     address: str
-    """`host:port`, as the router says."""
+    """The public `host:port`, as the router reports it."""
     remove: Callable[[], Awaitable[object]]
     lease_s: float
-    """As the router has granted it."""
+    """The lease duration that the router has granted."""
     until_lost: Callable[[], Awaitable[None]] = trio.sleep_forever
     """Returns if the router shows that it has forgotten the mapping."""
 
@@ -82,7 +82,7 @@ class PortMapping:
         """`on_change` gets the mapped address, or "" once there is none."""
         self._on_change = on_change
         self._address = ""
-        """The last one that `on_change` got."""
+        """The address that `on_change` got last."""
         self.answer = ""
         """The router's answer, as a sentence. Empty: it was not asked."""
 
@@ -244,14 +244,14 @@ async def _ask(asking: trio.socket.SocketType, request: bytes) -> bytes:
 
 
 def _map_by_upnp(port: int) -> _Mapping:
-    """Ask in a thread."""
+    """Request the mapping by UPnP. It blocks, so call it in a thread."""
     try:
         import miniupnpc
     except ImportError as error:
         raise _NoAnswer("The router was not asked, because miniupnpc is missing.") from error
     router = miniupnpc.UPnP()
     router.discoverdelay = UPNP_WAIT_MS
-    # The library raises `Exception` with the router's words, or "Success" if there is none.
+    # The library raises `Exception` with the router's message, or "Success" if there is none.
     try:
         router.discover()
         router.selectigd()

@@ -45,18 +45,19 @@ class RelayTimes:
     """Times in seconds, which tests shorten."""
 
     start_s: float = 3.0
-    """After the start of the node, when it has links with others."""
+    """The delay after the node's start, so that it has links with others."""
     retry_s: float = 15.0
-    """Until the next attempt to find a relay, or until a changed network is noticed."""
+    """The interval between attempts to find a relay, and polls for a changed network."""
     check_s: float = 600.0
-    """Until relays try again to dial this node."""
+    """The interval at which relays try again to dial this node."""
     ping_s: float = 15.0
-    """Routers drop idle connections, and a changed address ends them. A fetch notices that after 20
-    s and then calls for 10 s, and this node must have new links by then."""
+    """The ping interval: routers drop idle connections, and a new address ends them. A fetch
+    notices after 20 s and calls for 10 s; this node needs new links by then.
+    """
     pong_s: float = 5.0
-    """A relay answers a ping at once."""
+    """The timeout for a pong, which a relay sends at once."""
     answer_s: float = 12.0
-    """A relay answers after it has tried this node's addresses."""
+    """The timeout for a relay's answer, which follows its attempts to dial this node."""
 
 
 @dataclass(eq=False, slots=True)
@@ -67,9 +68,9 @@ class _RelayLink:
     reached: str = ""
     """Where the relay can dial this node; empty: nowhere."""
     asked_s: float = 0.0
-    """When it was last asked to try, in trio's clock."""
+    """When the relay was last asked to dial this node, in trio's clock."""
     tried: tuple[str, ...] = ()
-    """The addresses in this node's record at that time."""
+    """The addresses in this node's record at `asked_s`."""
     since_s: float = math.inf
     """When the relay first answered."""
 
@@ -234,7 +235,7 @@ class RelayLinks:
         suitable.sort(
             key=lambda member: (
                 member.node not in published,
-                member.role is not Role.RELAY,  # it has no other task
+                member.role is not Role.RELAY,  # dedicated relays first
                 # A neighbour on the local network can dial this node although others cannot.
                 only_private(member.addresses),
                 not is_linked(member),

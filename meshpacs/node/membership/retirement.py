@@ -21,10 +21,10 @@ from meshpacs.node.membership.views import DepartureView
 log = structlog.get_logger()
 
 LOOK_S = 25.0
-"""Seconds in which the studies of a member are compared with those of the others."""
+"""Time limit in seconds for comparing a member's studies with those of the others."""
 
 COUNT_S = 10.0
-"""Seconds before that in which it counts its unreleased studies."""
+"""Time limit in seconds for the member to count its unreleased studies."""
 
 
 class MemberStudies(Protocol):
@@ -78,7 +78,7 @@ class Departures:
             await self._membership.decide(Retire(node))
             log.info("member_retired", peer=node.hex()[:8])
             await self._membership.audit(f"member {member.name} ({node.hex()[:8]}) retired")
-        unreleased = await self._unreleased_at(node)  # first, so that a release hides no study
+        unreleased = await self._unreleased_at(node)  # first, or a release in between is missed
         only_there: dict[str, None] = {}
         complete = False
         with trio.move_on_after(LOOK_S):

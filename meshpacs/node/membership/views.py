@@ -19,9 +19,9 @@ class ReachView:
     relays_for: tuple[str, ...] = ()
     """Names of the members that are called through this node."""
     relayed_connections: int = 0
-    """Relayed by this node now."""
+    """Connections that this node relays now."""
     relayed_bytes: int = 0
-    """Since it started."""
+    """Bytes that this node has relayed since its start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class FounderRequestView:
     """A new founder's key, which a founder has yet to accept."""
 
     request: str
-    """Text for the founder."""
+    """The text to give to a founder."""
     recovery_key: str
 
 
@@ -67,7 +67,7 @@ class AwayView:
     """An absence that this node has announced."""
 
     until_us: Micros
-    """0: this node is not away."""
+    """The end of the absence; 0 if this node is not away."""
     told: int
     """Members that were connected, and tell the others."""
 

@@ -37,7 +37,7 @@ RETURNED = dict.fromkeys(
 )
 
 LEAST_LIMIT = 10
-"""No source is expected to have a lower limit."""
+"""The lowest limit on matches that a source is expected to have."""
 
 FIRST_DAY, LAST_DAY = date(1900, 1, 1).toordinal(), date(2099, 12, 31).toordinal()
 
@@ -45,10 +45,10 @@ NO_DAY = "18000101"
 """A day without studies, to see whether the source answers a kind of query at all."""
 
 LONGEST = 64
-"""Characters of a Patient ID."""
+"""Maximum characters of a Patient ID."""
 
 FIRST_CHARACTERS = frozenset(string.ascii_letters + string.digits + string.punctuation)
-"""Tried at the beginning of Patient IDs. Further on, only characters that were seen in one."""
+"""Characters tried at the start of a Patient ID. Later positions use only those seen in one."""
 
 Find = Callable[[Level, Keys], Awaitable[Answer]]
 

@@ -1,4 +1,4 @@
-"""`Source`: what a migration needs of the other PACS.
+"""`Source`: the interface of a migration to the other PACS.
 
 `dicom/scu/migration_source.py` and `web/dicomweb/migration_source.py` implement it.
 """
@@ -64,7 +64,7 @@ class Source(Protocol):
     """The ways to retrieve, in the order in which they are tried."""
 
     def session(self) -> AbstractAsyncContextManager[Session]:
-        """Keeps its connection for queries open."""
+        """A session, which keeps its connection for queries open."""
 
 
 OpenSource = Callable[[Settings], Awaitable[Source]]

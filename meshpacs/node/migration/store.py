@@ -1,4 +1,4 @@
-"""`MigrationStore`: the source's studies, and what became of each.
+"""`MigrationStore`: the source's studies, and the state of each.
 
 All of it can be found again by listing the source, so a damaged file is begun anew.
 """
@@ -63,7 +63,7 @@ AT_ONCE = 1000
 
 
 class State(StrEnum):
-    """What became of a study."""
+    """The state of a study in the migration."""
 
     WAITING = "waiting"
     COPIED = "copied"
@@ -73,14 +73,14 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The end of copying a study."""
+    """The outcome of copying a study."""
 
     state: State
     instances: int = 0
     size_bytes: int = 0
     reason: str = ""
     new_bytes: int = 0
-    """Those that have just been copied."""
+    """Bytes that this attempt has copied."""
 
 
 class Compared(NamedTuple):
@@ -104,8 +104,6 @@ class Totals(NamedTuple):
 
 
 class MigrationStore(SqliteStore):
-    """The open file."""
-
     @classmethod
     async def open(cls, path: Path) -> Self:
         con, _ = await trio.to_thread.run_sync(open_sqlite, path, SCHEMA)
@@ -122,7 +120,7 @@ class MigrationStore(SqliteStore):
         await self._run(*(f"DELETE FROM {each}" for each in tables))  # noqa: S608
 
     async def add(self, studies: Sequence[ListedStudy], *, growing: bool = False) -> None:
-        """Add studies. One waits again if its count has changed, or if it has none and may grow."""
+        """Add studies. Queue one again if its count has changed, or is unknown and may grow."""
         rows = [(each.uid, each.moment, each.instances, growing) for each in studies]
         await self.do(
             lambda con: con.executemany(
@@ -135,7 +133,7 @@ class MigrationStore(SqliteStore):
         )
 
     async def try_again(self) -> None:
-        """Let the studies wait that have failed or were left out."""
+        """Queue the failed and left-out studies again."""
         await self._run(
             "UPDATE studies SET state = 'waiting' WHERE state IN ('failed', 'left_out')"
             " AND NOT deleted"

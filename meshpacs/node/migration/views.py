@@ -7,7 +7,7 @@ from meshpacs.common.ids import Micros
 
 
 class Phase(StrEnum):
-    """What a migration does."""
+    """The phase of a migration."""
 
     NONE = "none"
     LISTING = "listing"
@@ -32,7 +32,7 @@ class Completeness(StrEnum):
 
 
 class Finding(StrEnum):
-    """How a study or an instance compares."""
+    """The result of comparing a study or an instance."""
 
     EQUAL = "equal"
     MISSING = "missing_here"
@@ -58,9 +58,9 @@ class VerificationView:
 
     began_us: Micros
     ended_us: Micros
-    """0 while it runs."""
+    """When it ended; 0 while it runs."""
     studies: int
-    """Compared so far."""
+    """Studies compared so far."""
     findings: dict[str, int]
     """Instances by `Finding`; for `not_compared`, studies."""
     agrees: bool
@@ -87,18 +87,18 @@ class MigrationView:
     waiting: int = 0
     failed: int = 0
     left_out: int = 0
-    """Erased or deleted here."""
+    """Studies that are erased or deleted here."""
     copied_instances: int = 0
     copied_bytes: int = 0
     expected_instances: int | None = None
-    """Of the whole source; None if it does not count them."""
+    """Instances of the whole source; None if it does not count them."""
     expected_bytes: int | None = None
-    """Of the whole source, estimated from the copied studies."""
+    """Bytes of the whole source, estimated from the copied studies."""
     remaining_us: Micros | None = None
     fits: bool = True
     """Whether the disk is expected to have space for the rest."""
     obstacle: str = ""
     """Why it waits: the source does not answer, or the disk is full."""
     failures: tuple[FailedStudy, ...] = ()
-    """The newest; the report has all."""
+    """The newest failures; the report has all."""
     verification: VerificationView | None = None

@@ -31,23 +31,23 @@ RETRY_S = (1.0, 60.0)
 """The first and the longest pause while the source does not answer."""
 
 LOOK_S = 0.5
-"""Seconds between two looks for the next study, or at the hours."""
+"""Poll interval in seconds for the next study, and for the allowed hours."""
 
 FOLLOW_S = 60.0
-"""Least seconds between two queries for the studies of the last days."""
+"""Minimum seconds between two queries for the studies of the last days."""
 
 LIST_AGAIN_S = 3600.0
-"""Least seconds between two listings of all studies, which find those with an old date."""
+"""Minimum seconds between two listings of all studies, which find those with an old date."""
 
 FUTILE_STUDIES = 10
 """Failures that stop a migration if nothing has ever arrived: a C-MOVE may be going elsewhere."""
 
 PAUSES = 20
-"""A pause between two listings is at least so many times as long as the last one has taken."""
+"""The minimum pause between two listings, as a multiple of the last one's duration."""
 
 
 class Progress(msgspec.Struct):
-    """What a migration has to do and has found out. It is kept in `migration.json`."""
+    """The pending work and the findings of a migration, kept in `migration.json`."""
 
     settings: Settings = Settings()
     copying: bool = False
@@ -245,7 +245,7 @@ class Work:
                     return Answer((), cut=True, refusal=fault.what)
 
             async def find(level: Level, keys: Keys) -> Answer:
-                while self._listed.is_set() and not self._is_open():  # the first does not wait
+                while self._listed.is_set() and not self._is_open():  # not the first listing
                     await trio.sleep(LOOK_S)
                 return await self._patiently(partial(ask, level, keys))
 

@@ -14,7 +14,7 @@ from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.transcoding.frames import FrameIndex
 
 MOST_FRAMES = 20_000
-"""Most frames whose offsets are listed. Those of larger instances are requested by number."""
+"""Maximum frames whose offsets are listed. Those of larger instances are requested by number."""
 
 
 def entries_of_series(

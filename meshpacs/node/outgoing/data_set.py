@@ -33,7 +33,6 @@ def in_memory(data: bytes | bytearray) -> DataSet:
 
 
 def piece_size(piece: Piece) -> int:
-    """The number of bytes that a piece has."""
     if isinstance(piece, memoryview):
         return len(piece)
     return min(piece[0].size_bytes - piece[1] * LEAF_BYTES, LEAF_BYTES)

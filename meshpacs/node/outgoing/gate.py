@@ -59,7 +59,7 @@ class OtherMember:
     node: NodeId
     user: str = ""
     delivery: bool = False
-    """It is about sending to a shared AE, for which the study may come from any holder."""
+    """The study is for sending to a shared AE, for which it may come from any holder."""
     prefetch: bool = False
     """No user has asked for the study yet, so emergency access does not apply."""
 
@@ -81,7 +81,7 @@ class CollectionReader:
     """Somebody who gets a pseudonymised copy, for research or teaching."""
 
     node: NodeId | None = None
-    """None while the copy is being made."""
+    """The reader; None while the pseudonymised copy is being made."""
     user: str = ""
 
 
@@ -150,13 +150,11 @@ class Withheld(NoHolderFound):
     """A rule keeps a study from its recipient. It looks like one that is not here."""
 
     def __init__(self) -> None:
-        """The text gives no reason."""
+        """The message gives no reason, so that it reveals nothing."""
         super().__init__("Nobody has this study.", "Copy its UID from a search.", silent=0)
 
 
 class Gate:
-    """Opens studies of this archive."""
-
     def __init__(
         self,
         executor: ArchiveExecutor,
@@ -164,15 +162,15 @@ class Gate:
         audit: AuditLog,
         names: Callable[[], Mapping[NodeId, str]],
     ) -> None:
-        """`names` returns those of the members, for the audit log."""
+        """`names` returns the members' names, for the audit log."""
         self._executor = executor
         self._transcoder = transcoder
         self._audit = audit
         self._names = names
         self.rules: list[Rule] = []
-        """Features add theirs when they are created."""
+        """The rules that withhold studies. Features add theirs when they are created."""
         self.pending: list[Callable[[str], Awaitable[None]]] = []
-        """Each waits until a feature has hidden what a study must not show."""
+        """Each waits until a feature has hidden a study's erased or rejected instances."""
 
     async def wait_hidden(self, study_uid: str) -> None:
         """Wait until instances are hidden that have arrived after their rejection or erasure."""
@@ -221,7 +219,7 @@ class OpenStudy:
     """
 
     def __init__(self, study_uid: str, executor: ArchiveExecutor, transcoder: Transcoder) -> None:
-        """Use `Gate.open`."""
+        """Use `Gate.open` instead."""
         self.uid = study_uid
         self._executor = executor
         self._transcoder = transcoder
@@ -315,5 +313,5 @@ class OpenStudy:
     def stored_leaf_into(
         self, root: Digest, index: int, place: Callable[[int], memoryview], syntax: str = ""
     ) -> memoryview:
-        """The same, in the buffer that `place` returns for its size."""
+        """Like `stored_leaf`, into the buffer that `place` returns for the chunk's size."""
         return self._contents.read_leaf_into(root, index, place, syntax)

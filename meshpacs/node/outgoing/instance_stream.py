@@ -41,7 +41,7 @@ class HeldInstances:
     """Single instances that are here, with the interface of a finished fetch."""
 
     def __init__(self, selection: Selection, entries: tuple[InstanceEntry, ...]) -> None:
-        """`entries` are all that is selected."""
+        """`entries` are all selected instances."""
         self.selection = selection
         self.entries = self.present = entries
         self.stored: Sequence[InstanceEntry] = ()
@@ -73,7 +73,7 @@ class RetrievedInstances:
         """Reads the instances that have arrived; known with the entries."""
         self._read_ahead: ReadAhead
         self._wanted: set[InstanceEntry] | None = None
-        """Known once the iteration has begun."""
+        """The selected instances; None until the iteration has begun."""
         self._ready: list[InstanceEntry] = []
         """Instances that can be read and were not given yet, the next one last."""
         self._awaited = 0
@@ -137,7 +137,7 @@ class RetrievedInstances:
             if self._arrived < len(fetch.stored):
                 entry = fetch.stored[self._arrived]
                 self._arrived += 1
-                if entry in self._wanted:  # others are kept aside in a conflict
+                if entry in self._wanted:  # the others are inactive versions
                     self._ready.append(entry)
             elif fetch.ended.is_set():
                 raise StopAsyncIteration

@@ -58,9 +58,8 @@ class FileInstances:
         self._codec = default_codec(default_charset)
         self._found: list[tuple[InstanceEntry, _Location]] = []
         self._current: _Location | None = None
-        """Of the instance that the iteration gave last."""
+        """The location of the instance that the iteration yielded last."""
         self.unsent: list[UnsentFile] = []
-        """Files that are not sent."""
 
     def find_instances(self) -> Iterator[int]:
         """Find all instances. Yields their number so far; works in the thread that iterates."""

@@ -110,7 +110,7 @@ class MemberSource:
         audited: bool = False,
         prefetch: bool = False,
     ) -> None:
-        """Use `MemberSources.open`."""
+        """Use `MemberSources.open` instead."""
         self._shared = shared
         self._peer = link.peer
         self._prefetch = prefetch
@@ -190,7 +190,7 @@ class MemberSource:
             return b""
 
     async def chunks(self, wanted: Sequence[tuple[Digest, int]]) -> Sequence[FoundChunk]:
-        """The first of these chunks, verified, all of one study. None: not here, or damaged."""
+        """A prefix of the wanted chunks, verified, of one study. None: absent or damaged."""
         await self._look_up([root for root, _ in wanted])
         if (opened := await self._open(self._studies.get(wanted[0][0]), Event.SENT)) is None:
             return [None]

@@ -25,7 +25,7 @@ from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.query.query import CompletenessReport, Query, Row
 
 Ask = Callable[[Query], Awaitable[tuple[Mapping[NodeId, tuple[Row, ...]], CompletenessReport]]]
-"""Asks all members; returns the rows of each, and the report."""
+"""Queries all members; returns the rows of each, and the report."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,8 +70,6 @@ class StudyMetadata:
 
 
 class MetadataFinder:
-    """Finds metadata in this archive and at other holders."""
-
     def __init__(self, context: NodeContext, ask: Ask, fetcher: FetchManager) -> None:
         """`fetcher` gets the images from holders that send no metadata."""
         self._context = context
@@ -87,7 +85,7 @@ class MetadataFinder:
             NoHolderFound: no member that answered holds any.
             MeshError: the index cannot be read, or the mesh cannot be asked.
         """
-        # Before `own`, because a fetch may end in between.
+        # Read before `own`, because a fetch may end in between.
         staged = self._fetcher.staged(selection) if selection.instances else ()
         own = await self._own(selection)
         for here in (own, staged):

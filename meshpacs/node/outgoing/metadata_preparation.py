@@ -14,16 +14,16 @@ from meshpacs.node.core.context import NodeContext
 log = structlog.get_logger()
 
 LOOK_S = 5.0
-"""Pause between two looks for changed studies."""
+"""Poll interval in seconds for changed studies."""
 
 QUIET_S = 10.0
-"""A study is complete if nothing has changed it for so long."""
+"""Seconds without a change after which a study counts as complete."""
 
 BUSY_S = 30.0
-"""A complete study waits so long for other work at most."""
+"""Maximum seconds that a complete study waits for the archive to be idle."""
 
 WAITING = 64
-"""Changed studies that wait. During a large import the oldest are left out."""
+"""Maximum changed studies that wait. During a large import the oldest are left out."""
 
 
 class MetadataPreparation:
@@ -35,7 +35,7 @@ class MetadataPreparation:
         self._archive = context.archive
         self._position = self._archive.position_after_open(None)
         self._changed_s: dict[str, float] = {}
-        """When each waiting study has changed last, the first one first."""
+        """When each waiting study last changed, the oldest first."""
 
     async def run(self) -> None:
         while True:

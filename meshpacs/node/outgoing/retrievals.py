@@ -30,7 +30,7 @@ class Retrievals:
     """Fetches missing studies from other members, and opens them at the gate."""
 
     def __init__(self, context: NodeContext, gate: Gate, fetcher: FetchManager) -> None:
-        """The gate is passed for `recipient()`."""
+        """Studies are opened at the gate for `recipient()`."""
         self._context = context
         self._gate = gate
         self._fetcher = fetcher
@@ -67,12 +67,12 @@ class Retrievals:
             yield following
 
     async def _begin(self, study_uid: str) -> None:
-        """Call it before instances are selected: none can be hidden while a fetch runs."""
+        """Prepare a retrieval before selecting instances: none can be hidden during a fetch."""
         await self._gate.wait_hidden(study_uid)
         await self._context.events.used.tell(study_uid)
 
     async def _open(self, study_uid: str, *, export: bool = False) -> OpenStudy:
-        """Pass the gate. Call it once the study is found, so that the audit log says the truth."""
+        """Pass the gate. Call it once the study is found, so that the audit log is accurate."""
         event = Event.EXPORTED if export else Event.OPENED
         study = await self._gate.open(recipient(), study_uid, event)
         await self._context.events.opened.tell(study_uid)
@@ -155,7 +155,7 @@ class Retrievals:
         """What to fetch for a viewer that requests these instances."""
         study, fetcher = Selection(selection.study_uid), self._fetcher
         if study.study_uid in self._context.events.being_prefetched or fetcher.is_running(study):
-            return study  # takes over what has come
+            return study  # this fetch takes over the staged data
         series = Selection(study.study_uid, selection.series)
         is_opened = fetcher.is_prepared(study.study_uid) or fetcher.is_running(series)
         return series if self._is_viewed(selection) or is_opened else selection

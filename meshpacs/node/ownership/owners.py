@@ -22,11 +22,11 @@ class Ownership:
         self._notes = notes
 
     def owner_of(self, origin: bytes) -> NodeId:
-        """The node that owns what this one has received: itself, or its successor. Any thread."""
+        """The owner of an origin's studies: the origin itself, or its successor. Any thread."""
         return self._notes.table.notes.line_of(origin)[-1]
 
     def is_ours(self, origin: bytes) -> bool:
-        """Whether this is this node or one of its predecessors. For any thread."""
+        """Whether an origin is this node or one of its predecessors. For any thread."""
         return self._context.node in self._notes.table.notes.line_of(origin)
 
     def has_left(self, owner: NodeId) -> bool:
@@ -58,7 +58,7 @@ class Ownership:
         return {origin: tuple(sorted(listed.values())) for origin, listed in found.items()}
 
     def parts(self, study_uid: str) -> dict[NodeId, tuple[InstanceEntry, ...]]:
-        """The same by present owner. Restricted instances are included."""
+        """Like `origins`, but by present owner. Restricted instances are included."""
         found: dict[NodeId, set[InstanceEntry]] = {}
         for origin, entries in self.origins(study_uid).items():
             found.setdefault(self.owner_of(origin), set()).update(entries)
@@ -94,7 +94,7 @@ class Ownership:
     def _left(
         self, study_uid: str, origin: NodeId, entries: Sequence[InstanceEntry], version: int = 0
     ) -> Sequence[InstanceEntry]:
-        """Those of an origin's entries that are not erased."""
+        """The entries of an origin that are not erased."""
         erasure = self._notes.erased(study_uid, origin, restricted=False)
         if erasure is None:
             return entries

@@ -64,14 +64,14 @@ def study_uid_of(match: Match) -> str:
 
 
 def are_identical(one: StudyPatient, other: StudyPatient) -> bool:
-    """Whether nothing tells them apart but the case and accents of their names."""
+    """Whether two patients differ at most in the case and accents of their names."""
     return replace(one, patient_name=fold_name(one.patient_name)) == replace(
         other, patient_name=fold_name(other.patient_name)
     )
 
 
 def are_same(one: Known, other: Known) -> bool:
-    """Whether the data alone makes it certain that they are one person."""
+    """Whether the data alone makes it certain that two patients are one person."""
     if isinstance(one, PatientId) or isinstance(other, PatientId):
         return (one.number, one.issuer) == (other.number, other.issuer)
     if (one.number, one.study_uid) != (other.number, other.study_uid):
@@ -84,7 +84,7 @@ def are_same(one: Known, other: Known) -> bool:
 
 
 def are_same_at_one_issuer(one: StudyPatient, other: StudyPatient) -> bool:
-    """Whether they are one person, if it is known that one issuer has given both Patient IDs."""
+    """Whether two patients are one person, given that one issuer assigned both Patient IDs."""
     one, other = (replace(each, issuer="any") for each in (one, other))
     return are_identical(one, other) or are_same(one, other)
 
@@ -111,7 +111,7 @@ class Person:
     """The patient of a study, to find this person's other studies."""
 
     study: Match
-    """Its record has at least `PERSON_TAGS` and the Study Instance UID."""
+    """The study; its record has at least `PERSON_TAGS` and the Study Instance UID."""
     linked: tuple[Known, ...] = ()
     """The patients that staff have confirmed to be this person, also indirectly."""
     rejected: tuple[tuple[StudyPatient, StudyPatient], ...] = ()

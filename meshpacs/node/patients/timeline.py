@@ -114,7 +114,7 @@ async def find_timelines(patients: Patients, people: Sequence[Person]) -> list[T
 
 
 def _with_names(query: Query, people: Sequence[Person]) -> Query:
-    """A query for only those with a word of these people's names."""
+    """The query, limited to patients who share a word of these people's names."""
     names = (re.findall(r"\w+", person.patient.patient_name) for person in people)
     values = tuple(dict.fromkeys(value for words in names if words for value in name_key(words)))
     if len(values) > MAX_VALUES_PER_KEY:

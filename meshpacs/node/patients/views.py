@@ -14,11 +14,11 @@ class StudyPatient:
     number: str
     issuer: str
     patient_name: str
-    """As in DICOM files: `^` separates components."""
+    """The name as in DICOM files: `^` separates components."""
     birth_date: str
     """YYYYMMDD, or empty."""
     study_uid: str = ""
-    """Only if there is no Patient ID: then nothing else identifies the patient."""
+    """Set only if there is no Patient ID: then nothing else identifies the patient."""
 
     @property
     def patient_id(self) -> PatientId:
@@ -45,7 +45,7 @@ class PatientLink:
     """Who has decided."""
     at_us: Micros
     patients: tuple[StudyPatient, StudyPatient] | None = None
-    """Who is meant, since two people can have one Patient ID. Links of 0.2.0 do not say."""
+    """The two people, since two can share one Patient ID. Links of 0.2.0 lack them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class PatientView:
     number: str
     issuer: str
     patient_name: str
-    """As in DICOM files: `^` separates components."""
+    """The name as in DICOM files: `^` separates components."""
     birth_date: str
     """YYYYMMDD, or empty."""
     studies: int

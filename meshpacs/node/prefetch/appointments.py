@@ -32,7 +32,7 @@ class Appointment:
 
     @property
     def key(self) -> tuple[str, str]:
-        """With the Patient ID, because a RIS may give one UID to two patients."""
+        """The appointment's key, with the Patient ID: a RIS may give one UID to two patients."""
         return study_uid_of(self.study), stripped_text(self.study.record, PATIENT_ID)
 
     def is_own(self, other: Match) -> bool:
@@ -56,7 +56,7 @@ class Plan:
     silent: tuple[NodeId, ...] = ()
     """Members that are off, and have never answered or have a prior that is lacking."""
     unlinked: tuple[NodeId, ...] = ()
-    """Those of them without a link. They are asked as soon as they have one."""
+    """The `silent` members without a link. They are asked as soon as they have one."""
     is_searched: bool = False
     due_s: float = -inf
     """When to search again, in trio's clock."""

@@ -16,7 +16,7 @@ from meshpacs.node.outgoing.member_source import MemberSources
 
 
 class PrefetchLinks:
-    """Dials them, and serves those of other members, also while prefetch is off here."""
+    """Dials prefetch links, and serves those of other members, even if prefetch is off here."""
 
     def __init__(self, context: NodeContext, sources: MemberSources, codecs: Codecs) -> None:
         self._connections = connections = context.connections

@@ -43,7 +43,7 @@ from meshpacs.query.order import moment_of
 log = structlog.get_logger()
 
 LOOK_S = 15.0
-"""Seconds between two looks at the worklist."""
+"""Poll interval in seconds for the worklist."""
 
 SOON_S = 1.0
 """Seconds until new studies are noticed, and between two searches. Lists wait as long."""
@@ -52,32 +52,32 @@ RETRY_S = 120.0
 """Seconds until a search is repeated after a clinic was silent, or a fetch has failed."""
 
 REFRESH_S = 3600.0
-"""The same otherwise: there may be a new prior."""
+"""Seconds until a successful search is repeated: there may be a new prior."""
 
 SEARCHED_AT_ONCE = 100
 
 NIGHT_S = 6 * 3600
-"""For so long after midnight, a study with yesterday's date is today's."""
+"""Seconds after midnight during which a study with yesterday's date counts as today's."""
 
 Scheduled = Callable[[], Awaitable[Sequence[Appointment]]]
 """Reads the entries of the worklist that are still to be done."""
 
 
 class _Stored(msgspec.Struct):
-    """The file. Studies are named by their UID."""
+    """The contents of `prefetch.json`. Studies are named by their UID."""
 
     arrived: dict[str, int] = {}
     """Unix time of the first image of each of today's studies. It counts for a day."""
     kept: set[str] = set()
     """The selected priors, which the cache must not drop."""
     sizes: dict[str, int] = {}
-    """Bytes of those whose prefetch has begun."""
+    """The size in bytes of each prior whose prefetch has begun."""
     deleted: set[str] = set()
-    """Those that a user has deleted here. They are not fetched again."""
+    """Priors that a user has deleted here. They are not fetched again."""
 
 
 class Prefetcher:
-    """Works while `prefetch.enabled` is set."""
+    """Prefetches priors while `prefetch.enabled` is set."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class Prefetcher:
         self._arrivals: deque[str] = deque(maxlen=MAX_PREFETCH_ARRIVALS)
         self._scheduled: Sequence[Appointment] | None = None
         self._plans: dict[tuple[str, str], Plan] = {}
-        """In the order of the appointments."""
+        """The plan of each appointment, in the order of the appointments."""
         self._count = 0
         """The number of priors for which the plans were made."""
         self._running: dict[str, trio.CancelScope] = {}
@@ -113,7 +113,7 @@ class Prefetcher:
         self._too_large: dict[str, int] = {}
         self._wanted = trio.Event()
         self._looked = trio.Event()
-        """Set at the end of the next look that begins."""
+        """Set at the end of the next poll that begins."""
         self._nursery: trio.Nursery | None = None
         context.events.deleted.add(self._note_deleted)
         context.events.erased.add(self._note_removed)
@@ -127,7 +127,7 @@ class Prefetcher:
         return self._stored.kept
 
     def note_arrival(self, study_uid: str) -> None:
-        """An AE has stored an image of this study. For any thread."""
+        """Record that an AE has stored an image of this study. For any thread."""
         if self.is_on:
             self._arrivals.append(study_uid)
 
@@ -250,7 +250,7 @@ class Prefetcher:
             self._failed |= {uid for uid in plan.lacking if not self._holders(plan.priors[uid])}
 
     def _only_in_part(self, study_uids: set[str]) -> set[str]:
-        """Those of which only a part was fetched. No search shows that while the holder is off."""
+        """The studies that are only partly fetched. No search shows it while the holder is off."""
         archive, manifests = self._context.archive, self._fetcher.manifests
         return {
             uid

@@ -5,16 +5,16 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class PriorsView:
-    """What has become of the priors that the rule has selected."""
+    """The state of an examination's selected priors."""
 
     studies: tuple[str, ...] = ()
     """Their Study Instance UIDs, the most relevant first."""
     here: int = 0
     coming: int = 0
     no_space: int = 0
-    """The cache or the disk is too full for them."""
+    """Priors for which the cache or the disk is too full."""
     failed: int = 0
-    """They are tried again."""
+    """Priors whose fetch has failed. They are retried."""
     silent: tuple[str, ...] = ()
     """Clinics that have not answered, and may have more."""
     searching: bool = False

@@ -15,7 +15,7 @@ REASONS = {
     "113038": "wrong-worklist-entry",
     "113039": "retention-expired",
 }
-"""By the code of the title in the scheme DCM."""
+"""The reasons by the code of the document title, in the scheme DCM."""
 
 TITLE, EVIDENCE, CONTENT = 0x0040_A043, 0x0040_A375, 0x0040_A730
 CODE_VALUE, CODING_SCHEME = 0x0008_0100, 0x0008_0102

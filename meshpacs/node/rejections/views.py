@@ -10,7 +10,7 @@ class RejectionState(StrEnum):
     APPLIED = "applied"
     """All its instances are hidden, or deleted by now."""
     WAITING = "waiting"
-    """Some are not."""
+    """Some of its instances are not hidden yet."""
     DISMISSED = "dismissed"
     """A user has decided that it hides nothing further."""
     WITHDRAWN = "withdrawn"

@@ -16,7 +16,7 @@ CHECK_AGAIN_S = 60.0
 """Seconds until the archive is checked again after its disk has failed."""
 
 BUSY_S = 10.0
-"""Each step of `fill_index` waits so long for other work at most."""
+"""Maximum seconds that a step of `fill_index` waits for the archive to be idle."""
 
 
 async def check_archive(executor: ArchiveExecutor) -> None:

@@ -26,7 +26,7 @@ from meshpacs.node.search.all_studies import Ask, Rows, Statuses, ask_for_all_st
 from meshpacs.query.query import Status
 
 CHECKED_S = 0.1
-"""Seconds between two looks whether the archive has been checked after the start."""
+"""Poll interval in seconds for the end of the archive's check after the start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,12 +37,10 @@ class OwnStudiesView:
     complete: bool
     """Whether all members have answered."""
     unheard: tuple[str, ...] = ()
-    """The names of those that have not."""
+    """The names of the members that have not answered."""
 
 
 class OwnStudies:
-    """Compares this archive with those of other members."""
-
     def __init__(
         self,
         context: NodeContext,

@@ -1,4 +1,4 @@
-"""`ArchiveWatcher`: keeps the book of copies in step with this node's archive.
+"""`ArchiveWatcher`: keeps the lease table in step with this node's archive.
 
 The archive numbers its transactions, so no change is missed, even across restarts.
 """
@@ -23,7 +23,7 @@ from meshpacs.node.replication.study_rules import StudyRules
 log = structlog.get_logger()
 
 CHANGING = 4_096
-"""Changed studies that may wait until they are quiet; about 1 MB."""
+"""Maximum changed studies that wait until they stop changing; about 1 MB."""
 
 BATCH = 64
 """Studies that are read and noted at once."""
@@ -32,7 +32,7 @@ COMPARED = 1_000
 """Studies that are compared with the archive at once."""
 
 INCOMPLETE = "incomplete"
-"""The fact with the own studies that may lack instances."""
+"""The key in the store for the own studies that may lack instances."""
 
 POSITION = "archive_position"
 
@@ -61,8 +61,6 @@ class _StudyNow:
 
 
 class ArchiveWatcher:
-    """Notes the archive's changes in the book."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -72,7 +70,7 @@ class ArchiveWatcher:
         on_lost: Callable[[NodeId], None],
         rules: StudyRules,
     ) -> None:
-        """`on_change` follows a change of the book; `on_lost` gets who counts on a lost copy."""
+        """`on_change` follows each change; `on_lost` gets the coordinator of a lost copy."""
         self._node = context.node
         self._executor = context.executor
         self._clock = context.clock
@@ -82,12 +80,12 @@ class ArchiveWatcher:
         self._on_lost = on_lost
         self._rules = rules
         self.compared = trio.Event()
-        """See `wait_compared`. It is replaced when the archive cannot be read."""
+        """Set once the archive was compared; replaced when the archive cannot be read."""
         self._changing: dict[str, _ChangingStudy] = {}
         self._position: ChangePosition | None = None
 
     async def run(self) -> None:
-        """Note changes until cancelled; at the start, and after losses, also missing studies."""
+        """Record changes until cancelled; at the start and after losses, also missing studies."""
         losses: tuple[Loss, ...] | None = None
         cause = ""
         while True:
@@ -112,11 +110,11 @@ class ArchiveWatcher:
             await trio.sleep(self._times.look_s)
 
     async def wait_compared(self) -> None:
-        """Wait until the book has no study any more that the archive has lost."""
+        """Wait until the lease table lists no study that the archive has lost."""
         await self.compared.wait()
 
     async def look(self) -> bool:
-        """Note the studies that have changed; returns whether there were any."""
+        """Poll the archive and record the changed studies; return whether there were any."""
         archive = self._executor.archive
         if self._position is None:
             changed, row = await self._store.do(lambda _: self._store.fact(POSITION, (0, 0)))
@@ -142,7 +140,7 @@ class ArchiveWatcher:
     async def catch_up(self) -> bool:
         """For a report: note own studies that are back, or whose restriction has changed.
 
-        Returns whether others still wait to be noted, as they may be growing.
+        Returns whether other studies are not recorded yet, because they may still be growing.
         """
         archive, store = self._executor.archive, self._store
         after, uids = self._position, dict.fromkeys(self._changing)
@@ -171,7 +169,7 @@ class ArchiveWatcher:
         for uid in uids:
             del self._changing[uid]
         assert self._position is not None
-        # After a crash the others are found again, from the oldest on.
+        # Store the position before the oldest waiting study, so that a crash loses none of them.
         position = self._position
         for waiting in self._changing.values():
             position = min(position, (waiting.position[0] - 1, 0))
@@ -198,16 +196,16 @@ class ArchiveWatcher:
             size = sum(entry.size_bytes for entry in entries)
             study = LeasedStudy(uid, self._node, study_root(entries), len(entries), size)
             own, erased = self._rules.owns(uid), self._rules.is_erased(uid)
-            if own:  # nobody asks for it if another owner's copies are enough
+            if own:  # if another owner's copies suffice, nobody else triggers the signing
                 self._rules.sign(uid)
-            # Its new instances are copied only once it has the most, so it gets the others back.
+            # An incomplete study counts as lost, so that its missing instances are fetched back.
             lacks = uid in lost or self._rules.is_incomplete(uid)
             given_up = self._rules.is_given_up(uid, archive)
             studies.append(_StudyNow(study, own, lacks, uid in restricted, erased, given_up))
         return studies
 
     def _note_study(self, now: _StudyNow, now_s: int) -> NodeId | None:
-        """Note one study; return the other member that counts on it if this copy is damaged."""
+        """Record one study; if this copy is damaged, return its coordinator."""
         study, store = now.study, self._store
         uid, coordinator = study.study_uid, None
         copy = store.own_copy(uid)
@@ -221,7 +219,7 @@ class ArchiveWatcher:
             elif now.own and study.instances and store.is_deleted(uid):
                 store.note_fetched(uid)
                 store.forget_own(uid)
-            # If others have it, the lost instances are fetched from them.
+            # If another member has the study, the lost instances are fetched from there.
             if now.own and study.instances and not store.is_held_elsewhere(uid):
                 store.table.hold_own(study, now_s)
                 store.keep_fact(INCOMPLETE, sorted({*store.fact(INCOMPLETE, []), uid}))
@@ -238,7 +236,7 @@ class ArchiveWatcher:
     async def incomplete(self) -> tuple[str, ...]:
         """Own studies that lack instances which nobody keeps, and that the archive has not lost.
 
-        It has got the others back after `delete` or the loss of its disk.
+        Only their other instances have come back after `delete` or the loss of the disk.
         """
         store, archive = self._store, self._executor.archive
         if not (known := await store.do(lambda _: store.fact(INCOMPLETE, []))):
@@ -256,7 +254,7 @@ class ArchiveWatcher:
         return tuple(sorted(left))
 
     async def find_removed(self) -> None:
-        """Note the studies of which the archive has less than the book: deleted, or lost."""
+        """Record the studies that have lost instances in the archive, by deletion or damage."""
         archive, after = self._executor.archive, ""
         while held := await self._store.do(
             lambda _, after=after: self._store.own_studies(after, COMPARED)  # type: ignore[misc]
@@ -267,7 +265,7 @@ class ArchiveWatcher:
                 await self.compare(smaller)
 
     async def note_new(self, study_uids: Iterable[str]) -> None:
-        """Note at once those of these studies that this clinic owns, and the book lacks."""
+        """Record at once those given studies that this clinic owns and that are not listed yet."""
         archive, store = self._executor.archive, self._store
         unknown = await store.do(lambda _: {uid for uid in study_uids if not store.knows(uid)})
 
@@ -280,7 +278,7 @@ class ArchiveWatcher:
             self._on_change()
 
     async def compare(self, study_uids: Sequence[str]) -> None:
-        """Note the present state of these studies."""
+        """Record the present state of the given studies."""
         studies = await self._executor.read(lambda: self._read(study_uids))
         now_s = self._clock.wall_s()
         self._tell(await self._store.do(lambda _: [self._note_study(s, now_s) for s in studies]))

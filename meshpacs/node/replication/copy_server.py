@@ -47,8 +47,6 @@ IDLE_S = 120.0
 
 
 class CopyServer:
-    """Serves the links that other members have dialled."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -165,7 +163,7 @@ async def _receive(link: Link) -> Message:
 
 
 class _BegunLink:
-    """A link whose first message was received."""
+    """A link whose first message was already received, and is returned again."""
 
     def __init__(self, link: Link, first: Message) -> None:
         self.peer = link.peer

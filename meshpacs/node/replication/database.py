@@ -1,6 +1,6 @@
-"""`CopyStore`: the file `copies.sqlite`, with the books of copies, offers and demand.
+"""`CopyStore`: the file `copies.sqlite`, with the tables of leases, offers and demand.
 
-A damaged file is renamed, and the book is filled again from the archive.
+A damaged file is renamed, and the tables are filled again from the archive.
 """
 
 import sqlite3
@@ -88,7 +88,7 @@ class OwnCopy:
     origin: NodeId
     decider: NodeId
     leaving: bool
-    """It will be removed."""
+    """Its lease is not renewed, so that it can be evicted."""
 
 
 class CopyStore(SqliteStore):
@@ -97,7 +97,7 @@ class CopyStore(SqliteStore):
     def __init__(
         self, path: Path, con: sqlite3.Connection, node: NodeId, least: int, started_s: int
     ) -> None:
-        """Use `open`."""
+        """Use `open` instead."""
         super().__init__(path, con)
         self._node = node
         self.table = LeaseTable(con, node, least, started_s)
@@ -119,12 +119,12 @@ class CopyStore(SqliteStore):
         return await trio.to_thread.run_sync(work)
 
     def fact(self, name: str, default: Any) -> Any:
-        """The value last kept under this name."""
+        """The value last stored under this key."""
         row = self._con.execute("SELECT value FROM facts WHERE name = ?", (name,)).fetchone()
         return default if row is None else msgspec.json.decode(row[0])
 
     def keep_fact(self, name: str, value: object) -> None:
-        """Keep a value that JSON can express."""
+        """Store a JSON-serializable value under a key."""
         self._con.execute(
             "INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, msgspec.json.encode(value))
         )
@@ -132,7 +132,7 @@ class CopyStore(SqliteStore):
     # ------------------------------------------------------------ this node's archive
 
     def own_copy(self, study_uid: str) -> OwnCopy | None:
-        """This node's copy of a study, as the book has it."""
+        """The record of this node's copy of a study."""
         row = self._con.execute(
             "SELECT copies.root, held, origin, decider, leaving"
             " FROM copies JOIN studies USING (study)"
@@ -149,22 +149,22 @@ class CopyStore(SqliteStore):
         return 0 if row is None else int(row[0])
 
     def knows(self, study_uid: str) -> bool:
-        """Whether the book has the study."""
+        """Whether the lease table lists the study."""
         row = self._con.execute("SELECT 1 FROM studies WHERE study_uid = ?", (study_uid,))
         return row.fetchone() is not None
 
     def coordinator(self, study_uid: str) -> NodeId | None:
-        """The coordinator of a study that the book has."""
+        """The coordinator of a listed study."""
         rows = self._con.execute("SELECT decider FROM studies WHERE study_uid = ?", (study_uid,))
         return next((NodeId(node) for (node,) in rows), None)
 
     def studies_from(self, origins: Iterable[NodeId]) -> set[str]:
-        """The book's studies of these origins."""
+        """The listed studies of the given origins."""
         studies = "SELECT study_uid FROM studies WHERE origin = ?"
         return {uid for origin in origins for (uid,) in self._con.execute(studies, (origin,))}
 
     def is_held_elsewhere(self, study_uid: str) -> bool:
-        """Whether the book has another member's copy of the study."""
+        """Whether another member's copy of the study is listed."""
         row = self._con.execute(
             "SELECT 1 FROM copies JOIN studies USING (study) WHERE study_uid = ? AND holder != ?",
             (study_uid, self._node),
@@ -172,7 +172,7 @@ class CopyStore(SqliteStore):
         return row.fetchone() is not None
 
     def own_studies(self, after: str, most: int) -> dict[str, int]:
-        """The book's studies here with their numbers of instances, sorted, after `after`."""
+        """Instance counts of the listed studies that are here, sorted by UID, after `after`."""
         rows = self._con.execute(
             "SELECT study_uid, held FROM studies CROSS JOIN copies USING (study)"
             " WHERE holder = ? AND study_uid > ? ORDER BY study_uid LIMIT ?",
@@ -181,7 +181,7 @@ class CopyStore(SqliteStore):
         return dict(rows)
 
     def partners(self) -> tuple[NodeId, ...]:
-        """Members of which the book has copies, and the owners of its studies."""
+        """The members with listed copies, and the owners of listed studies."""
         rows = self._con.execute(
             "SELECT holder FROM copies UNION SELECT origin FROM studies"
             " UNION SELECT owner FROM successors ORDER BY 1"
@@ -189,7 +189,7 @@ class CopyStore(SqliteStore):
         return tuple(NodeId(node) for (node,) in rows)
 
     def note_fetched(self, study_uid: str) -> None:
-        """A user here has fetched the study."""
+        """Record that a local user has fetched the study."""
         self._con.execute("INSERT OR IGNORE INTO fetched VALUES (?)", (study_uid,))
         self._con.execute("DELETE FROM deleted WHERE study_uid = ?", (study_uid,))
 
@@ -208,7 +208,7 @@ class CopyStore(SqliteStore):
         return None if row is None else NodeId(row[0])
 
     def note_deleted(self, study_uid: str, holders: Collection[NodeId] | None) -> NodeId | None:
-        """A user here has deleted the study; returns the member that counts on this copy.
+        """Record that a local user deleted the study; return the member that counts on this copy.
 
         `holders` have it, too. If there are none, the user has given the study up.
         """
@@ -239,7 +239,7 @@ class CopyStore(SqliteStore):
     # ------------------------------------------------------------ portable disks
 
     def note_on_disk(self, study_uid: str, receiver: NodeId, folder: str, now_s: int) -> None:
-        """A study was written for a member, into this folder on a portable disk."""
+        """Record that a study was written for a member into a folder on a portable disk."""
         self._con.execute(
             "INSERT OR REPLACE INTO on_disks VALUES (?, ?, ?, ?)",
             (study_uid, receiver, folder, now_s),
@@ -259,7 +259,7 @@ class CopyStore(SqliteStore):
     # ------------------------------------------------------------ removed copies
 
     def begin_removal(self, study_uid: str) -> None:
-        """The data of a released copy must be deleted."""
+        """Record that the data of a released copy must be deleted."""
         self._con.execute("INSERT OR IGNORE INTO removals VALUES (?)", (study_uid,))
 
     def removals(self) -> list[tuple[str, bool]]:
@@ -275,5 +275,5 @@ class CopyStore(SqliteStore):
         return row.fetchone() is not None or study_uid in self.dropping
 
     def end_removal(self, study_uid: str) -> None:
-        """The data of a released copy is deleted, or stays."""
+        """Record that the removal of a released copy is done, or was dropped."""
         self._con.execute("DELETE FROM removals WHERE study_uid = ?", (study_uid,))

@@ -80,14 +80,14 @@ class DiskExport:
         self._disk = disk
         self._receiver = receiver
         self._on_own_disk = False
-        """No portable disk is mounted in that folder."""
+        """Whether the folder is on this host's own disk, with no portable one mounted."""
         self._written = self._written_bytes = 0
         self._unreadable = self._left = self._left_bytes = 0
         self._total = self._total_bytes = 0
 
     @property
     def progress(self) -> DiskProgress:
-        """Studies and bytes so far."""
+        """The studies and bytes written so far."""
         done = self._written + self._left + self._unreadable
         return DiskProgress(done, self._total, self._written_bytes, self._total_bytes)
 
@@ -166,14 +166,14 @@ class DiskExport:
         """Continue the folder of an earlier export, or create one."""
         identity, roster = self._context.stored_identity.identity, self._context.roster
         crypto = RosterCrypto(identity, roster)
-        list(self._disk.iterdir())  # it must exist
+        list(self._disk.iterdir())  # raises if the folder is missing
         self._on_own_disk = is_on_own_disk(self._disk, self._context.home)
         member = roster.members().get(self._receiver)
         decompresses = member is not None and version_number(member.version) >= CURRENT_SINCE
         for path in copy_folders(self._disk):
             try:
                 folder = CopyFolder.open(path, identity, crypto, ())
-            except (LocalFault, Damaged):  # of another clinic
+            except (LocalFault, Damaged):  # another clinic's folder
                 continue
             is_readable = decompresses or not folder.is_compressed
             if is_readable and (folder.writer, folder.receiver) == (identity.node, self._receiver):
@@ -194,7 +194,7 @@ class DiskExport:
     async def _plan(self, folder: CopyFolder, present: set[str], *, every: bool) -> _Plan:
         receiver, node = self._receiver, self._context.node
         hours = self._contacts.hours()
-        # If it is offline, perhaps without internet yet, its space is not known.
+        # The space of an offline receiver is unknown; it may have no internet yet.
         space = self._contacts.spaces.get(receiver, Space(ANY_BYTES, 0))
         members = [
             Candidate(receiver, hours.get(receiver, 0), space.offered_bytes, space.used_bytes)

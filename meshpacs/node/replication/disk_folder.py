@@ -40,7 +40,7 @@ MAGICS = {False: FAMILY + b"1\n", True: FAMILY + b"2\n"}
 DISK_CONTEXT = b"meshpacs/disk/1"
 
 MAX_KEY_FILE_BYTES = 16 * KIB
-"""It has half a KiB (measured)."""
+"""A key file has half a KiB (measured)."""
 
 SECRET_BYTES = 32
 SALT_BYTES = 16
@@ -74,7 +74,7 @@ class KeyFile:
     for_receiver: bytes
     """A packed `SignedDiskKey`, sealed for the receiver."""
     for_writer: bytes
-    """The same for the writer, so that it can continue an interrupted export."""
+    """The signed key again, sealed for the writer, so that it can resume an export."""
 
 
 class OtherReceiver(LocalFault):
@@ -91,7 +91,7 @@ class StoredStudy:
     """A study on the disk that is not read yet."""
 
     path: Path
-    """Of its first part."""
+    """The path of the study's first part."""
     size_bytes: int
 
 
@@ -248,7 +248,7 @@ def _damaged(path: Path) -> Damaged:
 def _user() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # it has only a number
+    except (KeyError, OSError):  # the user has an id, but no name
         return str(os.getuid())
 
 
@@ -274,7 +274,7 @@ def portable_disk_fault(error: OSError, disk: Path) -> MeshError:
 
 
 async def on_disk(disk: Path, work: Callable[[], T]) -> T:
-    """Work on a portable disk in a thread."""
+    """Run work on a portable disk in a thread."""
     try:
         return await trio.to_thread.run_sync(work)
     except OSError as error:

@@ -38,7 +38,7 @@ PART_BYTES = GIB
 """Size of all parts of a study but the last. FAT32 allows 4 GiB."""
 
 MAX_HEAD_BYTES = 2 * MAX_MANIFESTS_BYTES
-"""Manifests of a study, and the digests of its chunks."""
+"""Size limit of a head: a study's manifests, and the digests of its chunks."""
 
 FIRST_PART = ".0"
 
@@ -66,7 +66,7 @@ class StudyHead:
     """The study's owner."""
     manifests: tuple[bytes, ...]
     held: bytes
-    """Both as in `StudyManifests`."""
+    """`manifests` and `held` are as in `StudyManifests`."""
     contents: tuple[StoredContent, ...]
     is_compressed: bool = False
     """Whether each chunk follows its length, and begins with its codec."""
@@ -75,10 +75,10 @@ class StudyHead:
 def write_study(path: Path, secret: bytes, head: StudyHead, leaves: Iterable[bytes]) -> None:
     """Write a study, durably and whole or not at all. `path` is that of its first part.
 
-    `leaves` are those of all contents in their order.
+    `leaves` yields the chunks of all contents, in order.
 
     Raises:
-        MeshError: what `leaves` raises.
+        MeshError: `leaves` has raised it.
     """
     if not path.parent.exists():
         path.parent.mkdir()
@@ -98,7 +98,7 @@ def write_study(path: Path, secret: bytes, head: StudyHead, leaves: Iterable[byt
                 out.write(lengths[-1] + sealed)
             else:
                 out.write(boxes.seal(number, leaf))
-        if lengths:  # once more, or else one damaged length would hide all later chunks
+        if lengths:  # repeated, or one damaged length would hide all later chunks
             out.write(boxes.seal(2 + len(lengths), b"".join(lengths)))
         out.finish()
 
@@ -133,7 +133,7 @@ class StudyReader:
             number += leaf_count(content.size_bytes)
             at += content.stored_bytes
         self._last_piece: int | None = number
-        """Has the lengths of all compressed chunks. None once it has been read."""
+        """The number of the piece with all chunk lengths; None once it has been read."""
 
     def _read_head(self) -> tuple[StudyHead, int]:
         """The head, and the offset after it."""
@@ -193,7 +193,7 @@ class StudyReader:
             return None
 
     def _read_lengths(self) -> bool:
-        """Take the positions of all chunks from the end of the file; returns whether it did now."""
+        """Read all chunk positions from the end of the file; return whether this call did."""
         number, self._last_piece = self._last_piece, None
         if number is None:
             return False
@@ -286,14 +286,14 @@ class _PartWriter:
 
 
 class _PartReader:
-    """Reads such a file."""
+    """Reads a file that `_PartWriter` has written."""
 
     def __init__(self, first: Path) -> None:
         self._first = first
         self._files: dict[int, BinaryIO] = {}
 
     def read(self, at: int, size: int) -> bytes:
-        """Read so many bytes from a position on, or fewer if there are no more."""
+        """Read `size` bytes at offset `at`, or fewer at the end of the file."""
         data = bytearray()
         while len(data) < size:
             part, offset = divmod(at + len(data), PART_BYTES)

@@ -52,7 +52,7 @@ AT_ONCE = 2
 """Studies imported at once: one is read while one is synced, and network copies still run."""
 
 FAILED_IN_A_ROW = 3
-"""Studies after which a disk that reports errors counts as removed or broken."""
+"""Consecutive failed studies after which a disk counts as removed or broken."""
 
 OUTCOMES = {
     OfferAnswer.ACCEPTED: "studies",
@@ -133,7 +133,7 @@ class DiskImport:
 
     @property
     def progress(self) -> DiskProgress:
-        """Studies and bytes so far."""
+        """The studies and bytes imported so far."""
         reading = sum(study.read_bytes for study in self._open)
         return DiskProgress(
             self._counts.total(),
@@ -175,7 +175,7 @@ class DiskImport:
         context = self._context
         identity, members = context.stored_identity.identity, context.roster.members()
         crypto = RosterCrypto(identity, context.roster)
-        list(self._disk.iterdir())  # it must exist
+        list(self._disk.iterdir())  # raises if the folder is missing
         found: list[CopyFolder] = []
         for_others: list[MeshError] = []
         unusable: list[MeshError] = []
@@ -238,7 +238,7 @@ class DiskImport:
                 nursery.start_soon(work)
 
     async def _take(self, folder: CopyFolder, stored: StoredStudy) -> str:
-        """Take one study; returns the field that counts it."""
+        """Import one study; return the field of `DiskImportView` that counts it."""
         try:
             study = await trio.to_thread.run_sync(StudyReader, stored.path, folder.secret)
         except (Damaged, OSError) as error:

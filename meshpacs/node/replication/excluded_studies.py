@@ -20,7 +20,7 @@ from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.study_state.allowed_holders import allowed_holders
 
 ROSTER_S = 1.0
-"""Seconds for which the owners' lists are remembered, as each query and chunk comes here."""
+"""Seconds for which the owners' lists are cached, as each query and chunk needs them."""
 
 BATCH = 1_000
 
@@ -31,7 +31,7 @@ class ExcludedStudies:
     def __init__(
         self, context: NodeContext, rules: StudyRules, store: Callable[[], CopyStore | None]
     ) -> None:
-        """`store` returns the one that is open."""
+        """`store` returns the open `CopyStore`, if any."""
         self._context = context
         self._rules = rules
         self._store = store
@@ -39,9 +39,9 @@ class ExcludedStudies:
         """By origin whose owner excludes this node, the members that it allows."""
         self._lists_s = -inf
         self._studies: dict[str, tuple[NodeId, ...]] = {}
-        """The studies that only such origins have received, with these."""
+        """The studies whose origins are all in `_lists`, each with its origins."""
         self._listed: tuple[object, object] | None = None
-        """The origins, and the archive's transactions, for which `_studies` is right."""
+        """The origins and the archive transaction for which `_studies` is valid."""
         self._position: ChangePosition = (0, 0)
         self._listing = trio.Lock()
 

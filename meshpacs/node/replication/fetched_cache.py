@@ -38,10 +38,10 @@ BATCH = 1_000
 """Studies that are compared with the archive at once."""
 
 DROPPED_AT_ONCE = 32
-"""Studies whose confirmation is asked for at once."""
+"""Studies for which one round asks the coordinators."""
 
 RETRY_S = 30.0
-"""Seconds until a copy that had to stay is tried again. Doubles with each time, up to an hour."""
+"""Seconds until a failed eviction is retried. Doubles each time, up to an hour."""
 
 _UNLEASED = (
     "NOT EXISTS (SELECT 1 FROM studies JOIN copies USING (study)"
@@ -56,19 +56,17 @@ _CACHED = (
 
 @dataclass(frozen=True, slots=True)
 class _Study:
-    """A cached copy as the archive has it."""
+    """A cached copy's state in the archive."""
 
     copy: CachedCopy
     entries: tuple[InstanceEntry, ...]
     contents: set[tuple[str, Content]]
-    """Also those of its inactive versions."""
+    """Includes the contents of inactive versions."""
     origin: NodeId
     owners: list[NodeId]
 
 
 class CopyCache:
-    """Lists the cached copies, and drops those that are too many."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -90,10 +88,10 @@ class CopyCache:
         self._rules = rules
         self._is_needed = is_needed
         self._position: ChangePosition | None = None
-        """Up to this change of the archive the table is right. None: all must be compared."""
+        """The last archive change that the table reflects. None: all studies must be compared."""
         self._following = trio.Lock()
         self._retries: dict[str, tuple[float, float]] = {}
-        """By study that had to stay: when it is tried again, and after which pause."""
+        """By study whose eviction failed: the time of the retry, and the current back-off."""
         self._dropped = 0
 
     @property
@@ -120,7 +118,7 @@ class CopyCache:
         while True:
             await self._watcher.wait_compared()
             with logged("cache_not_trimmed"):
-                if trio.current_time() >= compare_s:  # for ended leases, and new owners
+                if trio.current_time() >= compare_s:  # finds expired leases and new owners
                     compare_s, self._position = trio.current_time() + times.hour_s, None
                 if most_bytes != self._most_bytes:
                     most_bytes, trim_s, self._retries = self._most_bytes, -inf, {}
@@ -173,7 +171,7 @@ class CopyCache:
         )
 
     async def _note(self, since: Mapping[str, int]) -> None:
-        """List those of these studies that are neither leased nor owned, with their times."""
+        """Add those of the studies to the cache table that are neither leased nor owned."""
         store, archive = self._store, self._context.archive
 
         def unleased(con: sqlite3.Connection) -> dict[str, int]:
@@ -211,7 +209,7 @@ class CopyCache:
             chosen = choose_dropped(copies, ceil(excess), context.clock.wall_s(), must_stay)
             if not (chosen := chosen[:DROPPED_AT_ONCE]):
                 return False
-            for copy in chosen:  # until `forget` has it
+            for copy in chosen:  # `forget` removes the retry if the eviction succeeds
                 pause_s = min(
                     2 * self._retries.get(copy.study_uid, (0, RETRY_S / 2))[1], longest_pause_s
                 )
@@ -223,7 +221,7 @@ class CopyCache:
         return True
 
     def _read(self, copies: Sequence[CachedCopy]) -> list[_Study]:
-        """Those of these copies that may go, as far as this node knows."""
+        """The given copies that may be evicted, as far as this node knows."""
         archive, found = self._context.archive, []
         conflicts = archive.conflicts()
         for copy in copies:
@@ -237,7 +235,7 @@ class CopyCache:
         return found
 
     async def _confirmed(self, studies: Sequence[_Study]) -> list[_Study]:
-        """Those of these studies of which enough other members keep every instance.
+        """The given studies of which enough other members keep every instance.
 
         Each coordinator is asked about the state that it has itself: this node may have only a
         series, or also the instances of a second owner.
@@ -280,14 +278,18 @@ class CopyCache:
         return False
 
     async def _drop(self, study: _Study) -> None:
-        """Delete a confirmed copy, unless it has been used, offered or held meanwhile."""
+        """Delete a confirmed copy, unless it has been used, offered or held meanwhile.
+
+        The transaction that checks the copy also adds it to `dropping`, and offers of it are
+        refused from then on. Otherwise a lease could be granted for data that is being deleted.
+        """
         context, store, uid = self._context, self._store, study.copy.study_uid
 
         def begin(con: sqlite3.Connection) -> bool:
             row = con.execute(f"{_CACHED} AND study_uid = ?2", (context.node, uid)).fetchone()
             if row is None or CachedCopy(*row) != study.copy:
                 return False
-            store.dropping.add(uid)  # no offer is accepted from now on
+            store.dropping.add(uid)
             return True
 
         def remove() -> bool:
@@ -315,7 +317,7 @@ class CopyCache:
         self._dropped += 1
         log.info("cached_copy_dropped", study=uid, bytes=study.copy.bytes)
         await self.forget([uid])
-        if await store.do(end):  # its owner has left in this moment
+        if await store.do(end):  # it was taken over meanwhile, as its owner has left
             await self._watcher.compare([uid])
 
 

@@ -2,6 +2,9 @@
 
 It finds who is online, how much space each offers and whose copies count as lost, and renews
 leases. Due work is also done right after a start, as some nodes run only a few hours a day.
+
+Invariant: no lease is renewed for a copy known to be lost or due for eviction. So the `hourly`
+work, which finds such copies, runs before each round of contacts.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
@@ -34,10 +37,10 @@ from meshpacs.node.study_state.allowed_holders import allowed_holders
 log = structlog.get_logger()
 
 CONTACTS = 20
-"""Up to so many members are all contacted; in larger meshes only partners and candidates."""
+"""Maximum mesh size in which all members are contacted; beyond it, only partners and candidates."""
 
 ANY_BYTES = 1 << 60
-"""Space for this node's own studies."""
+"""The unlimited space that this node offers for its own studies."""
 
 AT_ONCE = 8
 """Members that are contacted at the same time."""
@@ -54,7 +57,7 @@ class _Memory:
     """The state that is kept in the store."""
 
     shares: list[float] = field(default_factory=list)
-    """Of `OwnHours`."""
+    """`OwnHours.shares`, as it is stored."""
     last_hour: int = 0
     absent: dict[str, int] = field(default_factory=dict)
     """Hours of absence by the member's id."""
@@ -77,7 +80,7 @@ class CopyContacts:
         asks: Sequence[Callable[[NodeId, Requests], Awaitable[None]]],
         on_change: Callable[[], None],
     ) -> None:
-        """`hourly` is called before each contact, and `asks` with each member that is online.
+        """`hourly` runs before each round of contacts, and `asks` with each member that is online.
 
         `on_change` is called when other members can take copies, or other copies count.
         """
@@ -94,16 +97,16 @@ class CopyContacts:
         """When the leases to each member were renewed. Not stored: each start renews them, as a
         copy may have been lost just before the stop."""
         self._boots: dict[NodeId, int] = {}
-        """The boot number that each member had then."""
+        """Each member's boot number at the last renewal."""
         self._limiter = trio.CapacityLimiter(AT_ONCE)
         self._contacting: dict[NodeId, None] = {}
         self._due: dict[NodeId, None] = {}
-        """Members to be contacted at once, or again if that is being done."""
+        """Members to contact at once, or again after their current contact."""
         self._some_due = trio.Event()
         self._unreached: dict[NodeId, Member] = {}
         """Members that did not answer, as the roster described them then."""
         self.spaces: dict[NodeId, Space] = {}
-        """Space that the members offer which were online in the last contact."""
+        """The space offered by each member that was online at the last contact."""
         self.attendance: dict[NodeId, Attendance] = {}
         """Presence of the members that take part."""
         self.gone: frozenset[NodeId] = frozenset()
@@ -186,7 +189,7 @@ class CopyContacts:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Contact the members now and every hour, until cancelled."""
         known = await self._store.do(lambda _: self._store.fact("contacts", {}))
-        # A newer version may have kept more.
+        # A newer version may have stored more keys.
         self._memory = _Memory(**{key: known[key] for key in _Memory.__slots__ if key in known})
         async with trio.open_nursery() as nursery:
             task_status.started()
@@ -206,7 +209,7 @@ class CopyContacts:
             await self._logged(work)
 
     async def _contact_due(self, nursery: trio.Nursery) -> None:
-        """Contact the members at once that are due."""
+        """Contact each member as soon as it is due."""
         while True:
             await self._some_due.wait()
             self._some_due = trio.Event()
@@ -263,7 +266,7 @@ class CopyContacts:
         Copies of members that do not take part any more are lost.
         """
         members = self._members()
-        for node, boot in self._boots.items():  # one without its archive contacts nobody
+        for node, boot in self._boots.items():  # a member that lost its archive contacts nobody
             link = self._context.connections.control(node)
             if link is not None and link.boot != boot and node in self.spaces:
                 self.contact_soon(node)
@@ -324,7 +327,7 @@ class CopyContacts:
         await self._update_gone(await self._store.do(lambda _: self._store.partners()))
 
     async def _update_gone(self, partners: tuple[NodeId, ...]) -> None:
-        """Tell the book whose copies count as lost: also if a member takes no part any more."""
+        """Record whose copies count as lost, including members that stopped replicating."""
         members = self._members()
         gone = [node for node, member in self.attendance.items() if member.gone]
         gone += [node for node in partners if node not in members and node != self._context.node]
@@ -332,7 +335,7 @@ class CopyContacts:
         if set(gone) != self.gone:
             log.info("members_gone", members=[short(node) for node in sorted(gone)])
         self.gone = frozenset(gone)
-        # Always the newest members, because several tasks can be here at the same time.
+        # Reads `self.gone` each time, because several tasks can be in this loop at once.
         while await self._store.do(
             lambda _: self._store.table.set_gone(self.gone, COUNTED_AT_ONCE)
         ):
@@ -362,7 +365,7 @@ class CopyContacts:
         self.contact_soon(peer)
 
     def lost(self, peer: NodeId) -> None:
-        """A member cannot be reached: it gets no studies until the next contact."""
+        """Record that a member is unreachable: it gets no offers until the next contact."""
         self.spaces.pop(peer, None)
 
     async def _contact_returned(self, peer: NodeId) -> None:
@@ -386,7 +389,7 @@ class CopyContacts:
                     answered = True
                     self._memory.heard[peer.hex()] = self._context.clock.wall_s()
                     if not was_online or self._boots.get(peer) != requests.boot:
-                        # It may have made copies just before it ended, and not reported them.
+                        # It may have made copies just before it stopped, and not reported them.
                         await self._store.do(lambda _: self._store.offers.repeat_offers(peer))
                         self._on_change()
                     await self._do_due(peer, requests)
@@ -405,9 +408,9 @@ class CopyContacts:
                 self._some_due.set()
 
     def _is_renewal_due(self, peer: NodeId, boot: int, now_s: int) -> bool:
-        """Whether to renew the leases to a member, also because it may have lost them.
+        """Whether the leases to a member are due: by their age, or because it has restarted.
 
-        A wrong clock may have noted the last time.
+        A renewal in the future was recorded by a wrong clock, and does not count.
         """
         age_s = now_s - self._renewed_s.get(peer, 0)
         return not 0 <= age_s < self._times.renew_s or self._boots.get(peer) != boot
@@ -418,7 +421,7 @@ class CopyContacts:
             # Also if this node holds nothing: the member may believe that it does.
             await requests.exchange(self._store, lambda table: renew_leases(table, peer, now_s))
             self._boots[peer] = requests.boot
-            if peer not in self._due:  # else a copy was lost meanwhile
+            if peer not in self._due:  # else a copy may have been lost during the renewal
                 self._renewed_s[peer] = now_s
         for ask in self._asks:
             await ask(peer, requests)

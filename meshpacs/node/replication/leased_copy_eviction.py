@@ -1,4 +1,4 @@
-"""`CopySpace`: removes copies for others when there is too little space (PROTOCOL 10.5).
+"""`CopySpace`: evicts leased copies when space is short (PROTOCOL 10.5).
 
 A copy is deleted only after its lease has expired and the study's coordinator has agreed.
 """
@@ -20,8 +20,6 @@ log = structlog.get_logger()
 
 
 class CopySpace:
-    """Watches the space that copies take."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -29,14 +27,14 @@ class CopySpace:
         fetcher: FetchManager,
         rules: StudyRules,
     ) -> None:
-        """`fetcher` is told not to fetch studies that are being deleted."""
+        """`fetcher` is blocked for each study while it is deleted."""
         self._context = context
         self._store = store
         self._fetcher = fetcher
         self._rules = rules
 
     async def check(self) -> None:
-        """Begin to remove copies that take too much space or are not allowed here; once an hour."""
+        """Stop renewing the leases of copies that exceed the space or are not allowed here."""
         archive, config = self._context.archive, self._context.config.config
         free = await self._context.executor.read(archive.free_bytes)
         missing = archive.keep_free_bytes + LOW_DISK_BYTES - free
@@ -53,7 +51,11 @@ class CopySpace:
         await self._store.do(lambda _: check())
 
     async def ask_release(self, peer: NodeId, requests: Requests) -> None:
-        """Ask a member which copies may be removed, and remove them.
+        """Ask a coordinator to release the copies whose leases have expired, and delete them.
+
+        Invariant: a copy is deleted only while nobody counts on it. The lease is therefore checked
+        again after the answer, since an offer may have renewed it. One transaction forgets the copy
+        and records its removal before the data is deleted, so `remove_released` can resume.
 
         Raises:
             MeshError: the link is lost, or the disk is failing.
@@ -80,13 +82,13 @@ class CopySpace:
         await self.remove_released()
 
     async def remove_released(self) -> None:
-        """Delete the data of released copies, also of those that a crash has left."""
+        """Delete the data of released copies, also after a crash. Fetched studies stay."""
         for uid, fetched in await self._store.do(lambda _: self._store.removals()):
             if not fetched:
                 try:
                     with self._fetcher.block_fetches(uid):
                         await self._remove(uid)
-                except LocalFault as fault:  # it is being fetched, or changes
+                except LocalFault as fault:  # the study is being fetched, or has changed
                     log.info("copy_not_removed", study=uid, cause=fault.what)
                     continue
             await self._store.do(lambda _, uid=uid: self._store.end_removal(uid))  # type: ignore[misc]

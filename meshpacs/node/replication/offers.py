@@ -56,12 +56,12 @@ class CopyOffers:
         """Set, and replaced, when there may be something to offer."""
 
     def wake(self) -> None:
-        """Look soon whether there is something to offer."""
+        """Start a round of offers soon."""
         self._owed.set()
         self._owed = trio.Event()
 
     def note_copied(self, size: int) -> None:
-        """Note that another member has copied so many bytes."""
+        """Record that another member has copied `size` bytes."""
         self._copied.append((trio.current_time(), size))
         self.wake()
 

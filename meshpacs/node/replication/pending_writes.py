@@ -6,7 +6,7 @@ from typing import Generic, TypeVar
 Note = TypeVar("Note")
 
 MOST_NOTES = 10_000
-"""Further notes are dropped: 2 MB."""
+"""Maximum pending notes, about 2 MB. Further ones are dropped."""
 
 
 class PendingNotes(Generic[Note]):
@@ -28,7 +28,7 @@ class PendingNotes(Generic[Note]):
         write: Callable[[list[Note]], Awaitable[object]],
         waits: Callable[[Note], bool] = lambda _: False,
     ) -> None:
-        """Let `write` store the notes that do not wait. After an error the next call does so."""
+        """Pass the notes that do not wait to `write`. If it fails, they stay pending."""
         notes = [note for note in self._notes if not waits(note)]
         if notes:
             await write(notes)

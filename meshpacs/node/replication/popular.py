@@ -22,10 +22,8 @@ ANSWER_S = 5.0
 
 
 class PopularStudies:
-    """Asks the members, and answers them."""
-
     def __init__(self, context: NodeContext, store: Callable[[], CopyStore | None]) -> None:
-        """`store` returns the one that is open."""
+        """`store` returns the open `CopyStore`, if any."""
         self._context = context
         self._store = store
         context.requests.serve(AskPopular, self._answer)
@@ -43,7 +41,7 @@ class PopularStudies:
                     node, [s for s in answer.studies[:LISTED] if is_uid(s.study_uid)]
                 )
         studies.sort(key=lambda each: (-each.demand, -each.copies, each.study_uid))
-        first = {each.study_uid: each for each in reversed(studies)}  # of several owners
+        first = {each.study_uid: each for each in reversed(studies)}  # several owners may list one
 
         def names(*why: NoAnswer) -> tuple[str, ...]:
             return tuple(sorted(context.name_of(n) for n, each in answers.items() if each in why))

@@ -118,7 +118,7 @@ class CopyService:
         self.lost: Mapping[str, bool] = {}
         """A recent result of `LeaseTable.lost`, for searches."""
         self._parts: _Parts | None = None
-        """None while copies are switched off, or the disk has failed."""
+        """None while replication is off, or the disk has failed."""
         self._used = PendingNotes[str]()
         """Studies that users here have used."""
         self._uses = PendingUses()
@@ -143,7 +143,7 @@ class CopyService:
         return None if self._parts is None else self._parts.store
 
     async def uncopied(self, sop_uids: Collection[str], copies: int) -> frozenset[str]:
-        """Those of these instances that fewer than `copies` clinics hold, this one included.
+        """The given instances that fewer than `copies` clinics hold, this one included.
 
         Instances that are not here are left out.
         """
@@ -163,7 +163,7 @@ class CopyService:
         return frozenset(sop_uid for sop_uid, uid in studies.items() if uid in lacking)
 
     async def restricted(self, sop_uids: Collection[str]) -> frozenset[str]:
-        """Those of these instances of which no copies are made, because they are restricted."""
+        """The given instances that are restricted, and therefore not copied."""
 
         def read() -> frozenset[str]:
             studies = self._context.archive.studies_of(sop_uids)
@@ -401,7 +401,7 @@ class CopyService:
             self._disk_lock.release()
 
     async def _note_used(self, study_uid: str) -> None:
-        """A user here uses the study: it stays when its copy is not needed any more."""
+        """Record a local use of a study, which then stays after its lease has ended."""
         if self._least:
             self._used.add(study_uid)
 
@@ -418,7 +418,7 @@ class CopyService:
         )
 
     async def _note_deleted(self, study: RemovedStudy) -> None:
-        """A user has deleted the study here: this node takes no copy of it any more."""
+        """Record that a user deleted a study here, so that no copy of it is accepted."""
         parts, study_uid = self._parts, study.uid
         if parts is None:
             return
@@ -436,11 +436,11 @@ class CopyService:
         parts.offers.wake()
 
     async def _note_erased(self, study: RemovedStudy) -> None:
-        """Instances of a study were erased everywhere, and are hidden here."""
+        """Record that instances of a study were erased at all members, and are hidden here."""
         parts, archive, study_uid = self._parts, self._context.archive, study.uid
         if parts is not None:
             with logged("erasure_not_noted", study=study_uid):
-                await parts.cache.forget([study_uid])  # what is left of it is listed anew
+                await parts.cache.forget([study_uid])  # remaining instances are listed again
                 if await self._context.executor.read(
                     lambda: self._rules.is_given_up(study_uid, archive)
                 ):
@@ -449,7 +449,7 @@ class CopyService:
                     await parts.watcher.compare([study_uid])
 
     async def _note_restricted(self, study_uids: Collection[str]) -> None:
-        """No other clinic may have these studies any more."""
+        """Record that no other clinic may have these studies any more."""
         parts = self._parts
         if parts is not None and study_uids:
             restrict = partial(parts.store.table.set_restricted, restricted=True)

@@ -44,8 +44,6 @@ class _ByMember:
 
 
 class CopyReport:
-    """Makes views from the store."""
-
     def __init__(self, context: NodeContext, store: CopyStore, contacts: CopyContacts) -> None:
         self._context = context
         self._store = store
@@ -64,7 +62,7 @@ class CopyReport:
                 " FROM studies WHERE decider = ? AND wanted >= 0",
                 (config.copies_least, late_s, node),
             ).fetchone()
-            totals += con.execute(  # the book has another clinic's study only with a copy here
+            totals += con.execute(  # another clinic's study is listed only if it has a copy here
                 f"SELECT count(*), (SELECT bytes FROM kept_for_others) FROM studies"  # noqa: S608
                 f" WHERE NOT {owned}"
             ).fetchone()
@@ -113,7 +111,7 @@ class CopyReport:
         )
 
     async def missing(self) -> tuple[list[str], int]:
-        """The `lost_studies` and `missing` of the overview, which take less time."""
+        """Only `lost_studies` and `missing` of the overview, which is faster."""
         return await self._store.do(lambda con: ([*self._store.table.lost()], self._absent(con)[0]))
 
     def _absent(self, con: sqlite3.Connection) -> tuple[int, int]:
@@ -159,7 +157,7 @@ class CopyReport:
         )
 
     async def leases(self, study_uid: str) -> Leases | None:
-        """A study's leases, and the plan for its copies; None if the book does not have it."""
+        """A study's leases, and the plan for its copies; None if it is not listed."""
         node, names = self._context.node, self._context.names()
         least, name_of = self._context.config.config.copies_least, self._context.name_of
 
@@ -206,7 +204,7 @@ _STATES = (
 
 
 def _seconds(size: int, speed: float) -> int | None:
-    """How long it takes to copy so many bytes; None if the speed is not known."""
+    """Seconds to copy `size` bytes; None if the speed is unknown."""
     if not size:
         return 0
     return round(size / speed) if speed else None

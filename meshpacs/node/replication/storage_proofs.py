@@ -33,10 +33,10 @@ AT_ONCE = 1_024
 """Copies that one member proves in one contact: with 40 contacts a week, 40,000."""
 
 READ_AT_ONCE = 64
-"""Studies that are looked up at once to be read."""
+"""Studies that one query selects for rereading."""
 
 PAUSE = 4.0
-"""After reading a study, the disk has a pause of so many times that long."""
+"""The pause after reading a study, as a multiple of the time that reading took."""
 
 
 class CopyProofs:
@@ -144,7 +144,7 @@ class CopyProofs:
             await trio.sleep(self._times.hour_s)
 
     def _unread(self, con: sqlite3.Connection) -> list[str]:
-        """The copies that were not read for the longest time, if that is too long."""
+        """The copies that are overdue for rereading, the oldest first."""
         node, before_s = self._context.node, self._context.clock.wall_s() - self._times.read_s
         rows = con.execute(
             "SELECT study_uid FROM copies JOIN studies USING (study)"

@@ -28,15 +28,15 @@ class StudyRules:
     restricted: Callable[[], Collection[str]]
     """The studies that no other clinic may have."""
     is_incomplete: Callable[[str], bool] = lambda _study_uid: False
-    """Whether a study has grown here while others of this clinic's instances are not here."""
+    """Whether a study has new instances here while it lacks some of this clinic's older ones."""
     still_lost: Callable[[Collection[str]], tuple[str, ...]] = tuple
-    """Those of the book's lost studies that are neither here again nor erased."""
+    """The given lost studies that are neither back in the archive nor erased."""
     sign: Callable[[str], object] = lambda _study_uid: None
     """Signs this node's manifest of a study, which proves what it has received."""
     verified_by: Callable[
         [NodeId, str, Collection[Digest]], Awaitable[Collection[Digest] | None]
     ] = _unverified
-    """For tasks: those of these contents that a member has read just now; None if it cannot."""
+    """Async: the given contents that a member has just verified; None if it cannot."""
 
     def owners(self, study_uid: str, archive: Archive) -> list[NodeId]:
         """The present owners of a study, by the manifests that are here."""
@@ -49,7 +49,7 @@ class StudyRules:
     def is_given_up(self, study_uid: str, archive: Archive) -> bool:
         """Whether an erasure has left this clinic nothing of a study to look after.
 
-        Without manifests, as on a new disk, it may have been about other instances.
+        Without manifests, as on a new disk, the erasure may have been about other instances.
         """
         return (
             self.is_erased(study_uid)

@@ -1,4 +1,4 @@
-"""`StudyTakeover`: keeps the book of copies in step with the owners of studies.
+"""`StudyTakeover`: keeps the lease table in step with the owners of studies.
 
 It notes their successors and allowed holders. A fetched study whose owners have left may exist only
 here, without a lease: so each clinic that has fetched it grants one, and coordinates its copies.
@@ -22,7 +22,7 @@ from meshpacs.node.study_state.allowed_holders import allowed_holders
 log = structlog.get_logger()
 
 BATCH = 1_000
-"""Studies that are looked at in one transaction."""
+"""Studies that are examined in one transaction."""
 
 MEMBERS = "members"
 """Key in the store for the last known members, to notice departures during a downtime."""
@@ -46,7 +46,7 @@ class StudyTakeover:
         self._times = times
         self._on_change = on_change
         self._owners: tuple[Mapping[NodeId, NodeId], Mapping[NodeId, Collection[NodeId]]] = {}, {}
-        """By origin, the successors and allowed holders that the book has."""
+        """By origin, the successors and allowed holders that were last stored."""
         self._changes = self._counted = 0
 
     async def run(self) -> None:
@@ -65,7 +65,7 @@ class StudyTakeover:
             await trio.sleep(self._times.look_s)
 
     async def note_owners(self) -> None:
-        """Give the book the present successors and allowed holders.
+        """Store the present successors and allowed holders.
 
         Another member may act on a change before `run` has seen it, so each request comes here.
         """
@@ -98,9 +98,9 @@ class StudyTakeover:
     async def _take_over(
         self, uids: Sequence[str], members: Collection[bytes], left: Collection[bytes] | None
     ) -> None:
-        """Take over those of these studies whose owners are all former members.
+        """Take over the given studies whose owners are all former members.
 
-        One of them must be in `left`, unless that is None.
+        One of the owners must be in `left`, unless that is None.
         """
         store, archive = self._store, self._context.archive
 

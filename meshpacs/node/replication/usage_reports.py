@@ -1,7 +1,7 @@
 """`CopyDemand`: notes which studies are used, and tells their coordinators (PROTOCOL 10.10).
 
-A clinic reports its own uses. Those of clinics that cannot are reported by the holders that they
-fetch from. Copies and proofs do not count.
+A clinic reports its own uses. For a clinic that cannot, the holders that it fetches from report
+them. Copies and proofs do not count.
 """
 
 import sqlite3
@@ -70,7 +70,7 @@ class CopyDemand:
         while True:
             with logged("uses_not_noted"):
                 await self.update_wanted()
-                # After its fetch, so that the coordinator hears of the cached copy.
+                # A use waits for its fetch to end, so that the report includes the cached copy.
                 await self._pending.store(
                     lambda uses: self._store_uses(uses, contacts),
                     lambda use: self._fetcher.is_fetching(use[0]),
@@ -84,7 +84,7 @@ class CopyDemand:
             await trio.sleep(times.uses_s)
 
     async def update_wanted(self) -> None:
-        """Decide anew about all studies if the day or `copies.most` has changed."""
+        """Recompute all studies' wanted copies if the day or `copies.most` has changed."""
         day, most = self._day(), self._context.config.config.copies_most
 
         def work(con: sqlite3.Connection) -> None:
@@ -119,7 +119,7 @@ class CopyDemand:
         return ObservedLink(link, self)
 
     def note(self, study_uid: str, clinic: NodeId) -> None:
-        """Another clinic retrieves a study from here."""
+        """Record that another clinic retrieves a study from this node."""
         if self._limit.take(clinic, self._day()):
             self._pending.add((study_uid, clinic))
 
@@ -187,7 +187,7 @@ class CopyDemand:
     async def answer(self, peer: NodeId, report: ReportRetrievals, *, has_space: bool) -> Noted:
         """Note the uses that a member reports.
 
-        Without `has_space` it is just being asked for that, and the offers follow its answer.
+        `has_space` is False while the member is being asked for its space; offers follow that.
         """
         day, most = self._day(), self._context.config.config.copies_most
         await self._watcher.note_new([uid for uid, _, _ in report.retrievals])
@@ -202,7 +202,7 @@ class CopyDemand:
 
 
 def _note_own_use(con: sqlite3.Connection, study_uid: str, now_s: int, instances: int) -> bool:
-    """Returns whether it is news for the coordinator: the day's first, or with more instances."""
+    """Record a use; return whether it is news: the day's first, or with more instances."""
     before = con.execute(
         "SELECT used_s / ?, instances FROM uses WHERE study_uid = ?", (DAY_S, study_uid)
     ).fetchone()

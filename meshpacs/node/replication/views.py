@@ -17,10 +17,10 @@ class CopyMemberView:
     """Whether it gives and takes copies; a node of an older version does not."""
     gone: bool
     absent_hours: int
-    """Hours since it was last online in which it usually is."""
+    """Hours of its usual online time that it has missed since it was last online."""
     away_until_us: Micros
     offered_bytes: int
-    """Space that it offers for copies, and what is used of it."""
+    """Space that it offers for copies."""
     used_bytes: int
     holds: int
     """Studies that it keeps for this node."""
@@ -30,7 +30,7 @@ class CopyMemberView:
     online: bool = True
     """Whether it has answered the last contact."""
     heard_us: Micros = 0
-    """When it last answered one; 0 if unknown."""
+    """When it last answered a contact; 0 if unknown."""
     excluded: int = 0
     """Studies that it keeps although `copies.members` does not allow it."""
     allowed: bool = True
@@ -66,9 +66,9 @@ class CopiesView:
     studies: int
     """Studies whose coordinator is this node."""
     only_here: int
-    """Those of which no other member has a counted copy."""
+    """Coordinated studies of which no other member has a counted copy."""
     owed: int
-    """Those with fewer copies than there shall be."""
+    """Coordinated studies with fewer copies than wanted."""
     owed_bytes: int
     ready_s: int | None
     """Seconds until the owed copies are made, by the speed of the last hours; None if unknown."""
@@ -78,14 +78,14 @@ class CopiesView:
     offered_bytes: int
     """Space of this disk for the studies of others."""
     away_until_us: Micros
-    """Until when this node has announced to be away; 0: not."""
+    """The end of this node's announced absence; 0 if there is none."""
     members: tuple[CopyMemberView, ...]
     late: int = 0
     """Studies with fewer than `least` copies that were received more than three days ago."""
     lost: int = 0
     """Own studies that are not here, and that no other member is known to keep."""
     lost_studies: tuple[str, ...] = ()
-    """The UIDs of the first thousand."""
+    """The UIDs of the first thousand lost studies."""
     missing: int = 0
     """Own studies that this archive has lost or never had, and that are being fetched."""
     deleted: int = 0
@@ -93,13 +93,13 @@ class CopiesView:
     failing: bool = False
     """Whether this archive's disk is missing."""
     foreign: int = 0
-    """Those of `studies` that other clinics own."""
+    """Coordinated studies that other clinics own."""
     arriving: bool = False
     """Whether studies have changed in the last seconds that are not counted yet."""
     incomplete: tuple[str, ...] = ()
     """Own studies of which only a part has come back."""
     popular: int = 0
-    """Those of `studies` whose demand gives them more than `least` copies."""
+    """Coordinated studies whose demand gives them more than `least` copies."""
     cache: CacheView = CacheView()
 
 
@@ -111,12 +111,12 @@ class PopularStudyView:
     coordinator: str
     demand: float
     clinics: int
-    """Those that have used it."""
+    """Clinics that have used the study."""
     days_ago: int
-    """Of its last use."""
+    """Days since its last use."""
     wanted: int
     copies: int
-    """The owner's, and leased ones."""
+    """The owner's copy, and the leased ones."""
     cached: int
     """Further clinics that have fetched it, and have not dropped it from their caches."""
     reason: str
@@ -131,7 +131,7 @@ class PopularView:
     unheard: tuple[str, ...] = ()
     """Clinics that did not answer: their studies are missing."""
     outdated: tuple[str, ...] = ()
-    """Clinics whose version cannot say it."""
+    """Clinics whose version does not report demand."""
     half_life_days: int = HALF_LIFE_DAYS
 
 

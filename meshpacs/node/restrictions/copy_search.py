@@ -36,7 +36,7 @@ class FoundCopies:
     """The result of a search."""
 
     studies: set[tuple[str, PatientId, NodeId]] = field(default_factory=set)
-    """Each study with its Patient ID, and this node or the predecessor that has received it."""
+    """Each study, its Patient ID, and its origin: this node or a predecessor."""
     foreign: set[tuple[PatientId, NodeId]] = field(default_factory=set)
     """Patient ID and origin of the studies that only other clinics own."""
     unheard: set[NodeId] = field(default_factory=set)

@@ -32,10 +32,10 @@ class PatientNotes:
         self._store = store
         self._key = context.stored_identity.identity.secret_key(KEY_PURPOSE)
         self._entries: dict[Digest, RestrictedPatient | None] = {}
-        """By note; None if it was sealed before the keys were rotated."""
+        """The unsealed entry of each note; None if it was sealed before a key rotation."""
 
     def _read(self) -> list[tuple[SignedNote, RestrictedPatient, bool]]:
-        """Each note, its entry, and whether this node has ended it. A founder cannot."""
+        """Each note, its entry, and whether this node has ended it; a founder's end is ignored."""
         notes, node, found = self._store.table.notes, self._context.node, []
         for each in notes.all(Act.PATIENT):
             if each.note.by != node:
@@ -50,7 +50,7 @@ class PatientNotes:
         return found
 
     def applied_to(self, now: Restricted) -> Restricted:
-        """The table with the decisions that the notes have, and it may lack."""
+        """The table, completed with the restrictions and liftings that the notes record."""
         noted = self._read()
         ended = dict.fromkeys(entry for _, entry, is_ended in noted if is_ended)
         patients: dict[PatientId, RestrictedPatient] = {}

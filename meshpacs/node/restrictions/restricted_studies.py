@@ -43,16 +43,16 @@ class Coverage:
     """What the restrictions cover at one moment. Readers must not change it."""
 
     ids: dict[str, list[tuple[PatientId, PatientId]]] = field(default_factory=dict)
-    """By number: each restricted or linked Patient ID, and the restricted one behind it."""
+    """By ID without issuer: each restricted or linked Patient ID, and the restricted patient."""
     patients: dict[str, list[PatientId]] = field(default_factory=dict)
     """By study: the restricted patients that cover it."""
     studies: dict[str, PatientId] = field(default_factory=dict)
-    """The first of these."""
+    """By study: the first restricted patient that covers it."""
     by_present_id: set[str] = field(default_factory=set)
     unclaimed: set[str] = field(default_factory=set)
     """Studies with these IDs whose owners were lost with the index. They may be this clinic's."""
     notes: list[NotedStudy] = field(default_factory=list)
-    """Also this node's notes that are still to be ended."""
+    """The open notes, including this node's notes that are still to be ended."""
 
     def covering(self, patient_id: PatientId) -> list[PatientId]:
         """The restricted patients that cover a study with this Patient ID."""
@@ -60,7 +60,7 @@ class Coverage:
         return [patient for each, patient in ids if each.issuer in ("", patient_id.issuer)]
 
     def numbers(self, patient: PatientId) -> set[str]:
-        """The numbers of a restricted Patient ID, and of those linked to it."""
+        """A restricted Patient ID and those linked to it, without their issuers."""
         return {n for n, ids in self.ids.items() if any(each == patient for _, each in ids)}
 
     def add_id(self, patient_id: PatientId, patient: PatientId) -> None:
@@ -94,9 +94,9 @@ class RestrictedStudies:
         self._notes: tuple[object, list[SignedNote]] = None, []
         self._coverage: tuple[object, Coverage] = None, Coverage()
         self._uids: dict[Digest, str] = {}
-        """The studies behind the digests in notes."""
+        """Study UIDs by the digests in notes."""
         self._sought: tuple[object, Collection[Digest], int] = None, (), -1
-        """An archive, digests of no study in it, and the transaction up to which that holds."""
+        """The last search: the archive, the digests sought, and the last transaction searched."""
         self._patients: dict[Digest, PatientId | None] = {}
         """The unsealed content of notes."""
         self._were_unclaimed: dict[str, PatientId] = {}
@@ -135,12 +135,12 @@ class RestrictedStudies:
         found, issuer = Coverage(), self._context.config.config.issuer
         for entry in now.patients:
             found.add_id(entry.patient, entry.patient)
-            # The default issuer stands for this clinic, also after it has set that of its RIS.
+            # The default issuer stands for this clinic, even after `dicom.issuer` has been set.
             if is_default_issuer(entry.patient.issuer, self._context.node):
                 found.add_id(replace(entry.patient, issuer=issuer), entry.patient)
         numbers = set(found.ids)
         studies = self.owned(numbers)
-        # Links have issuers. Another clinic's patient with this number is somebody else.
+        # Links have issuers. Another clinic's patient with this Patient ID is somebody else.
         linking = {replace(e.patient, issuer=e.patient.issuer or issuer) for e in now.patients}
         linking |= {each.patient for each in studies}
         for patient_id, patients in [(each, found.covering(each)) for each in sorted(linking)]:
@@ -241,7 +241,7 @@ class RestrictedStudies:
         return len(inherited.difference(self._uids.copy()))
 
     def _find_uids(self, transaction: int) -> None:
-        """Look in the archive for the studies of notes: they come with a restore or an import."""
+        """Search the archive for the UIDs of noted studies, which a restore or import brings."""
         archive = self._context.archive
         unknown = {each.note.about for each in self._notes[1]}.difference(self._uids.copy())
         sought_in, sought, since = self._sought

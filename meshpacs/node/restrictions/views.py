@@ -26,7 +26,7 @@ class RestrictionView:
     restricted: bool
     """False after the restriction was lifted."""
     patient_names: tuple[str, ...]
-    """Several, if people or spellings differ."""
+    """The patient's names; several if people or spellings differ."""
     studies: int
     hidden: tuple[str, ...] = ()
     """Clinics that have hidden or deleted their copies."""
@@ -35,13 +35,13 @@ class RestrictionView:
     unsupporting: tuple[str, ...] = ()
     """Clinics whose version knows no restrictions."""
     deleted: tuple[str, ...] = ()
-    """Those of `hidden` that have deleted them."""
+    """The clinics in `hidden` that have deleted their copies."""
     unheard: tuple[str, ...] = ()
     """Clinics that have not said yet whether they have further studies of this clinic."""
     linked: tuple[str, ...] = ()
     """The other Patient IDs of this person."""
     absent: int = 0
-    """Those of the studies that are not in this archive."""
+    """Restricted studies that are not in this archive."""
     absent_studies: tuple[str, ...] = ()
     foreign_owners: tuple[str, ...] = ()
     """Other clinics that own studies here with this Patient ID, which are not restricted."""
@@ -49,7 +49,7 @@ class RestrictionView:
     other_owners: tuple[str, ...] = ()
     """Clinics that have received one of the studies, too, and have not restricted it."""
     former_owners: tuple[str, ...] = ()
-    """The same of former members without a successor. The holders of their copies show them."""
+    """Like `other_owners`, for former members without a successor. Holders show their copies."""
     restricting_owners: tuple[str, ...] = ()
     """Clinics that have received and restricted one of the studies, too. Their users see it."""
     still_restricted: tuple[str, ...] = ()

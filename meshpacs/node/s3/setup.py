@@ -11,7 +11,7 @@ from meshpacs.node.core.home import Home
 
 
 class S3Setup:
-    """The methods raise a `MeshError` that says what to correct."""
+    """Sets up a home's bucket. The methods raise a `MeshError` that says what to correct."""
 
     def __init__(self, home: Home) -> None:
         self._home = home
@@ -59,7 +59,7 @@ class S3Setup:
         return self._files.key(create=True).text
 
     def confirm_key(self, typed: str) -> None:
-        """Note that a paper has the key."""
+        """Record that the bucket's key has been written on paper."""
         key = BucketKey.parse(typed)
         if key.text != self.key():
             raise LocalFault("This is the key of another archive.", "Write down the shown one.")

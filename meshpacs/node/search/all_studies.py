@@ -38,7 +38,7 @@ async def ask_for_all_studies(ask: Ask, collect: Callable[[Rows, Statuses], bool
     last_day = datetime.now(UTC).date() + 2 * DAY
     open_days: list[Days] = [
         None,
-        (date(1000, 1, 1), FIRST_DAY - DAY),  # this one and the next: wrong dates
+        (date(1000, 1, 1), FIRST_DAY - DAY),  # this range and the next catch wrong dates
         (last_day + DAY, date(9999, 12, 31)),
         (FIRST_DAY, last_day),
     ]

@@ -24,14 +24,12 @@ PATIENT_WAIT_S = 3
 
 
 class Finder:
-    """Runs the queries of this node's users."""
-
     def __init__(self, context: NodeContext, holdings: AskHolders) -> None:
         """`holdings` asks holders which instances they have, if their answers differ."""
         self.context = context
         self.holdings = holdings
         self._modalities: tuple[int, frozenset[str]] = -1, frozenset()
-        """A transaction of the index, and the modalities until then."""
+        """An index transaction, and the archive's modalities up to it."""
 
     @asynccontextmanager
     async def find(
@@ -69,7 +67,7 @@ class Finder:
         local_only: bool = False,
         budget_us: Micros | None = None,
     ) -> AsyncIterator[MatchPages]:
-        """The same for all matches, however many there are."""
+        """Like `find`, but gives all matches page by page, however many there are."""
         holdings = self.holdings
         async with AsyncExitStack() as stack:
             pending = None
@@ -106,7 +104,7 @@ class Finder:
         pending = PendingQuery(
             query, expected, self.holdings, context.names, context.outdated_members
         )
-        if context.node not in context.roster.members():  # revoked, it still has its own studies
+        if context.node not in context.roster.members():  # a revoked node has its own studies
             rows, _ = await context.executor.search(query)
             pending.add_rows(context.node, rows)
         return pending

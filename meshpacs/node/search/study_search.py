@@ -50,7 +50,7 @@ class FoundStudies:
 
     matches: tuple[Match, ...]
     next: Position | None = None
-    """After which the next page begins; None if this is the last one."""
+    """The position after which the next page begins; None if this is the last page."""
     waiting: tuple[NodeId, ...] = ()
     """Members that have not answered yet, while the search runs."""
     asked: int = 1
@@ -170,7 +170,7 @@ class _Page:
                 self._rows.setdefault(position, []).append((holder, row))
 
     def _end(self, positions: Sequence[Position]) -> Position:
-        """The last one that is not restricted, or else the last one."""
+        """The last position of an unrestricted study, or else the last position."""
         public = [each for each in positions if each[1] not in self._restricted]
         return (public or positions)[-1]
 
@@ -185,7 +185,7 @@ class _Page:
         ]
 
     def _positions(self, rows: Iterable[Position]) -> list[Position]:
-        """Those of the page, sorted."""
+        """The given positions, sorted and cut to the size of a page."""
         return sorted(rows, reverse=self._order.descending)[: self._order.count]
 
     def _for_days_of_page(self) -> list[Query]:

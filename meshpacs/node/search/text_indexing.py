@@ -8,24 +8,22 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import logged, repeat
 
 LOOK_S = 5.0
-"""Pause between two looks for changes. A study is indexed once it has had none for so long."""
+"""Poll interval in seconds. A study is indexed once it was unchanged for one interval."""
 
 BUSY_S = 10.0
-"""Each step waits so long for other work at most."""
+"""Maximum seconds that a step waits for the archive to be idle."""
 
 SCRUB_PAUSE = 50
-"""Pause after a scrub, which rewrites the whole index, in durations of it."""
+"""The pause after a scrub, which rewrites the whole index, as a multiple of its duration."""
 
 
 class TextIndexing:
-    """The task that keeps the text index of the clinic's archive up to date."""
-
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._index = context.archive.text
         self._index.is_on = context.config.config.search_text
         _, self._quiet = context.archive.transactions
-        """The last transaction at the look before."""
+        """The index's last transaction at the previous poll."""
         self._scrub_s = 0.0
 
     async def run(self) -> None:

@@ -26,11 +26,11 @@ log = structlog.get_logger()
 FIRST_MESSAGE_S = 10.0
 
 WAITING = 4
-"""Messages that can wait between a browser and its own meeting place, of up to 64 KiB."""
+"""Maximum queued messages, of up to 64 KiB, between a browser and its own meeting place."""
 
 
 class ViewerConnection(Protocol):
-    """One side of the way between a browser and a clinic. The messages are encrypted."""
+    """One end of the connection between a browser and a clinic. The messages are encrypted."""
 
     async def send(self, message: bytes) -> None:
         """Send one message. Wait while the other side does not read.
@@ -108,7 +108,7 @@ class ViewerLinks:
         context.requests.serve_links(LinkPurpose.VIEWER, self.serve)
 
     def find(self, beginning: bytes) -> NodeId | None:
-        """The member whose id begins so."""
+        """The member whose id starts with `beginning`."""
         members = self._context.roster.members()
         found = [node for node in members if beginning and node.startswith(beginning)]
         return found[0] if len(found) == 1 else None

@@ -14,11 +14,11 @@ from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.query import Query
 
 NAME_BYTES = 8
-"""A link names a note by so many bytes of its digest."""
+"""The length of the digest prefix by which a share link names a note."""
 
 
 class LinkRules:
-    """Tells what has happened to a shared study."""
+    """Tells whether decisions about a shared study have ended its share links."""
 
     def __init__(self, context: NodeContext, notes: NoteStore) -> None:
         self._context = context

@@ -1,6 +1,6 @@
 """Packs a study's signed manifests together with the keys of their signers (PROTOCOL 15.8).
 
-So a browser can verify them that knows only the beginning of one clinic's NodeId.
+A browser can then verify them, knowing only the beginning of one clinic's NodeId.
 """
 
 import zlib
@@ -19,7 +19,7 @@ class _Signer:
     name: str
     chain: StatementChain
     manifest: bytes
-    """Signed."""
+    """The signed manifest."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,15 +46,13 @@ ANSWER_S = 20.0
 """Seconds that a member has to answer."""
 
 CATCH_UP_S = 5.0
-"""Seconds that an answer may wait for notes: some neighbours are unreachable or too old."""
+"""Seconds that an answer may wait for notes: neighbours may be unreachable or outdated."""
 
 LINK_CHECK_S = 2.0
-"""Seconds between two looks for new control links."""
+"""Poll interval in seconds for new control links."""
 
 
 class NoteExchange:
-    """Compares notes with other members, and answers them."""
-
     def __init__(self, context: NodeContext, store: NoteStore) -> None:
         self._context = context
         self.store = store
@@ -62,7 +60,7 @@ class NoteExchange:
         context.requests.serve(CompareNotes, self.answer)
         context.requests.serve(ExchangeNotes, self.answer)
         self._nursery: trio.Nursery | None = None
-        """None while the node starts or stops."""
+        """Runs the contacts; None while the node starts or stops."""
         self._limiter = trio.CapacityLimiter(AT_ONCE)
         self._contacted_s: dict[NodeId, float] = {}
         """When each member was last contacted, in trio's clock."""
@@ -75,16 +73,16 @@ class NoteExchange:
         self._caught_up_s = -math.inf
         """When this node last had all notes of a member, in trio's clock."""
         self._applied = self._count_decisions()
-        """How many decisions it had when it last applied all."""
+        """The number of decision notes when all notes were last applied."""
         self._gave_up_s = -math.inf
-        """When it last waited for them in vain."""
+        """When `catch_up` last ended without a member's notes, in trio's clock."""
 
     def on_new(self, acts: Collection[Act], apply: Callable[[], Awaitable[None]]) -> None:
         """Call `apply` when a member has sent new notes with one of these acts."""
         self._listeners.append((acts, apply))
 
     async def announce(self, acts: Collection[Act]) -> None:
-        """Apply new notes that no member has sent, and pass them on."""
+        """Apply new notes that were not received from a member, and send them to all members."""
         self.contact()
         await self._apply_new(acts)
 
@@ -102,7 +100,7 @@ class NoteExchange:
         hour_s, table, signed_s = -math.inf, self.store.table, self._newest_withdrawal_s()
         count = len(table.notes)
         while True:
-            if count != len(table.notes):  # after a restore, own ones come from the others
+            if count != len(table.notes):  # after a restore, members return this node's notes
                 count, before_s = len(table.notes), signed_s
                 if (signed_s := self._newest_withdrawal_s()) != before_s:
                     self.contact(n for n in self._members() if table.compared_s(n) < signed_s)
@@ -186,7 +184,11 @@ class NoteExchange:
                 await self._note_caught_up(began_s)
 
     async def _note_caught_up(self, at_s: float) -> None:
-        """This node had all notes of a member. Another contact may still be applying them."""
+        """Record that this node had all notes of a member at `at_s`, and release `catch_up`.
+
+        Another contact may have stored notes and not applied them yet. After an outage they are
+        applied here first, or a waiting answer could show a study that was erased meanwhile.
+        """
         count = self._count_decisions()
         if self._caught_up_s < self._missed_s() and count != self._applied:
             await self._apply_new(Act)

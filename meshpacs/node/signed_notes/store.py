@@ -40,7 +40,7 @@ class NoteStore(SqliteStore):
         wall: Callable[[], Micros],
         borrowed: Callable[[], Collection[str]],
     ) -> None:
-        """Use `open`. `wall` returns Unix microseconds."""
+        """Use `open` instead. `wall` returns Unix microseconds."""
         super().__init__(path, con)
         self._wall = wall
         self._identity = identity
@@ -93,11 +93,11 @@ class NoteStore(SqliteStore):
         return study_digest(self._key, study_uid)
 
     async def name_study(self, study_uid: str) -> None:
-        """Store which study notes are about, so that users here can be told."""
+        """Store the UID behind a study's digest, so that its notes can be shown to users."""
         await self.do(lambda _: self.table.name_study(self.digest(study_uid), study_uid))
 
     def erased(self, study_uid: str, origin: NodeId, *, restricted: bool = True) -> Erasure | None:
-        """What is withdrawn of an origin's manifests; see `StudyNotes.erased`. For any thread."""
+        """The withdrawn part of an origin's manifests; see `StudyNotes.erased`. Thread-safe."""
         if not len(notes := self.table.notes):
             return None
         return notes.erased(self.digest(study_uid), origin, restricted=restricted)
@@ -150,7 +150,7 @@ class NoteStore(SqliteStore):
             by, act, about, max(at_s or self.now_s, after_s + 1), number, reason, sealed
         )
         signed = write_note(note, sign, by_founder=as_founder)
-        while signed.digest in self.table.notes:  # such as a hold that was ended in this second
+        while signed.digest in self.table.notes:  # e.g. a hold placed again within a second
             note = replace(note, at_s=note.at_s + 1)
             signed = write_note(note, sign, by_founder=as_founder)
 
@@ -163,7 +163,7 @@ class NoteStore(SqliteStore):
                 )
             now_s = self.now_s
             self.table.add([signed], now_s)
-            if act in WITHDRAWALS:  # or members would seem to have heard of it
+            if act in WITHDRAWALS:  # or members would seem to have this note already
                 self.table.compare_again(now_s)
                 self.withdrawals += 1
 

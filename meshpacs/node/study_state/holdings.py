@@ -23,7 +23,7 @@ class Holdings:
     unheard: tuple[NodeId, ...] = ()
     """Members that did not answer completely."""
     lost_at: tuple[NodeId, ...] = ()
-    """Members that have lost instances of it."""
+    """Members that have lost instances of the study."""
 
     def elsewhere(self, node: NodeId) -> set[tuple[str, Content]]:
         """The instances that other members than this one have."""

@@ -19,13 +19,13 @@ from meshpacs.query.matching import Matcher
 from meshpacs.query.query import Query
 
 RECORDS = 1_000
-"""Lost studies whose attributes are compared with a query. Further ones may match any."""
+"""Maximum lost studies that are compared with a query. Further ones count as possible matches."""
 
 
 def still_lost(context: NodeContext, notes: NoteStore, unkept: Collection[str]) -> tuple[str, ...]:
-    """Those of the studies that replication knows no holder of that are neither here nor erased.
+    """The studies in `unkept`, which have no known holder, that are neither here nor erased.
 
-    Its records follow the archive only after some seconds. For worker threads.
+    Replication's records follow the archive only after some seconds. For worker threads.
     """
     absent = context.archive.absent_studies(unkept) if unkept else ()
     return tuple(uid for uid in absent if not _is_erased(notes, uid))
@@ -57,7 +57,7 @@ class LostStudies:
         self._withholds = withholds
 
     async def count(self, query: Query, asker: NodeId | None) -> int:
-        """How many may match. Other members hear nothing of restricted ones, nobody of erased ones.
+        """Count the possible matches. Restricted studies count only locally, erased ones never.
 
         `asker` is None for this node's own queries.
         """

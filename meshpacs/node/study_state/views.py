@@ -10,19 +10,19 @@ class CopyState(StrEnum):
     """The state of a member's copy."""
 
     ORIGIN = "origin"
-    """It owns the study."""
+    """The member owns the study."""
     KEPT = "kept"
     """A verified copy with a lease."""
     CACHED = "cached"
-    """It has instances, and this node knows of no lease."""
+    """The member has instances, and this node knows of no lease."""
     PRESENT = "present"
-    """It has instances. This node is no owner and has no leased copy, so it knows no leases."""
+    """The member has instances. This node has no own or leased copy, so it knows no leases."""
     COPYING = "copying"
-    """It has accepted the study and is fetching it."""
+    """The member has accepted the study and is fetching it."""
     OUTDATED = "outdated"
-    """The study has more instances now."""
+    """The study has gained instances since the copy was made."""
     ENDING = "ending"
-    """It will remove its copy once there are enough others."""
+    """The member will remove its copy once there are enough others."""
     EXCLUDED = "excluded"
     """The owner does not allow this copy. It is removed once there are enough others."""
     UNCONFIRMED = "unconfirmed"
@@ -32,9 +32,9 @@ class CopyState(StrEnum):
     UNPROVED = "unproved"
     """The member could not prove that it still has the copy."""
     HIDDEN = "hidden"
-    """It has hidden its copy, because the study is erased or restricted."""
+    """The member has hidden its copy, because the study is erased or restricted."""
     LOST = "lost"
-    """It should have instances, and has answered without them."""
+    """The member should have instances, and has answered without them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class CopyView:
     """The end of its lease; 0 for the owner, and without a lease."""
     instances: int = 0
     confirmed_us: Micros = 0
-    """When the member last said so; 0 if this node has it from others."""
+    """When the member last confirmed the copy; 0 if this node has it from others."""
     missing: tuple[str, ...] = ()
     """Up to 100 SOP Instance UIDs that it lacks, if it has answered."""
 
@@ -128,15 +128,15 @@ class ReceiptState(StrEnum):
     """A member's progress with an erasure."""
 
     DELETED = "deleted"
-    """It has deleted its copy."""
+    """The member has deleted its copy."""
     HIDDEN = "hidden"
-    """It has hidden its copy, and will delete it."""
+    """The member has hidden its copy, and will delete it."""
     POSTPONED = "postponed"
-    """It has a copy that it could not hide yet."""
+    """The member has a copy that it could not hide yet."""
     HEARD = "heard"
-    """It has heard of the erasure, and reported no copy."""
+    """The member has heard of the erasure, and reported no copy."""
     OPEN = "open"
-    """It has probably not heard of it yet."""
+    """The member has probably not heard of the erasure yet."""
     UNSUPPORTED = "unsupported"
     """Its version does not know erasures: a copy there must be deleted by hand."""
 

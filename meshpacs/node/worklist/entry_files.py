@@ -18,7 +18,7 @@ from meshpacs.node.patients.views import StudyPatient
 
 @dataclass(frozen=True, slots=True)
 class EntryFile:
-    """Whom and what an entry is about."""
+    """The patient and the order of a worklist entry."""
 
     file: Path
     patient: StudyPatient

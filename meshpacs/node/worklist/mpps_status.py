@@ -74,7 +74,7 @@ class Order:
 
 @dataclass(frozen=True, slots=True)
 class PerformedStep:
-    """What a modality has reported of one examination."""
+    """A modality's report of one examination."""
 
     uid: str
     station: str
@@ -95,7 +95,7 @@ class PerformedStep:
     changed_s: float = 0.0
 
     def keys(self) -> set[str]:
-        """Without the ID of a scheduled step, it is for the order's steps with its modality."""
+        """The step's digests. Without a scheduled step's ID they match by order and modality."""
         number, modality = self.patient.number, f"\\{self.modality}"
         return {key for each in self.orders for key in each.keys(number, each.step_id or modality)}
 
@@ -123,7 +123,7 @@ class ScheduledStep:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """How far a scheduled step is."""
+    """The progress of a scheduled step."""
 
     state: State = State.SCHEDULED
     steps: tuple[PerformedStep, ...] = ()

@@ -32,7 +32,7 @@ KEPT_S = 30 * 24 * 3600
 """Seconds after its last change until a step is removed."""
 
 LOOK_S = 5.0
-"""Seconds between two looks for arrived images and expired steps."""
+"""Poll interval in seconds for arrived images and expired steps."""
 
 CLOSE_S = 0.4
 
@@ -62,11 +62,11 @@ class PerformedView:
     reason: str
     listed: int
     missing: int
-    """They have never arrived."""
+    """Listed instances that have never arrived."""
     removed: int
-    """They have arrived, and were rejected, moved, erased or deleted afterwards."""
+    """Listed instances that arrived, and were rejected, moved, erased or deleted afterwards."""
     other_patient: int
-    """The archive has them for another patient, perhaps after a correction."""
+    """Listed instances that the archive has for another patient, perhaps after a correction."""
 
 
 class _Store(SqliteStore):

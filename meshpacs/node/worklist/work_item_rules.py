@@ -88,7 +88,7 @@ class WrongState(LocalFault):
 
 
 class WrongTransaction(LocalFault):
-    """The Transaction UID is missing or another one."""
+    """The Transaction UID is missing or wrong."""
 
 
 class AlreadyThere(LocalFault):

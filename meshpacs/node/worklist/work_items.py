@@ -25,7 +25,7 @@ WORKLIST = "1.2.840.10008.5.1.4.34.5"
 """Subscriptions to this UID are for all work items (UPS Global Subscription)."""
 
 FILTERED_WORKLIST = "1.2.840.10008.5.1.4.34.5.1"
-"""The same for those that match a filter."""
+"""Subscriptions to this UID are for the work items that match a filter."""
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS items (
@@ -174,7 +174,7 @@ class WorkItems:
             self._tell([title], each, events_of_new(item))
 
     async def unsubscribe(self, title: str, uid: str, *, only_new: bool = False) -> None:
-        """End a subscription; that to a worklist with those to its work items, unless `only_new`.
+        """End a subscription. A worklist's also ends those to its items, unless `only_new`.
 
         Raises:
             NoSuchWorkItem: there is no such subscription.

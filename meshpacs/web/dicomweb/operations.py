@@ -23,7 +23,7 @@ class Parameter:
     what: str
     """Its description, as a sentence."""
     type: str = "string"
-    """As in JSON Schema."""
+    """The parameter's type, as in JSON Schema."""
 
 
 ACCEPT = Parameter("accept", "Replaces the header Accept.")
@@ -34,7 +34,7 @@ class Operation:
     """One method at one path."""
 
     name: str
-    """As in PS3.18 table H-1, without blanks."""
+    """The name in PS3.18 table H-1, without blanks."""
     method: str
     path: str
     """Relative to the DICOMweb base URL. Names in braces are those in `PATH_PARAMETERS`."""

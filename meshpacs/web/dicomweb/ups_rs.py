@@ -93,7 +93,7 @@ def ups_operations() -> Iterator[Operation]:
          _change_state, (200, 403, 404, 409)),
         ("RequestWorkitemCancellation", "POST", f"{ITEM}/cancelrequest",
          "Ask the performer of a work item to cancel it.", _request_cancel, (202, 403, 404, 409)),
-        # As dcm4chee has them.
+        # The paths that dcm4chee uses.
         ("ChangeWorkitemStateAsRequester", "PUT", f"{ITEM}/state/{{aetitle}}",
          "The same change of state.", _change_state, (200, 403, 404, 409)),
         ("RequestWorkitemCancellationAsRequester", "POST", f"{ITEM}/cancelrequest/{{aetitle}}",
@@ -385,7 +385,7 @@ async def send_events(node: NodeService, socket: WebSocket) -> None:
 async def _cancel_when_closed(socket: WebSocket, scope: trio.CancelScope) -> None:
     try:
         while True:
-            await socket.receive_text()  # subscribers say nothing
+            await socket.receive_text()  # subscribers send nothing
     except (WebSocketDisconnect, KeyError):
         scope.cancel()
 

@@ -25,7 +25,7 @@ from markupsafe import Markup
 FOLDER = Path(__file__).parent / "translations"
 
 LONGEST = 2000
-"""Characters of a text that is translated. Longer ones quote a user's input."""
+"""Maximum characters of a text that is translated. Longer ones quote a user's input."""
 
 _FIELD = re.compile(r"\{(\w+)\}")
 _MARKUP = re.compile(
@@ -56,7 +56,7 @@ def advice_text(language: str, text: str) -> str:
 
 
 def advice_html(language: str, text: str, url: Callable[[str], str] | None = None) -> Markup:
-    """The same as HTML. `url` makes the addresses of links; without it there are none."""
+    """Like `advice_text`, as HTML. `url` makes the addresses of links; without it, none appear."""
 
     def html(piece: _Piece) -> Markup:
         if piece.is_code:

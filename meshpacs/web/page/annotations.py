@@ -32,19 +32,19 @@ SHAPES = {
 """The shape of each Graphic Type, and its number of points; 0: two or more."""
 
 MOST_BYTES = 1_000_000
-"""JSON of all annotations of a study: a few thousand."""
+"""Maximum bytes of the JSON of a study's annotations: a few thousand annotations."""
 
 LARGEST = 1e9
-"""A larger number is no place in an image, and no frame."""
+"""The largest plausible coordinate or frame number."""
 
 USUAL_LABELS = {"MARKS", "UNNAMED"}
-"""Labels that say nothing: those that this program and DCMTK write for all presentation states."""
+"""Labels without meaning, which meshpacs and DCMTK write for all presentation states."""
 
 LONGEST_TEXT = 1024
-"""Characters of an ST value (PS3.5 6.2)."""
+"""Maximum characters of an ST value (PS3.5 6.2)."""
 
 LONGEST_NAME = 64
-"""Characters of an LO value, and of each component group of a PN value."""
+"""Maximum characters of an LO value, and of each component group of a PN value."""
 
 
 def read_states(documents: Iterable[bytes], is_shown: Callable[[str, str], bool]) -> Json:
@@ -120,7 +120,7 @@ class _Area:
 
     columns: Point
     rows: Point
-    """Where it begins and ends as displayed: a mirrored image begins with its last column."""
+    """`columns` and `rows`: first and last as displayed, so reversed if the image is mirrored."""
     is_turned: bool
     """Whether the columns of the image are displayed as rows."""
 
@@ -133,7 +133,7 @@ class _Area:
 
 
 def _displayed_areas(state: Item) -> dict[str, _Area]:
-    """The displayed area of each image (PS3.3 C.10.4). That of the name "" is for all others."""
+    """The displayed area of each image (PS3.3 C.10.4). The key "" stands for all other images."""
     is_turned = _numbers(state, "ImageRotation") in ([90], [270])
     found: dict[str, _Area] = {}
     for area in _items(state, "DisplayedAreaSelectionSequence"):

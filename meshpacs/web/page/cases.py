@@ -11,7 +11,7 @@ from meshpacs.web.page.view_base import PageWriter, View, redirect
 from meshpacs.web.users import UserRole
 
 ASKED = ("text", "community", "quiz", "study", "image", "frame", "collection")
-"""The last four name the image to which cases shall be similar."""
+"""The view's query parameters. The last four name the image that cases shall resemble."""
 
 
 class CaseViews:

@@ -28,7 +28,7 @@ from meshpacs.web.users import UserRole
 KEYS = 9
 
 FILTERED_LABELS = 100
-"""The most used labels, which the filter offers."""
+"""The number of most used labels that the filter offers."""
 
 
 class CollectionViews:
@@ -64,7 +64,7 @@ class CollectionViews:
             found = await gallery(studies, labels, asked["text"], asked["label"], page)
         except LocalFault as fault:
             error, found = fault, GalleryView((), 0, {})
-        # They go into each address, so that a key keeps its meaning while labels are added.
+        # The shortcuts go into each address, so that a key keeps its label when others are added.
         keys = keys or sorted([each for each in found.labels if "," not in each][:KEYS])
         asked["keys"] = asked["keys"] or ", ".join(keys)
         filters = {*list(found.labels)[:FILTERED_LABELS], asked["label"]} - {"", UNLABELLED}

@@ -1,4 +1,4 @@
-"""The view "Conflicts": images that came several times with different contents."""
+"""The view "Conflicts": duplicate instances with different contents."""
 
 from starlette.requests import Request
 from starlette.responses import Response

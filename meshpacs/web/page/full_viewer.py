@@ -26,7 +26,7 @@ POLICY = (
     "frame-ancestors 'none'; form-action 'none'; base-uri 'none'; object-src 'self' blob:; "
     "frame-src 'self' blob:"
 )
-"""`{inline}` is for the digests of the scripts inside `index.html`."""
+"""The Content Security Policy; `{inline}` takes the digests of the scripts in `index.html`."""
 
 ROOTS = {
     ".html": (b'="/',),
@@ -37,8 +37,6 @@ ROOTS = {
 
 
 class FullViewer:
-    """The views of the full viewer."""
-
     def __init__(self, writer: PageWriter) -> None:
         """The viewer is in the node's home if an administrator has added it."""
         self._files = writer.viewer_files

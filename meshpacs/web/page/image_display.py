@@ -28,10 +28,10 @@ from meshpacs.query.typed_search import is_in_name, typed_words
 from meshpacs.web.page.view_base import PageWriter, View, redirect
 
 MAX_ADDRESS_BYTES = 4096
-"""Longest query string of a link."""
+"""The maximum size of a link's query string."""
 
 MOST_LISTED = 20
-"""UIDs or accession numbers in a link. Each may be a query to the mesh."""
+"""Maximum UIDs or accession numbers in a link. Each may be a query to the mesh."""
 
 MOST_SELECTED = 50
 """Studies that an address selects in the patient's view. If more match, it shows all."""
@@ -40,10 +40,10 @@ PARAMETERS = (
     "requestType", "studyUID", "accessionNumber", "patientID", "patientName", "patientBirthDate",
     "modalitiesInStudy", "lowerDateTime", "upperDateTime", "mostRecentResults",
 )  # fmt: skip
-"""Those that have an effect. There is one viewer, which always has all images in full quality."""
+"""The parameters that have an effect. There is one viewer, with all images in full quality."""
 
 _BY_LOWER_CASE = {name.lower(): name for name in PARAMETERS}
-"""Programs write them differently."""
+"""The parameters by their lower case, as clients capitalize them differently."""
 
 Asked = Mapping[str, str]
 
@@ -160,7 +160,7 @@ def _check_patient(patient: StudyPatient, asked: Asked) -> None:
 
 
 def _filtered(studies: Sequence[Match], asked: Asked) -> list[Match]:
-    """Those within the link's period, and with one of its modalities."""
+    """The studies within the link's period that have one of its modalities."""
     first, last = _bound(asked, "lowerDateTime", "0"), _bound(asked, "upperDateTime", "9")
     wanted = {*_listed(asked.get("modalitiesInStudy", "").upper().replace("\\", ","))}
     found = [

@@ -59,13 +59,10 @@ FIRST_ANSWERS_US: Micros = SECOND // 2
 """Images are shown once the clinics that answer in this time have done so."""
 
 MOST_STATES = 200
-"""Presentation states of one study whose annotations are read. Visitors of links cannot add
-more."""
+"""Maximum presentation states of a study that are read. Visitors of links cannot add more."""
 
 
 class Images:
-    """Shows studies."""
-
     def __init__(self, writer: PageWriter) -> None:
         """`writer` writes the view; the images in it are drawn by `static/images/`."""
         self._writer = writer
@@ -91,12 +88,12 @@ class Images:
             check_uid(uid)
         studies = [study, prior] if prior not in ("", study) else [study]
         for uid in studies:
-            with suppress(MeshError):  # the request for its contents says what is wrong
+            with suppress(MeshError):  # the request for its contents reports the error
                 await self._node.retrievals.prepare_viewing(uid)
         return self._writer.page(request, "images.html", studies=studies)
 
     async def contents(self, request: Request) -> ASGIApp:
-        """Stream what a study consists of: first what is known soon, then all.
+        """Stream a study's series: first by the quick answers, then by all.
 
         The annotations on its images follow, those in this archive at once.
         """
@@ -124,7 +121,7 @@ class Images:
             members = () if result.report is None else result.report.members
             lost = {"lost": True} if any(member.lost for member in members) else {}
             await send({"event": "end", "missing": self._missing(result), **lost})
-            # Those of other clinics come last, as the answer may take long.
+            # The states at other clinics come last, as the answer may take long.
             if any(_is_state(each) and not self._is_here(each) for each in result.matches):
                 await send_annotations()
 
@@ -137,7 +134,7 @@ class Images:
         if main["kind"] == Kind.IMAGE and all(each["frames"] == 1 for each in main["instances"]):
             middle = main["instances"][(len(main["instances"]) - 1) // 2]
             first = main["uid"], middle["uid"]
-        with suppress(MeshError):  # the request for the image says what is wrong
+        with suppress(MeshError):  # the request for the image reports the error
             await self._node.retrievals.begin_viewing(study, order, first)
 
     async def find(self, study: str, options: Mapping[str, Any]) -> QueryResult:
@@ -288,7 +285,7 @@ def _uid(match: Match) -> str:
 
 
 def _is_state(match: Match) -> bool:
-    """Whether it is a presentation state whose annotations are drawn."""
+    """Whether a match is a presentation state whose annotations are drawn."""
     return text(match.record, "SOPClassUID") == GrayscaleSoftcopyPresentationStateStorage
 
 
@@ -297,7 +294,7 @@ def _holders(by_uid: Mapping[str, Match], record: Record) -> tuple[NodeId, ...]:
 
 
 def _title(stack: Stack) -> str:
-    """How a series is called; what is no image, also by its kind."""
+    """The title of a series; for one without images it includes the kind."""
     record = stack.entries[0].record
     own = text(record, "SeriesDescription")
     if stack.kind == "image":

@@ -17,7 +17,7 @@ EXPIRY_S = {"day": 24 * 3600, "three_days": 3 * 24 * 3600, "week": 7 * 24 * 3600
 
 
 class MemberViews:
-    """Changes who is a member. Only a founder's node can."""
+    """Changes the mesh's members, which only a founder's node can."""
 
     def __init__(self, writer: PageWriter) -> None:
         self._writer = writer

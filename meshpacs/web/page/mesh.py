@@ -20,7 +20,7 @@ COUNT_S = 30.0
 
 
 BUSY_BYTES_PER_S = 2_000
-"""From this rate on a link carries more than its upkeep."""
+"""The rate above which a link carries more than its maintenance traffic."""
 
 
 class MeshViews:

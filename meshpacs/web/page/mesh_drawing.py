@@ -12,7 +12,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.node.health.history_views import QueryPathView
 
 MOST_LABELLED, MOST_NAMED, MOST_DRAWN = 8, 24, 200
-"""Clinics up to which links have labels, clinics have names, and there is a drawing."""
+"""The maximum clinics for labelled links, for named clinics, and for any drawing."""
 
 NAME_CHARACTERS = 20
 
@@ -56,7 +56,7 @@ class Line:
     label: str = ""
 
     def at(self, share: float) -> tuple[float, float]:
-        """A point between its ends."""
+        """The point at this share of the way between the line's ends."""
         a, b = self.start, self.end
         return round(a.x + share * (b.x - a.x), 1), round(a.y + share * (b.y - a.y), 1)
 

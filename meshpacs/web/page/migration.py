@@ -14,7 +14,7 @@ PATH = "/settings/migration"
 
 
 class MigrationViews:
-    """Does what `meshpacs migrate` does."""
+    """Runs a migration, as `meshpacs migrate` does."""
 
     def __init__(self, writer: PageWriter) -> None:
         self._writer = writer
@@ -91,7 +91,6 @@ class MigrationViews:
         )
 
     async def report(self, _request: Request) -> Response:
-        """Download the report."""
         texts = await self._writer.node.migration.report()
 
         async def pieces() -> AsyncIterator[bytes]:

@@ -21,7 +21,7 @@ from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
 from meshpacs.web.users import UserRole
 
 SHOWN = 200
-"""Entries of each list, the newest ones."""
+"""Maximum entries of each list, the newest ones."""
 
 DESCRIBED = ("PatientName", "PatientBirthDate", "PatientID", "StudyDate", "StudyDescription")
 
@@ -212,5 +212,5 @@ def _reason(kind: type[Reason], text: str) -> Reason:
 
 
 def _digest(view: EraseView) -> str:
-    """Changes if more, or other patients' images, would be erased."""
+    """A digest of the plan, which changes if more or other patients' images would be erased."""
     return hashlib.sha256(repr((view.instances, view.bytes, view.patients)).encode()).hexdigest()

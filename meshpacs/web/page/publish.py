@@ -16,7 +16,7 @@ from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
 from meshpacs.web.users import UserRole
 
 PICTURES = 5
-"""Of each series, besides the one that was shown in the viewer."""
+"""Pictures offered of each series, besides the one that was shown in the viewer."""
 
 
 class PublishViews:
@@ -36,7 +36,7 @@ class PublishViews:
         )
 
     async def form(self, request: Request) -> Response:
-        """It has the study's draft or case, if there is one."""
+        """The form, filled with the study's draft or case if there is one."""
         asked, publishing = request.query_params, self._node.publishing
         study = check_uid(asked.get("study", ""))
         communities = self._node.cases.chosen(asked.get("community", ""))
@@ -82,7 +82,7 @@ class PublishViews:
             community, check_uid(study), diagnosis, discussion, series, image, frame_in(frame)
         )
         try:
-            if not series:  # a draft without any has all
+            if not series:  # a draft without series has all
                 raise LocalFault("No series is selected.")
             return redirect(request, f"/publish/{await self._node.publishing.prepare(draft)}")
         except MeshError as error:

@@ -41,7 +41,7 @@ class ReviewViews:
         return await self._node.reviews.view(await self._name(request))
 
     async def show(self, request: Request) -> Response:
-        """Further words and series than the view that has the review shows."""
+        """More of a review's words and series than the embedding view shows."""
         first = {each: _number(request.query_params.get(each, "0")) for each in ("word", "series")}
         return self._page(request, "review_more.html", view=await self._view(request), first=first)
 

@@ -121,7 +121,7 @@ class ScheduledViews:
         uids = {uid, *(each.orders[0].study_uid for each in progress.steps)}
 
         def is_own(match: Match) -> bool:
-            """Some modalities take the accession number, but make their own UID."""
+            """Whether a study is this entry's. Some modalities keep only the accession number."""
             accession = stripped_text(match.record, tag_of("AccessionNumber"))
             here = self._node.node in match.holders
             return study_uid_of(match) in uids or (here and entry.accession == accession != "")

@@ -47,7 +47,6 @@ class SettingViews:
         )
 
     async def show(self, request: Request) -> Response:
-        """List users and tokens."""
         return await self._page(request)
 
     async def _page(self, request: Request, token: str = "") -> Response:
@@ -81,7 +80,6 @@ class SettingViews:
         return redirect(request, "/settings")
 
     async def remove_user(self, request: Request) -> Response:
-        """Remove a user."""
         name = (await read_form(request)).get("name", "")
         if name == caller_of(request).name:
             raise LocalFault("You cannot remove yourself.", "Let another administrator do it.")
@@ -97,7 +95,6 @@ class SettingViews:
         return await self._page(request, token)
 
     async def remove_token(self, request: Request) -> Response:
-        """Remove an API client's token."""
         name = (await read_form(request)).get("name", "")
         await trio.to_thread.run_sync(remove_token, self._tokens, name)
         return redirect(request, "/settings")

@@ -49,11 +49,11 @@ class Form:
         self.node = node
 
     def fields(self, config: Config) -> Fields:
-        """Its texts for a configuration."""
+        """The form's field texts for a configuration."""
         raise NotImplementedError
 
     def values(self, fields: Fields, config: Config) -> dict[str, Value]:
-        """The settings that its texts stand for. `config` has the present ones."""
+        """The settings that the field texts stand for. `config` has the present ones."""
         raise NotImplementedError
 
     def facts(self) -> Mapping[str, object]:
@@ -211,7 +211,7 @@ class MailForm(Form):
     name = "mail"
 
     def fields(self, config: Config) -> Fields:
-        """The password and the webhook are not shown: they stay unless others are typed."""
+        """The fields without password and webhook, which stay unless new ones are typed."""
         is_default = config.notify_smtp == NOTIFY_SMTP  # its port would suit no other server
         server = mail_server("smtp://" if is_default else config.notify_smtp)
         return {
@@ -350,7 +350,7 @@ class SettingsForms:
         return self._writer.page(request, "starting.html", target=target, ready=ready, step=0)
 
     async def started(self, request: Request) -> Response:
-        """Say whether this is another start of the node than the one in the address."""
+        """Say whether the node has restarted since the start that the address names."""
         is_new = request.query_params.get("after") != str(self._node.context.boot)
         return Response(status_code=204 if is_new else 202, headers=HEADERS)
 

@@ -43,7 +43,7 @@ from meshpacs.web.sessions import Sessions
 from meshpacs.web.users import UserRole, add_user, read_users
 
 KEY_S = 15 * 60.0
-"""How long the key can be used, once. Its browser may then be idle for as long."""
+"""How long the one-time key is valid, and how long its browser may then be idle."""
 
 LAST_STEP = "/setup/modality"
 
@@ -74,9 +74,9 @@ class Setup:
     ) -> None:
         """`ports` are free ones for `web`, `http`, `mesh` and `dicom`; these views are at `web`."""
         self.key = secrets.token_urlsafe(24)
-        """Empty once it is used."""
+        """The one-time key; empty once it is used."""
         self.sessions = Sessions()
-        """Has the session of the first user in the end."""
+        """Gets the first user's session at the end of the set-up."""
         self.finished = trio.Event()
         self._home = home
         self._ports = ports
@@ -190,7 +190,7 @@ class Setup:
         if form.get("mesh") == "join":
             # The text may be the whole command, or a mail with it.
             text = form.get("invite", "")
-            home.unconfirmed_key.unlink(missing_ok=True)  # of an interrupted founding
+            home.unconfirmed_key.unlink(missing_ok=True)  # left by an interrupted founding
             quoted = re.search(r"['\"](meshpacs:[^'\"]+)['\"]", text)
             await join(home, quoted[1] if quoted else text, config)
         else:
@@ -198,7 +198,7 @@ class Setup:
                 write_durably(home.unconfirmed_key, b"")
             mesh_name = form.get("mesh_name", "").strip() or name
             await trio.to_thread.run_sync(found, home, config, mesh_name)
-        # Both keep a `config.toml` that is there, such as of an interrupted attempt.
+        # `init` and `join` keep an existing `config.toml`, such as of an interrupted attempt.
         chosen |= {"name": name, "copies_least": copies, "prefetch_enabled": "prefetch" in form}
         values = {SETTINGS[field].key: value for field, value in chosen.items()}
         await trio.to_thread.run_sync(change_settings, home.config, values)

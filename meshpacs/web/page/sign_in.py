@@ -31,14 +31,12 @@ START = "/studies"
 """The first view after signing in."""
 
 PASSWORDS_AT_ONCE = 2
-"""Each takes 64 MiB of memory while it is compared."""
+"""Passwords that are checked at the same time; each check takes 64 MiB of memory."""
 
 YEAR_S = 365 * 24 * 3600
 
 
 class SignIn:
-    """Signs users in and out."""
-
     def __init__(self, writer: PageWriter) -> None:
         self._writer = writer
         self._callers = writer.callers
@@ -87,7 +85,7 @@ class SignIn:
         if right:
             self._delays.succeeded(name)
             return user
-        log.warning("password_refused")  # a password may stand in the field for the name
+        log.warning("password_refused")  # no name: it may be a mistyped password
         if user is not None:
             self._writer.node.audit.note(
                 Event.SIGNED_IN, user=_person(request, user.name), failed=True
@@ -121,7 +119,6 @@ class SignIn:
         )
 
     async def sign_out(self, request: Request) -> Response:
-        """End the session."""
         self._callers.sessions.end(self._callers.secret(request.headers))
         response = redirect(request, "/sign-in")
         response.delete_cookie(self._callers.cookie, path=address(request, "/"))

@@ -22,7 +22,7 @@ REPORTS = "1.2.840.10008.5.1.4.1.1.88."
 """SOP classes of structured reports begin with this."""
 
 SEGMENTATIONS = frozenset({"1.2.840.10008.5.1.4.1.1.66.4", "1.2.840.10008.5.1.4.1.1.66.7"})
-"""They have frames, which mean nothing without the images below them."""
+"""Segmentations have frames, which mean nothing without their source images."""
 
 ECGS = "1.2.840.10008.5.1.4.1.1.9.1."
 """SOP classes of electrocardiograms begin with this."""
@@ -34,7 +34,7 @@ SCOUT = re.compile("locali[sz]er|scout|topogram|surview|survey|scanogram", re.IG
 """What vendors call the images on which a scan is planned, in Image Type or the description."""
 
 SAME_MM = 0.01
-"""Positions that differ by less are the same."""
+"""The tolerance within which two slice positions are the same."""
 
 
 class Kind(StrEnum):
@@ -50,7 +50,7 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class StackEntry:
-    """One instance."""
+    """One instance of a stack."""
 
     record: Record
     frames: int = 1
@@ -76,7 +76,7 @@ class Stack:
 
 
 def arrange(records: Iterable[Record]) -> tuple[Stack, ...]:
-    """Arrange all instances of a study, series by series; what is no image comes last."""
+    """Arrange all instances of a study, series by series; non-images come last."""
     groups: dict[tuple[str, Kind, str], list[Record]] = {}
     for record in records:
         key = first_text(record, SERIES_INSTANCE_UID), _kind(record), _clip(record)

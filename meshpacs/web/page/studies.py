@@ -48,8 +48,6 @@ REFRESH_S = 10
 
 
 class Studies:
-    """Searches studies and lists them."""
-
     def __init__(self, writer: PageWriter) -> None:
         self._writer = writer
         self._node = writer.node
@@ -149,7 +147,7 @@ class Studies:
         file = self._node.context.home.filters_file
         try:
             return await trio.to_thread.run_sync(kept_filters, file, caller_of(request).name)
-        except MeshError:  # the list works without them; whoever keeps one is told the remedy
+        except MeshError:  # the list works without them; saving a filter shows the remedy
             return {}
 
     async def _destinations(self, request: Request) -> tuple[Destination, ...]:

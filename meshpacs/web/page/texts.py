@@ -23,7 +23,7 @@ POINTS = {"en": ".", "de": ","}
 """The decimal point."""
 
 DAYS = {"en": "{0}-{1}-{2}", "de": "{2}.{1}.{0}"}
-"""How a day is written, of year, month and day."""
+"""The format of a date, from year, month and day."""
 
 
 @dataclass(frozen=True, slots=True)

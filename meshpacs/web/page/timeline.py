@@ -39,7 +39,7 @@ class TimelineViews:
         )
 
     async def others(self, request: Request) -> Response:
-        """The certain priors as JSON, as release 0.2.0 has offered them."""
+        """The certain priors as JSON, as release 0.2.0 offered them."""
         study, texts = request.path_params["study"], texts_of(request)
         timeline = await find_timeline(self._node.patients, study)
         values = timeline_values(self._writer, request, timeline)

@@ -77,7 +77,7 @@ class Upload:
         )
 
     async def show(self, request: Request) -> Response:
-        """Where to drop files."""
+        """The view on which files are dropped."""
         return self._writer.page(request, "upload.html", limits=ZIP_LIMITS)
 
     async def take_file(self, request: Request) -> Response:

@@ -21,8 +21,6 @@ PICTURE_USES = {"save": "saved a picture", "print": "printed a picture"}
 
 
 class ViewerTools:
-    """Serves the tools of `static/images/`."""
-
     def __init__(self, writer: PageWriter) -> None:
         self._node = writer.node
 

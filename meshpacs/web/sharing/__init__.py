@@ -1,1 +1,1 @@
-"""Shares a study with browsers anywhere: links, the meeting place, and what the clinic answers."""
+"""Shares a study with browsers anywhere: links, the meeting place, and the clinic's answers."""

@@ -1,4 +1,4 @@
-"""Puts together what this node does for shared studies: as the clinic, and as the meeting place."""
+"""Assembles this node's parts for shared studies: as the clinic, and as the meeting place."""
 
 from starlette.applications import Starlette
 

@@ -24,19 +24,19 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 GATHERING_S = 2.0
-"""So long the clinic looks for its own addresses. A server that does not answer costs only this."""
+"""Time limit for gathering the clinic's ICE candidates. A silent server costs only this."""
 
 OPENED_S = 30.0
-"""Within this time the browser must have found a way. ICE itself gives up after about 15 s."""
+"""Time limit for the browser to connect. ICE itself gives up after about 15 s."""
 
 BURST_BYTES = 256 * 1024
-"""Sent at once. As much can still be waiting then, so an urgent response is not late."""
+"""Bytes sent at once. At most as many are still queued, so an urgent response is not late."""
 
 MOST_WAITING = 128
-"""Messages of a browser that were not read yet. Each of its 32 requests needs two."""
+"""Maximum unread messages of a browser. Each of its 32 requests needs two."""
 
 MOST_CANDIDATES = 16
-"""Addresses of a browser that are tried."""
+"""Maximum ICE candidates of a browser that are tried."""
 
 MOST_CHANNELS = 64
 
@@ -166,7 +166,7 @@ class DirectChannel:
             log.warning("direct_connection_refused", cause=type(error).__name__)
 
     async def _negotiate(self, connection: "RTCPeerConnection") -> str:
-        """Return the answer, with all ways to this clinic that were found in time."""
+        """Return the SDP answer, with all ICE candidates that were gathered in time."""
         from webrtc import RTCDataChannelInit, RTCSessionDescriptionInit
 
         gathered = asyncio.Event()

@@ -23,7 +23,7 @@ log = structlog.get_logger()
 HEAD = struct.Struct(">IB")
 
 PIECE_BYTES = 64 * 1024 - HEAD.size
-"""Content of one message: all browsers accept 64 KiB over a data channel (RFC 8841 6.1)."""
+"""The maximum content of a message: all browsers accept 64 KiB on a data channel (RFC 8841 6.1)."""
 
 MOST_REQUESTS = 32
 """Requests of one channel that are answered at the same time."""
@@ -31,7 +31,7 @@ MOST_REQUESTS = 32
 MAX_REQUEST_BYTES = 64 * 1024
 
 MOST_LOGGED = 200
-"""Characters of a path in the log."""
+"""Maximum characters of a path in the log."""
 
 Json = dict[str, Any]
 SendMessage = Callable[[bytes], Awaitable[None]]
@@ -39,8 +39,6 @@ ReceiveMessage = Callable[[], Awaitable[bytes]]
 
 
 class Kind(IntEnum):
-    """The kind of a message."""
-
     REQUEST = 0
     """JSON: method, path, headers, body."""
     RESPONSE = 1
@@ -50,8 +48,7 @@ class Kind(IntEnum):
     END = 3
     """The body is complete."""
     CANCEL = 4
-    """From the one who asks: the response is not needed any more. From the other: it cannot be
-    completed."""
+    """From the client: the response is not needed. From the server: it cannot be completed."""
     EVENT = 5
     """JSON that belongs to no request."""
 
@@ -69,7 +66,6 @@ def pack(kind: Kind, number: int, content: bytes = b"") -> bytes:
 
 
 def pack_event(event: Json) -> bytes:
-    """Write an event."""
     return pack(Kind.EVENT, 0, msgspec.json.encode(event))
 
 
@@ -95,7 +91,7 @@ class MessageRequests:
         scope: Scope,
         on_event: Callable[[Json], Awaitable[None]],
     ) -> None:
-        """`scope` is added to that of each request. `on_event` gets the other side's events."""
+        """`scope` is merged into each request's. `on_event` gets the other side's events."""
         self._app = app
         self._send = send
         self._scope = scope
@@ -184,7 +180,7 @@ class MessageRequests:
             with self._running[number]:
                 await self._app(scope, receive, send)
         except Exception:
-            # Such as a number in the path that is too long. No request may end the node.
+            # E.g. a number in the path that is too long. No request may end the node.
             log.exception("request_failed", path=path[:MOST_LOGGED])
         finally:
             del self._running[number]

@@ -36,10 +36,10 @@ log = structlog.get_logger()
 ROOT = "/s"
 
 MOST_BROWSERS = 64
-"""Browsers that are connected at the same time."""
+"""Maximum browsers that are connected at the same time."""
 
 MOST_BROWSERS_OF_ONE = 16
-"""Browsers of one network address, which may be that of a whole practice."""
+"""Maximum browsers of one network address, which may be that of a whole practice."""
 
 MAX_MESSAGE_BYTES = 80 * 1024
 

@@ -21,7 +21,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS
 
 MOST_ANNOTATIONS = 100
-"""Most annotations of one study. All of them fit into one message."""
+"""Maximum annotations of one study. All of them fit into one message."""
 
 Name = Annotated[str, Meta(max_length=40)]
 Uid = Annotated[str, Meta(min_length=1, max_length=64)]
@@ -39,7 +39,7 @@ class Annotation(msgspec.Struct, frozen=True):
     frame: Frame
     shape: Literal["line", "arrow", "circle", "text"]
     points: Annotated[tuple[Point, ...], Meta(min_length=1, max_length=2)]
-    """Both ends, an arrow's point last; a circle's centre and a point of it; where a text is."""
+    """Both ends (an arrow's tip last); a circle's centre and a point on it; or a text's place."""
     text: Annotated[str, Meta(max_length=64)] = ""
 
 
@@ -72,8 +72,8 @@ def presentation_states(
 ) -> list[Dataset]:
     """Presentation states of one series. Images with other grey values need one of their own.
 
-    `images` are the attributes of the marked images, `creator` the name of who has marked them. The
-    same `request` by the same `link` gives the same UIDs.
+    `images` are the attributes of the annotated images, `creator` the name of the annotations'
+    author. The same `request` by the same `link` gives the same UIDs.
 
     Raises:
         LocalFault: an image has colours.
@@ -101,7 +101,7 @@ def presentation_states(
 
 
 def as_file(data: Dataset) -> bytes:
-    """A DICOM file."""
+    """A data set as a DICOM file."""
     file = BytesIO()
     data.save_as(file, enforce_file_format=True)
     return file.getvalue()

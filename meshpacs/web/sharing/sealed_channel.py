@@ -45,7 +45,7 @@ class LinkSecret:
 
     @classmethod
     def new(cls, clinic: NodeId) -> "LinkSecret":
-        """A new one for a study of this clinic."""
+        """A new secret for a study of this clinic."""
         return cls(clinic[:NODE_BYTES], secrets.token_bytes(KEY_BYTES))
 
     def __str__(self) -> str:
@@ -54,7 +54,7 @@ class LinkSecret:
 
 
 def share_id(key: bytes) -> bytes:
-    """By what the clinic finds the key."""
+    """The id by which the clinic finds a link's key."""
     return hmac.digest(key, b"meshpacs/share-id/1", "sha256")[:SHARE_ID_BYTES]
 
 

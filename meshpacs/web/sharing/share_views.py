@@ -110,7 +110,7 @@ class ShareViews:
         return await self._page(request, await self._requests.add(body, _seen_at(request)))
 
     async def _fetch(self, study_uid: str) -> None:
-        """Fetch what other clinics have of a study: a link shows only what is here."""
+        """Fetch a study's instances from other clinics: a link shows only local ones."""
         node = self._writer.node
         if not is_uid(study_uid) or not any(map(str.isdigit, study_uid)):
             return  # it is refused, and may be a name, which a fetch would log

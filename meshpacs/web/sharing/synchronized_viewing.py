@@ -33,7 +33,7 @@ EVENT = "together"
 CONNECT = "connect"
 
 PAUSE_S = 0.05
-"""Between two events to one browser. What changes meanwhile is sent as it is in the end."""
+"""The minimum time between two events to one browser. Changes in between are merged."""
 
 CONNECTS_A_MINUTE = 60
 """Descriptions that one browser can send to others. More are dropped: each can make another browser
@@ -58,7 +58,7 @@ class View(msgspec.Struct, frozen=True):
     """SOP Instance UID."""
     frame: Frame = 1
     window: Window | None = None
-    """None: what the image suggests."""
+    """The window; None for the image's default."""
     inverted: bool = False
     zoom: Annotated[float, Meta(ge=0.1, le=100)] = 1
     pan: Point = (0, 0)
@@ -70,7 +70,7 @@ class View(msgspec.Struct, frozen=True):
 
 
 class _Event(msgspec.Struct, frozen=True):
-    """An event from a browser. What is None stays as it is."""
+    """An event from a browser. Fields that are None stay unchanged."""
 
     name: Name | None = None
     leads: bool | None = None
@@ -116,15 +116,15 @@ class _Person:
     """One browser."""
 
     session: _Session | None = None
-    """None until it takes part."""
+    """The browser's session; None until it takes part."""
     number: int = 0
     name: str = ""
     untold: set[str] = field(default_factory=set)
     """The fields that have changed since the last event to it."""
     connects: dict[int, Json] = field(default_factory=dict)
-    """The newest description of each other browser that it has not been told."""
+    """The newest unsent connection description from each other browser."""
     connects_sent_s: list[float] = field(default_factory=list)
-    """When it has described a connection in the last minute."""
+    """The times of this browser's connection descriptions in the last minute."""
     wake: trio.Event = field(default_factory=trio.Event)
 
     def tell(self, *what: str) -> None:
@@ -223,7 +223,7 @@ def _read(event: Json, kind: type[Said]) -> Said:
 
 
 async def _tell(person: _Person, send: SendMessage) -> None:
-    """Send what has changed. A slow browser gets fewer events, not old ones."""
+    """Send the changed fields. A slow browser gets fewer events, not old ones."""
     while True:
         await person.wake.wait()
         person.wake = trio.Event()

@@ -31,11 +31,10 @@ log = structlog.get_logger()
 HANDSHAKE_S = 10.0
 
 SILENT_S = 120.0
-"""A browser that sends nothing for so long has left without a word. Even in a tab that nobody looks
-at, the page sends something every minute."""
+"""Seconds of silence after which a browser counts as gone. Background tabs send every minute."""
 
 MOST_VIEWERS = 64
-"""Browsers that are served at the same time."""
+"""Maximum browsers that are served at the same time."""
 
 NOT_SHARED = b""
 """Answers a first message whose link this clinic does not know."""
@@ -143,7 +142,7 @@ class Viewers:
     async def _connect_directly(
         self, nursery: trio.Nursery, ice: tuple[IceServer, ...], viewing: Viewing, offer: str
     ) -> str:
-        """Answer an offer. The connection ends with the way by which the offer came."""
+        """Answer an SDP offer. The direct connection ends with the channel that brought it."""
         viewing.direct.cancel()  # a browser that asks again has lost it
         viewing.direct = trio.CancelScope()
         channel = DirectChannel(offer, ice)

@@ -31,7 +31,7 @@ def _identity(patient: StudyPatient, issuer: str) -> PatientId:
 
 
 class Cohorts:
-    """Its methods are for worker threads."""
+    """Selects the studies of cohorts. Its methods are for worker threads."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class Cohorts:
         self.opt_outs = OptOuts(context, links)
 
     def state(self) -> object:
-        """Changes with whatever can end an offer. For any thread."""
+        """A value that changes whenever an offer may have to end. For any thread."""
         return self._context.archive.transactions, len(self._notes.table.notes), self._links.all()
 
     def excluded(self) -> Collection[str]:
@@ -57,7 +57,7 @@ class Cohorts:
         return AnyOf(self._restricted(), self.opt_outs.studies())
 
     def eligible(self, study_uids: Iterable[str]) -> dict[str, StudyPatient]:
-        """Those of these studies that this clinic owns and may release, with their patients."""
+        """The given studies that this clinic owns and may release, with their patients."""
         excluded, notes, owners = self.excluded(), self._notes, self._ownership
         found = self._context.archive.study_patients(u for u in study_uids if u not in excluded)
         return {
@@ -76,12 +76,12 @@ class Cohorts:
         return self.eligible(sorted(self._context.archive.text.studies(text, rare)))
 
     def identity(self, patient: StudyPatient) -> PatientId:
-        """What a patient's pseudonym and date shift derive from."""
+        """The identity from which a patient's pseudonym and date shift derive."""
         context = self._context
         return _identity(patient, context.config.config.issuer or context.node.hex())
 
     def linked(self, patient: StudyPatient) -> list[PatientId]:
-        """The same for the patient's other Patient IDs. Links of 0.2.0 name nothing but these."""
+        """The identities of a patient's linked Patient IDs. Links of 0.2.0 name only the IDs."""
         issuer = patient.issuer or self._context.config.config.issuer
         own = StudyPatient(
             patient.number, issuer, patient.patient_name, patient.birth_date, patient.study_uid

@@ -103,15 +103,15 @@ class Collection:
         """Whether the readers are to be told that they should ask."""
         self.wake = trio.Event()
         self.nursery: trio.Nursery
-        """For work that ends with the collection."""
+        """Runs the work that ends with the collection."""
         self.scope = trio.CancelScope()
         self.stopped = trio.Event()
         self.links: set[trio.CancelScope] = set()
-        """Of the links that it serves. They end before its archive is closed."""
+        """The scopes of the links that it serves. They end before its archive is closed."""
         self.is_saved = True
         """False after a failed or cancelled `save`. The next round tries again."""
         self.progress, self.failure = (0, 0), ""
-        """Of the release that is being written; why the last work or fetch has failed."""
+        """The progress of the release being written; why the last work or fetch failed."""
         self.use_releases(map(read_release, state.releases.values()))
 
     @property
@@ -120,11 +120,11 @@ class Collection:
 
     @property
     def takes_part(self) -> bool:
-        """Whether this node may read it, if it is a reader: a community must be accepted."""
+        """Whether this node, as a reader, may read the collection: a community must be accepted."""
         return not self.definition.community or self.state.decision == "accepted"
 
     def use_releases(self, releases: Iterable[SignedRelease]) -> None:
-        """Of a study that two sources offer, the larger part is taken; one can withdraw it."""
+        """Choose each study's source: of two, the one with more. Either can withdraw it."""
         self.releases |= {each.source: each for each in releases}
         self.state.releases = {node.hex(): each.packed for node, each in self.releases.items()}
         newest = [each for _, each in sorted(self.releases.items())]
@@ -165,7 +165,7 @@ class Collection:
         return study_root(fetched) if fetched else None
 
     async def remove_study(self, study_uid: str) -> None:
-        """Delete a study with its manifests, and what has come of a fetch."""
+        """Delete a study with its manifests and partly fetched data."""
 
         def remove() -> None:
             archive = self.archive
@@ -186,7 +186,7 @@ class Collection:
     # ------------------------------------------------------------ links
 
     def dial(self, node: NodeId) -> AbstractAsyncContextManager[Link]:
-        """Nobody waits for a project's studies, so they travel as slowly as copies."""
+        """Dial a member. Nobody waits for a project's studies, so they use links for copies."""
         connections = self._context.connections
         return (connections.bulk if self.definition.community else connections.copies)(node)
 

@@ -1,4 +1,4 @@
-"""`Reports`: the state of collections and opt-outs, from what has really happened."""
+"""`Reports`: the state of collections and opt-outs, from recorded transfers and receipts."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -29,7 +29,7 @@ class Reports:
         self._context = registry.shared.context
 
     async def collection(self, collection: Collection, *, matches: bool = True) -> CollectionView:
-        """Without `matches` a source does not search its archive."""
+        """The view of a collection. Only with `matches` does a source search its archive."""
         context, definition = self._context, collection.definition
         others = [n for n in definition.sources if n != context.node and collection.is_reader]
         own, failure = None, collection.failure

@@ -1,4 +1,4 @@
-"""What a node stores about its collections, in `collections.sqlite`. Backups have it."""
+"""The stored state of a node's collections, in `collections.sqlite`, which is backed up."""
 
 from typing import Literal
 
@@ -35,7 +35,7 @@ class Original(msgspec.Struct, frozen=True):
     patient: bytes
     """A keyed digest of the patient, which a correction can change."""
     number: bytes
-    """The same of the Patient ID alone, for an opt-out when the study is not here any more."""
+    """A keyed digest of the Patient ID alone, for an opt-out after the study is gone."""
     notes: frozenset[bytes]
     """The erasures that applied already."""
 
@@ -51,7 +51,7 @@ class Offer(msgspec.Struct):
     withdrawn: int = 0
     """The release that has withdrawn it."""
     is_blocked: bool = False
-    """It was withdrawn after that backup, perhaps for an opt-out, so it is never offered again."""
+    """Withdrawn after the restored backup, perhaps for an opt-out, so never offered again."""
 
 
 class Answer(msgspec.Struct, frozen=True):

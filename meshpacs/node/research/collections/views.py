@@ -14,7 +14,7 @@ class CountView:
     patients: int = 0
     """With noise, and rounded. 0: fewer than 10."""
     left: int = 0
-    """Counts of this month."""
+    """The counts that the asker has left this month."""
     is_partial: bool = False
     """Its text index is still being filled."""
     reason: str = ""
@@ -47,7 +47,7 @@ class OwnPartView:
     """Empty, `preparing`, `reviewing` or `releasing`."""
     done: int
     total: int
-    """Steps of the work."""
+    """The total steps of the work."""
     review: str
     """The name of its review."""
     release: int
@@ -93,7 +93,7 @@ class Receipt:
     reader: str
     studies: int
     deleted: int
-    """Those whose deletion it has confirmed."""
+    """The studies whose deletion the reader has confirmed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,5 +105,5 @@ class OptOutView:
     studies: int
     """This patient's studies that this clinic owns."""
     other_owners: tuple[str, ...]
-    """Clinics of which this archive has studies of the patient. The opt-out does not bind them."""
+    """Other owners of this patient's studies in this archive. The opt-out does not bind them."""
     receipts: tuple[Receipt, ...]

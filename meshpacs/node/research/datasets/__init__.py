@@ -1,1 +1,1 @@
-"""What a reader does with a collection: DICOMweb, labels, and exported data sets."""
+"""A reader's use of a collection: DICOMweb, labels, and exported data sets."""

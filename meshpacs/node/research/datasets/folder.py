@@ -41,7 +41,7 @@ _IMAGE = re.compile(rf"({RELEASED}|{DERIVED})({_NAME}){{4}}\.dcm", re.ASCII)
 _LISTED = re.compile(r"([0-9a-f]{64}) [ *]((\w[\w.-]*/)*\w[\w.-]*)", re.ASCII)
 
 Progress = Callable[[int, int], None]
-"""Gets the number of files that are done, and of all."""
+"""A progress callback, which gets the number of finished files and the total."""
 
 OpenTar = Callable[[str], AbstractContextManager[IO[bytes]]]
 """Returns the files of a study."""
@@ -50,11 +50,11 @@ OpenTar = Callable[[str], AbstractContextManager[IO[bytes]]]
 class _Hashed(NamedTuple):
     digest: str
     entry: InstanceEntry | None
-    """What enters the root of its study, if it is a DICOM file."""
+    """The file's entry in the root of its study, if it is a DICOM file."""
 
 
 def _hash(file: Path) -> _Hashed | None:
-    """None if there is no such file."""
+    """Hash a file; None if it does not exist."""
     if not file.is_file():
         return None
     whole, leaves, meta = sha256(), LeafDigests(), None
@@ -164,7 +164,7 @@ def export(
 
 
 def _begin(folder: Path, lists: Mapping[str, bytes], paths: Iterable[str]) -> dict[str, str]:
-    """Note the files that will be written. Returns those that are the export's, with digests."""
+    """Journal the files to be written. Returns the files that the export owns, with digests."""
     earlier = _read_sums(folder / JOURNAL) or _read_sums(folder / SUMS)
     digest = sha256(lists[DEFINITION]).hexdigest()
     if DEFINITION not in earlier:
@@ -186,7 +186,7 @@ def _remove(folder: Path, path: str) -> bool:
     was_there = file.is_file()
     for each in (file, _part(file)):
         remove_file(each, missing_ok=True)
-    with suppress(OSError):  # it has other files
+    with suppress(OSError):  # the folder has other files
         for parent in file.parents[:4]:
             parent.rmdir()
     return was_there
@@ -200,7 +200,7 @@ def _write_study(
     digests: dict[str, str],
     open_tar: OpenTar,
 ) -> int:
-    """Write the files that are not there as they should be, and add all to `digests`."""
+    """Write a study's missing or differing files, and add all its files to `digests`."""
 
     def is_right(path: str, digest: str = "0") -> bool:
         found = _hash(folder / path)
@@ -233,7 +233,7 @@ def _write_study(
 def _write_list(
     folder: Path, path: str, content: bytes, earlier: Mapping[str, str], digests: dict[str, str]
 ) -> str:
-    """Returns the new name of a file that the user has edited, as `series.csv` for its labels."""
+    """Write a list file. If the user has edited it, rename that first and return the new name."""
     file, aside = folder / path, ""
     digests[path] = sha256(content).hexdigest()
     found = None if path.startswith("signed/") else _hash(file)

@@ -15,7 +15,7 @@ from meshpacs.node.research.datasets.views import SeriesView
 
 DEFINITION = "signed/definition.bin"
 RELEASED, DERIVED = "images", "derived"
-"""The folders of what clinics have signed, and of what the reader has stored."""
+"""The folders of the instances that clinics have signed, and that the reader has stored."""
 
 SPLITS = ("training",) * 14 + ("validation",) * 3 + ("test",) * 3
 
@@ -56,7 +56,7 @@ class SignedDocuments:
     """A collection's definition and releases, verified."""
 
     def __init__(self, definition: bytes, *releases: bytes) -> None:
-        """Raises `LocalFault` if one is invalid."""
+        """Verify the documents. Raises `LocalFault` if one is invalid."""
         try:
             self.id, self.definition = read_definition(definition)
             self.releases = sorted(map(read_release, releases), key=lambda each: each.source)
@@ -147,7 +147,7 @@ def _datalist(
     rows: Sequence[dict[str, str]],
     keys: Sequence[str],
 ) -> object:
-    """As the Medical Segmentation Decathlon has it.
+    """The data list in the format of the Medical Segmentation Decathlon.
 
     A segmentation is no `label`: its frames need not be those of the image, or in their order.
     """
@@ -178,7 +178,7 @@ def _description(signed: SignedDocuments) -> str:
 
 
 def _data_type(cells: Iterable[str]) -> str:
-    """As a text, mlcroissant would give 1 as "1.0" if its column has an empty cell."""
+    """A column's Croissant type. As text, mlcroissant reads 1 as "1.0" beside an empty cell."""
     values = set(filter(None, cells))
     for name, form in (("sc:Integer", r"-?[0-9]+"), ("sc:Float", r"-?[0-9]+(\.[0-9]+)?")):
         if values and all(re.fullmatch(form, cell(each)) for each in values):
@@ -189,7 +189,7 @@ def _data_type(cells: Iterable[str]) -> str:
 def _croissant(
     signed: SignedDocuments, rows: Sequence[dict[str, str]], keys: Sequence[str], table: bytes
 ) -> object:
-    """Croissant 1.0, https://mlcommons.org/croissant/1.0."""
+    """The data set's description in Croissant 1.0, https://mlcommons.org/croissant/1.0."""
     definition, releases = signed.definition, [each.release for each in signed.releases]
     newest_us = max((each.at_us for each in releases), default=definition.created_us)
     fields = [

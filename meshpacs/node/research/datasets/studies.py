@@ -92,7 +92,7 @@ class CollectionStudies:
     # ------------------------------------------------------------ retrievals
 
     async def open(self, study_uid: str) -> OpenStudy:
-        """Raises `NoHolderFound` if no release offers the study."""
+        """Open a study. Raises `NoHolderFound` if no release offers it."""
         await self.fetch(study_uid)
         return await self.collection.gate.open(LocalUser(), study_uid, None)
 
@@ -120,7 +120,7 @@ class CollectionStudies:
         viewing: bool = False,
         export: bool = False,
     ) -> AsyncIterator[RetrievedInstances]:
-        """As `Retrievals.retrieve`."""
+        """Like `Retrievals.retrieve`, within the collection."""
         del viewing
         selection = Selection(study_uid, series, instances)
         study, entries = await self._select(selection)
@@ -139,7 +139,7 @@ class CollectionStudies:
         series: frozenset[str] = frozenset(),
         instances: frozenset[str] = frozenset(),
     ) -> StudyMetadata:
-        """As `Retrievals.find_metadata`."""
+        """Like `Retrievals.find_metadata`, within the collection."""
         study, entries = await self._select(Selection(study_uid, series, instances))
         found = await self._executor.read(
             lambda: (
@@ -179,7 +179,7 @@ class CollectionStudies:
         return TemporaryFile(self._executor)
 
     def _admit(self, header: Header, new: InstanceEntry) -> None:
-        """Only new series may be added, so that what a clinic has signed stays as it is."""
+        """Admit only new series, so that the series that a clinic has signed stay unchanged."""
         archive, study_uid = self.collection.archive, header.study_uid
         _, study = self.collection.offered.get(study_uid, (None, None))
         if study is None or not self.is_here(study_uid):
@@ -195,7 +195,7 @@ class CollectionStudies:
 
 
 class _Pages:
-    """As `MatchPages`. A pseudonym is the same at all clinics, so no match has an origin."""
+    """Like `MatchPages`. A pseudonym is the same at all clinics, so no match has an origin."""
 
     def __init__(self, studies: CollectionStudies, query: Query, withheld: Some[str]) -> None:
         collection = studies.collection

@@ -10,9 +10,9 @@ class SeriesView:
     patient_id: str
     """The pseudonym."""
     clinic: str
-    """Empty if the reader has stored it."""
+    """The clinic that has released the series; empty if the reader has stored it."""
     attributes: dict[str, str]
-    """Those of `TECHNIQUE`, from its first instance."""
+    """The `TECHNIQUE` attributes of its first instance."""
     derived_from: tuple[str, ...]
     """The series that it refers to, as a segmentation does."""
     labels: dict[str, str]
@@ -27,7 +27,7 @@ class SeriesView:
 @dataclass(frozen=True, slots=True)
 class GalleryView:
     series: tuple[SeriesView, ...]
-    """One page."""
+    """The series of one page."""
     total: int
     labels: dict[str, int]
     """Each label as key=value, with its number of series; the most used first."""
@@ -39,7 +39,7 @@ class ExportView:
     series: int
     files: int
     written: int
-    """Files that were not there, or not with these bytes."""
+    """Files that were missing or had other bytes."""
     removed: int
     """Files of withdrawn or replaced studies."""
     not_fetched: tuple[str, ...]
@@ -48,7 +48,7 @@ class ExportView:
     set_aside: tuple[str, ...]
     """The new names of lists that the user had edited."""
     digest: str
-    """Of `SHA256SUMS`, and so of all files."""
+    """The digest of `SHA256SUMS`, which covers all files."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,7 +40,7 @@ INTERRUPTED = "The preparation was interrupted. Prepare it again."
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,199}")
 
 CASE_REVIEW = "case-"
-"""Begins the name of a teaching case's review, which expires like that of an export."""
+"""The name prefix of a teaching case's review, which expires like that of an export."""
 
 NOTE_FAULT_S = 1.0
 
@@ -55,7 +55,7 @@ class Subject:
     patient: PatientId
     """The pseudonym and the date shift derive from it."""
     series: tuple[str, ...] = ()
-    """Empty: all."""
+    """The selected series; empty for all."""
 
 
 class Reviews:
@@ -236,7 +236,7 @@ class Reviews:
         await (await self._existing(name)).do(partial(store.set_settings, draft=draft))
 
     async def draft(self, name: str) -> bytes:
-        """Empty if there is none."""
+        """The draft that `keep_draft` has stored; empty if there is none."""
         if not await self.role(name):
             return b""
         return bytes(await self._review(name).do(lambda con: store.setting(con, "draft", b"")))
@@ -354,7 +354,7 @@ class Reviews:
 
 
 def no_review() -> LocalFault:
-    """The refusal of a name."""
+    """The error for a name that no review has."""
     return LocalFault("There is no such review.", "Prepare it again.")
 
 

@@ -25,7 +25,7 @@ BASIC_TEXT_SR = "1.2.840.10008.5.1.4.1.1.88.11"
 
 CREATOR, DESCRIPTOR, THUMBNAIL = 0x00090010, 0x00091001, 0x00091002
 CREATOR_NAME = "meshpacs 1"
-"""The de-identifier removes it from originals, so no other report of a study is taken for it."""
+"""The private creator. The de-identifier removes it from originals, so only a case's SR has it."""
 
 CONTENT, REFERENCED = 0x0040A730, 0x00081199
 
@@ -43,7 +43,7 @@ TIME = "%Y%m%d%H%M%S"
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """What a doctor has added to a study."""
+    """A teaching case: the texts and key image that a doctor has added to a study."""
 
     diagnosis: str
     discussion: str
@@ -53,7 +53,7 @@ class Case:
     published_s: int
     descriptor: bytes = b""
     thumbnail: bytes = b""
-    """These two are empty if its clinic could not render images."""
+    """`descriptor` and `thumbnail` are empty if the clinic could not render images."""
     age: str = ""
     sex: str = ""
 
@@ -148,7 +148,7 @@ def describing(frame: int) -> Rendering:
 
 
 def is_descriptor(value: bytes) -> bool:
-    """Whether it is of the kind that this version compares, and not of a blank picture."""
+    """Whether a value is a descriptor that this version compares, and not of a blank picture."""
     return len(value) == DESCRIPTOR_BYTES and value[:1] == DESCRIPTOR_KIND and any(value[1:])
 
 

@@ -35,7 +35,7 @@ class JsonList:
         return separator + document
 
     def pieces(self, document: bytes) -> Iterator[bytes]:
-        """The same for a large data set."""
+        """Like `write`, in pieces, for a large data set."""
         yield self.write(b"")
         yield from (document[at : at + LEAF_BYTES] for at in range(0, len(document), LEAF_BYTES))
 
@@ -58,7 +58,7 @@ class XmlParts:
         return self._parts.part_head(headers) + xml
 
     def pieces(self, document: bytes) -> Iterator[bytes]:
-        """The same for a large data set."""
+        """Like `write`, in pieces, for a large data set."""
         yield self._parts.part_head({"Content-Type": DICOM_XML})
         yield from map(str.encode, xml_pieces(msgspec.json.decode(document)))
 

@@ -32,14 +32,12 @@ class MultipartWriter:
 
 @dataclass(frozen=True, slots=True)
 class PartBegins:
-    """A part begins."""
-
     media_type: str
     """Its Content-Type in lower case, without parameters; empty if it has none."""
     transfer_syntax: str = ""
-    """That parameter of its Content-Type."""
+    """The parameter `transfer-syntax` of the part's Content-Type."""
     location: str = ""
-    """Its Content-Location."""
+    """The part's Content-Location."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,14 +55,14 @@ class PartEnds:
 Event = PartBegins | PartData | PartEnds
 
 MAX_HEADERS_BYTES = 16 * 1024
-"""Headers of one part."""
+"""The maximum size of one part's headers."""
 
 
 class MultipartReader:
     """Finds the parts of one body. It holds back no more than a boundary or the headers."""
 
     def __init__(self, boundary: str) -> None:
-        """`boundary` is that of the Content-Type."""
+        """`boundary` is the parameter of the body's Content-Type."""
         self._delimiter = b"\r\n--" + boundary.encode("latin-1")
         self._held = b"\r\n"  # the first boundary may be at the beginning
         self._state = "preamble"

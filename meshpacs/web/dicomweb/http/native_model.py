@@ -23,7 +23,7 @@ def dicom_xml(document: Document) -> bytes:
 
 
 def xml_pieces(document: Document) -> Iterator[str]:
-    """The same, with at most one attribute in each piece."""
+    """Like `dicom_xml`, with at most one attribute in each piece."""
     yield '<?xml version="1.0" encoding="UTF-8"?>'
     yield f'<NativeDicomModel xmlns="{NAMESPACE}" xml:space="preserve">'
     yield from _attributes(document)
@@ -84,7 +84,7 @@ def _name_group(group: str, name: str) -> str:
 
 
 def _text(value: object) -> str:
-    """A value as it stands in an element. A parser would turn other carriage returns into lines."""
+    """A value as element text. Carriage returns are escaped, or parsers make them newlines."""
     return escape(_clean(str(value)), {"\r": "&#13;"})
 
 

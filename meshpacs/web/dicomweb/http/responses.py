@@ -19,10 +19,10 @@ COLLECTION_ROOT = "meshpacs.collection_root"
 """Key in a request's ASGI scope: the path of the collection that it is for, if any."""
 
 MAX_NAMED = 20
-"""Missing members that a header names. Some proxies refuse answers with headers above 4 KiB."""
+"""Maximum missing members that a header names. Some proxies refuse headers above 4 KiB."""
 
 NO_STORE = {"Cache-Control": "no-store"}
-"""Patients' data stays in no cache."""
+"""Keeps patient data out of all caches."""
 
 
 def root_address(request: Request) -> str:

@@ -76,7 +76,7 @@ async def search_all(node: Served, asked: SearchRequest, person: Person | None) 
     ) as pages:
         while (page := await pages.next()) is not None:
             if own_archive_failed(page, own):
-                # Few programs show the header `Warning`.
+                # An error and not a warning, as few clients show the header `Warning`.
                 raise Unavailable(
                     "This node could not search its own archive.",
                     "Search again. If that fails, `meshpacs status` on the node says why.",

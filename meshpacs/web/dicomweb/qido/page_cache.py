@@ -35,7 +35,7 @@ class SearchAnswer:
     """The answer to a search, or a part of it."""
 
     matches: Sequence[bytes]
-    """Each from `pack_match`, in the order in which clients get them."""
+    """The results of `pack_match`, in the order in which clients get them."""
     total: int
     """Number of all matches."""
     missing: str
@@ -47,7 +47,7 @@ class SearchAnswer:
 @dataclass(frozen=True, slots=True)
 class _KeptSearch:
     answer: SearchAnswer
-    """`matches` are compressed blocks."""
+    """The answer, whose `matches` are compressed blocks."""
     count: int
     """Number of matches in the blocks."""
     used_at: float
@@ -58,7 +58,7 @@ class KeptSearches:
 
     def __init__(self) -> None:
         self._kept: dict[Hashable, _KeptSearch] = {}
-        """The search that was used last is at the end."""
+        """The cached searches, the least recently used first."""
         self._bytes = 0
 
     async def keep(self, search: Hashable, answer: SearchAnswer) -> None:

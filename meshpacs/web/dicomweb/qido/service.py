@@ -51,12 +51,12 @@ async def search(level: Level, node: Served, request: Request) -> Response:
     asked = read_search(level, path, request.query_params.multi_items())
     answer = await _find_page(node, request, asked)
     if answer is None:
-        return Response(status_code=503)  # to nobody
+        return Response(status_code=503)  # the client has left, so nobody reads this
     warnings = []
     remaining = answer.total - asked.offset - len(answer.matches)
     if answer.has_older:
         warnings.append("There are additional results that can be requested.")
-    elif remaining > 0:  # the words of PS3.18
+    elif remaining > 0:  # the wording of PS3.18
         warnings.append(f"There are {remaining} additional results that can be requested.")
     if answer.missing:
         warnings.append(answer.missing)
@@ -82,7 +82,7 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
         for name, value in request.query_params.multi_items()
         if name.lower() not in ("limit", "offset")
     )
-    # Two users of one program, on two hosts, may look at the same list at the same time.
+    # Two users of one API client, on two hosts, may page through the same list at once.
     address = request.client and request.client.host
     key = (request.scope[CALLER].name, address, request.url.path, options)
     if first and (page := kept.page(key, first, last)):

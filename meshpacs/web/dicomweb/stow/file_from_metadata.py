@@ -43,7 +43,7 @@ PICTURE_TYPES = (
     "image/jpeg", "image/png", "image/jls", "image/jp2", "image/jpx", "image/jphc", "video/mp4",
     "video/mpeg", "video/mpeg2", "video/h265",
 )  # fmt: skip
-"""Media types of pixels that their bytes describe."""
+"""Media types whose bytes describe their pixels."""
 
 UNREAD_TYPES = (OCTETS, "image/dicom-rle", "image/jxl")
 """Media types of pixels that only the metadata describe."""
@@ -206,7 +206,7 @@ def _unread_syntax(document: Document, media_type: str, named: str, head: bytes)
 def _converted(
     document: Document, picture: Picture, photo: bytes
 ) -> tuple[Document, str, list[bytes | memoryview]]:
-    """As `_pixels`, for a decoded picture. It is not compressed again, which would lose more."""
+    """Like `_pixels`, for a decoded picture. It is not recompressed, which would lose more."""
     rows, columns = PHOTO_SIZE.unpack_from(photo)
     pixels = memoryview(photo)[PHOTO_SIZE.size :]
     samples, bits = {1: (1, 8), 2: (1, 16), 3: (3, 8)}[len(pixels) // (rows * columns)]

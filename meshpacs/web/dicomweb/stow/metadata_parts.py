@@ -36,7 +36,7 @@ class _DataSet:
 
     json: bytes
     transfer_syntax: str
-    """That in the Content-Type of its part, or empty."""
+    """The transfer syntax in the Content-Type of its part, or empty."""
 
 
 class MetadataStorage:
@@ -60,7 +60,7 @@ class MetadataStorage:
         self._data_sets: list[_DataSet] = []
         self._bulk = node.temporary_file()
         self._bulk_parts: dict[str, list[BulkPart]] = {}
-        """By address."""
+        """The bulk data parts by address."""
 
     async def handle(self, event: Event) -> None:
         """Take the next piece of the request.

@@ -1,4 +1,4 @@
-"""Reads what a picture or a video is from its bytes, for STOW-RS (PS3.18 10.5.2).
+"""Reads the format of a picture or a video from its bytes, for STOW-RS (PS3.18 10.5.2).
 
 Clients know little about the files that they send, and what they say is often wrong. Metadata
 counts only where the bytes leave a choice, as between MONOCHROME1 and MONOCHROME2.
@@ -15,10 +15,10 @@ from meshpacs.dataset.uids import SYNTAX_KEYWORDS
 from meshpacs.transcoding.transfer_syntax import CODING_STYLE, NEAR_LOSSLESS, is_lossy, segment
 
 HEADER_BYTES = MIB
-"""Searched for the size of a picture. Cameras write a small one and a colour profile before it."""
+"""Bytes searched for a picture's size. Cameras write a thumbnail and a colour profile first."""
 
 MOST_BOXES = 1_000
-"""Searched in one box of an MP4 file."""
+"""Maximum child boxes that are searched in one box of an MP4 file."""
 
 JPEG, PNG = b"\xff\xd8\xff", b"\x89PNG\r\n\x1a\n"
 CODESTREAM, JP2 = b"\xff\x4f\xff\x51", b"\0\0\0\x0cjP  "
@@ -41,7 +41,7 @@ MPEG_2_RATES = {1: 24 / 1.001, 2: 24, 3: 25, 4: 30 / 1.001, 5: 30, 6: 50, 7: 60 
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """What the bytes of a picture or a video say."""
+    """The format of a picture or a video, as read from its bytes."""
 
     syntaxes: tuple[str, ...]
     """Keywords of the transfer syntaxes that fit, the best first. None: it must be converted."""
@@ -55,10 +55,10 @@ class Picture:
     """Lossy Image Compression Method; empty if it is not known to be lossy."""
     signed: bool = False
     frames: int = 0
-    """Of a video, if it says them."""
+    """The number of frames of a video, if it states them."""
     frame_ms: float = 0
     start: int = field(default=0, compare=False)
-    """Bytes before what DICOM takes of it."""
+    """The offset of the part of the file that DICOM stores."""
 
     @property
     def transfer_syntaxes(self) -> list[str]:
@@ -90,7 +90,7 @@ def read_picture(read: Read, size: int) -> Picture | None:
 
 
 def is_transport_stream(head: bytes) -> bool:
-    """Whether the first packets have the sync byte of MPEG-TS, or of that of Blu-ray discs."""
+    """Whether the first packets have the sync byte of MPEG-TS, or of its Blu-ray variant."""
     return b"GGG" in (head[0:377:188], head[4:389:192])
 
 

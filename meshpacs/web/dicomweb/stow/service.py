@@ -35,7 +35,7 @@ from meshpacs.web.users import UserRole
 log = structlog.get_logger()
 
 HEAD_BYTES = 4096
-"""Kept of each file, to name it if it is refused."""
+"""Bytes kept of the start of each file, to name the file if it is refused."""
 
 TYPES = frozenset({DICOM, *JSON_TYPES, *XML_TYPES})
 """Media types of the first part."""
@@ -47,7 +47,7 @@ Handle = Callable[[Event], Awaitable[None]]
 
 
 async def store_instances(node: Served, request: Request) -> Response:
-    """Answer a request that stores files. What is good is kept, whatever else comes."""
+    """Answer a request that stores files. Valid instances are kept even if others fail."""
     caller: Caller = request.scope[CALLER]
     if not caller.role.includes(UserRole.STAFF):
         fault = LocalFault(
@@ -128,7 +128,7 @@ class FileStorage:
         self._study_uid = study_uid
         self._report = report
         self._receiver: InstanceReceiver | None = None
-        """None between two parts, and once the current one was refused."""
+        """The current part's receiver; None between parts, and once the part was refused."""
         self._head = b""
 
     async def handle(self, event: Event) -> None:

@@ -67,7 +67,7 @@ async def stored_value(study: OpenStudy, entry: InstanceEntry, name: str) -> Val
         read = _inflating(read, size)
 
     def part(start: int, end: int) -> bytes:
-        word = 8 if found.big_endian else 1  # the longest
+        word = 8 if found.big_endian else 1  # the longest word size
         first, last = start - start % word, min(end + -end % word, found.length)
         data = read(found.start + first, last - first)
         if len(data) < last - first:

@@ -41,7 +41,7 @@ DOCUMENT, DOCUMENT_LENGTH = "00420011", "00420015"
 NO_SNIFFING = {"X-Content-Type-Options": "nosniff"}
 
 SANDBOX = {**NO_SNIFFING, "Content-Security-Policy": "sandbox; default-src 'none'"}
-"""XML can have scripts, and the page has the same origin. Browsers show no PDF in a sandbox."""
+"""Sandboxes documents: XML can run scripts in the page's origin. Browsers show no PDF in one."""
 
 
 async def send_document(

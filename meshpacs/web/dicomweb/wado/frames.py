@@ -57,7 +57,7 @@ def media_type(transfer_syntax: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class FrameFormat:
-    """How frames are sent."""
+    """The format in which frames are sent."""
 
     decoded: bool
     multipart: bool

@@ -31,7 +31,6 @@ class Reply:
         self.started = False
 
     async def start(self, headers: Mapping[str, str], status: int = 200) -> None:
-        """Send status and headers."""
         self.started = True
         encoded = [
             (name.lower().encode(), text.encode("latin-1"))
@@ -40,11 +39,9 @@ class Reply:
         await self._send({"type": "http.response.start", "status": status, "headers": encoded})
 
     async def write(self, data: bytes) -> None:
-        """Send a piece of the body."""
         await self._send({"type": "http.response.body", "body": data, "more_body": True})
 
     async def end(self, data: bytes = b"") -> None:
-        """Send the last piece of the body."""
         await self._send({"type": "http.response.body", "body": data})
 
 

@@ -121,7 +121,7 @@ class InstanceSender:
     ) -> None:
         """Add an instance to the batch. One that cannot be converted is replaced or counted."""
         is_converted = syntax != entry.transfer_syntax
-        if is_converted:  # which takes long
+        if is_converted:  # conversions take long
             await self._flush(batches)
         async with AsyncExitStack() as stack:
             try:

@@ -1,4 +1,4 @@
-"""WADO-RS: what the data sets of a study say, as DICOM JSON, without any image (PS3.18 10.4)."""
+"""WADO-RS: the metadata of a study, as DICOM JSON, without any image (PS3.18 10.4)."""
 
 from collections.abc import Iterator, Mapping
 from itertools import islice
@@ -25,10 +25,10 @@ from meshpacs.web.dicomweb.wado.instance_lookup import (
 )
 
 ADDRESS = b'"BulkDataURI":"'
-"""No text in JSON contains this, as its quotation marks are escaped there."""
+"""Marks a bulk data address. No JSON string contains it, as quotation marks are escaped there."""
 
 MOST_NAMED = 5
-"""Left out instances that a header names. Some proxies refuse answers with headers above 4 KiB."""
+"""Maximum left-out instances that a header names. Some proxies refuse headers above 4 KiB."""
 
 
 async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:

@@ -52,7 +52,7 @@ WITHOUT_PICTURE = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class PictureFormat:
-    """How pictures are sent."""
+    """The format in which pictures are sent."""
 
     media_type: str
     multipart: bool
@@ -85,7 +85,7 @@ async def retrieve_rendered(node: Served, request: Request) -> ASGIApp:
 
 
 async def retrieve_thumbnail(node: Served, request: Request) -> ASGIApp:
-    """Answer a request for one small picture that shows what a study, series or instance is."""
+    """Answer a request for one small picture that represents a study, series or instance."""
     rendering, _ = read_rendering(request.query_params)
     width, height = rendering.viewport or (THUMBNAIL_PIXELS, THUMBNAIL_PIXELS)
     rendering = msgspec.structs.replace(
@@ -256,7 +256,7 @@ class _Pictures:
                 async with source.study.frames(entry) as frames:
                     await self._send_parts(reply, writer, entry, frames, self._select(frames))
             except LocalFault as fault:
-                # The others are worth sending, and nobody must take them for all.
+                # The others are still useful, but the client must learn of this gap.
                 await self._send_part(reply, writer, entry, "text/plain", str(fault).encode())
         if images:
             raise missing_instances(len(images))

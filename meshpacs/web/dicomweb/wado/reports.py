@@ -22,10 +22,10 @@ HEAD = {
     "Completion": "CompletionFlag",
     "Verification": "VerificationFlag",
 }
-"""What stands above the content: labels, and the keywords of their attributes."""
+"""The header above the content: labels, and the keywords of their attributes."""
 
 VALUES = ("TextValue", "Date", "Time", "DateTime", "PersonName", "UID", "GraphicType")
-"""An entry has at most one of these."""
+"""The value attributes of a content item, which has at most one of them."""
 
 
 class _Entry(NamedTuple):
