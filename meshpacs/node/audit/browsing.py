@@ -37,7 +37,7 @@ class AuditFilter:
     user: str = ""
     """A part of the user's name, ignoring case."""
     event: str = ""
-    """As in `AccessView`."""
+    """The event's name, as in `AccessView`."""
     since_us: Micros = 0
     before_us: Micros = 0
 

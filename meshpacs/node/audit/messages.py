@@ -18,7 +18,7 @@ PREFETCH = "prefetch"
 """The user and the detail of a prefetch at the holder."""
 
 PREFETCHED_FROM = "prefetch from "
-"""With the holder's name, the detail at the clinic that has prefetched."""
+"""The prefix, before the holder's name, of the detail at the clinic that has prefetched."""
 
 
 class Event(Enum):

@@ -33,7 +33,7 @@ class AccessState(StrEnum):
 
     ANSWERED = "answered"
     NOT_SHARED = "not shared"
-    """Its configuration does not allow it."""
+    """The clinic's configuration does not allow sharing its audit entries."""
     UNSUPPORTED = "unsupported"
     """Its version does not know the request."""
     SILENT = "no answer"

@@ -44,7 +44,7 @@ class ImageState(StrEnum):
 
     PRESENT = "present"
     MISSING = "missing"
-    """It was gone without a recorded deletion or erasure."""
+    """The image was gone without a recorded deletion or erasure."""
     DELETED = "deleted"
     HIDDEN = "hidden"
     ERASED = "erased"
@@ -60,7 +60,7 @@ class SavedImage:
     """The `Erasure.version` of this node's erasure after which it was received."""
     state: ImageState = ImageState.PRESENT
     deleted: bool = False
-    """It was deleted before anything erased it."""
+    """Whether the image was deleted before any erasure covered it."""
     since_s: int = 0
     """`BackupRecord.counted_s` of the first run that found it in this state."""
     hidden: str = ""

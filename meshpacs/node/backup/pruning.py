@@ -78,7 +78,7 @@ class MissingImage:
 
     study_uid: str
     fetched: bool
-    """It came from another member."""
+    """Whether the image came from another member."""
 
 
 @dataclass(slots=True)

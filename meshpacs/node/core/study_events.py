@@ -24,7 +24,7 @@ class RemovedStudy:
     uid: str
     patient: PatientId | None
     reason: str = ""
-    """For the audit log."""
+    """Why it was removed, for the audit log."""
     holders: tuple[NodeId, ...] | None = None
     """The other members that have it; None if that is not known."""
 

@@ -1,8 +1,8 @@
 """`RestrictedCopies`: hidden copies of restricted studies, at holder and owner (PROTOCOL 11.8).
 
-A holder deletes one only after the owner has confirmed that it has it. Until then the owner gets
-back by itself what it lacks: it may have deleted the study before, or lost its disk.
-A clinic also gets its own part back from another owner that has restricted the study.
+A holder deletes a hidden copy only after the owner has confirmed having it. Until then the owner
+fetches back the instances that it lacks: it may have deleted the study before, or lost its disk. A
+clinic also gets its own part back from another owner that has restricted the study.
 """
 
 from collections.abc import AsyncGenerator, Collection

@@ -76,7 +76,7 @@ class ErasureView:
     id: str
     """The beginning of its digest, for commands."""
     study_uid: str
-    """Empty if this node never had the study."""
+    """The study; empty if this node never had it."""
     node: NodeId
     """The member that has erased it."""
     name: str
@@ -154,7 +154,7 @@ class HoldView:
     """A legal hold: nobody may erase the study, or remove it to free space."""
 
     study_uid: str
-    """Empty if this node never had the study."""
+    """The study; empty if this node never had it."""
     node: NodeId
     """The member that placed it."""
     name: str

@@ -102,7 +102,7 @@ class WrittenStudy:
     """A digest of its instances and its correction."""
     files: list[WrittenFile]
     patients: list[tuple[str, Record]]
-    """What identifies each patient, and the patient's record with the study below it."""
+    """For each patient, an identifying key and the patient's record with the study below it."""
 
     @property
     def size(self) -> int:

@@ -1,4 +1,4 @@
-"""What an export contains: for its `index.html`, and as the result of the command."""
+"""The contents of an export, for its `index.html` and as the result of the command."""
 
 from dataclasses import dataclass, field
 from enum import StrEnum

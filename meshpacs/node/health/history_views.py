@@ -63,7 +63,7 @@ class HistoryView:
     """The last 30 days, the oldest first."""
 
     days: tuple[str, ...]
-    """As YYYY-MM-DD, by this host's time zone."""
+    """The days as YYYY-MM-DD, in this host's time zone."""
     members: tuple[MemberHistoryView, ...]
     """All members, this node first."""
     storage: tuple[StorageView | None, ...]

@@ -1,6 +1,6 @@
 """Lists the studies of a source, and the instances of a study, though answers are cut off.
 
-Many archives return only so many matches, and do not say so. Their limit is at least as large as
+Many archives limit the number of matches, and do not say so. Their limit is at least as large as
 their largest answer, so a smaller answer is complete. Any other query is divided:
 
 1. by Study Date and then Study Time, the newest first. This misses studies without a date;
@@ -61,7 +61,7 @@ class ListedStudy:
     moment: str
     """Study Date and Study Time; empty without a date."""
     instances: int | None
-    """None if the source does not count them."""
+    """The study's instances; None if the source does not count them."""
 
 
 def _count(row: Keys, tag: int) -> int | None:

@@ -23,7 +23,7 @@ class Answer:
 
     rows: tuple[Keys, ...]
     cut: bool = False
-    """It is known that matches may be missing. Many sources do not say so."""
+    """Whether the answer is known to be cut off. Many sources do not say so."""
     refusal: str = ""
     """The failure with which the source has ended the answer, perhaps for too many matches."""
 

@@ -64,7 +64,7 @@ class VerificationView:
     findings: dict[str, int]
     """Instances by `Finding`; for `not_compared`, studies."""
     agrees: bool
-    """It has ended, and the listed studies differ in nothing but erasures."""
+    """Whether it has ended, and the listed studies differ in nothing but erasures."""
 
 
 @dataclass(frozen=True, slots=True)

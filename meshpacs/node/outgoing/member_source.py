@@ -180,7 +180,7 @@ class MemberSource:
         return (await self._shared.read(partial(opened.series_metadata, series))).compressed
 
     async def leaves(self, root: Digest) -> bytes:
-        """The leaf digests of a content; empty if it is not here."""
+        """The digests of a content's chunks; empty if it is not here."""
         await self._look_up([root])
         if (opened := await self._open(self._studies.get(root), None)) is None:
             return b""

@@ -152,7 +152,7 @@ class Retrievals:
                 pass
 
     def _fetched_for_viewer(self, selection: Selection) -> Selection:
-        """What to fetch for a viewer that requests these instances."""
+        """The selection to fetch for a viewer that requests these instances."""
         study, fetcher = Selection(selection.study_uid), self._fetcher
         if study.study_uid in self._context.events.being_prefetched or fetcher.is_running(study):
             return study  # this fetch takes over the staged data

@@ -201,7 +201,7 @@ class Prefetcher:
         return len(due) > SEARCHED_AT_ONCE
 
     async def _appointments(self, scheduled: Scheduled) -> list[Appointment]:
-        """Those from today to `prefetch.days` ahead, and today's new studies."""
+        """The appointments from today to `prefetch.days` ahead, and today's new studies."""
         with logged("prefetch_without_worklist"):  # the entries that were read last stay
             self._scheduled = await scheduled()
         now_s, days = self._context.clock.wall_s(), self._context.config.config.prefetch_days

@@ -196,7 +196,7 @@ class CopyStore(SqliteStore):
     def forget_own(
         self, study_uid: str, *, declined: bool = False, cached_at: Iterable[NodeId] = ()
     ) -> NodeId | None:
-        """Note that this node's copy is lost; return the other member that counts on it.
+        """Record that this node's copy is lost; return its coordinator if that is another member.
 
         The options are those of `LeaseTable.forget_own`.
         """

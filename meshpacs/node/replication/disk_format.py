@@ -153,7 +153,7 @@ class StudyReader:
         self._parts.close()
 
     def leaves(self, root: Digest) -> bytes:
-        """The leaf digests of a content of several chunks; empty if it is not here."""
+        """The chunk digests of a content of several chunks; empty if it is not here."""
         found = self._contents.get(root)
         return b"" if found is None else found[0].leaves
 

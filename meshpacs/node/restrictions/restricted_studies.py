@@ -40,7 +40,7 @@ class NotedStudy:
 
 @dataclass(slots=True)
 class Coverage:
-    """What the restrictions cover at one moment. Readers must not change it."""
+    """The IDs and studies that the restrictions cover now. Readers must not change it."""
 
     ids: dict[str, list[tuple[PatientId, PatientId]]] = field(default_factory=dict)
     """By ID without issuer: each restricted or linked Patient ID, and the restricted patient."""

@@ -20,7 +20,7 @@ class RestrictionView:
 
     number: str
     issuer: str
-    """Empty: any patient with this ID here."""
+    """The Issuer of Patient ID; empty for any patient with this ID here."""
     by: str
     at_us: Micros
     restricted: bool

@@ -85,7 +85,7 @@ class NoteStore(SqliteStore):
         return self._wall() // 1_000_000
 
     def _rolled_back(self) -> None:
-        """Forget notes that were not stored. Conversations go on with the same book."""
+        """Forget notes that were not stored. Conversations go on with the same note table."""
         self.table.reload()
 
     def digest(self, study_uid: str) -> Digest:

@@ -1,4 +1,4 @@
-"""What each member has done about an erasure or restriction, by its signed receipts."""
+"""Each member's progress with an erasure or restriction, by its signed receipts."""
 
 from functools import cache
 

@@ -99,7 +99,7 @@ def _rank(entry: _Entry, match: re.Match[str]) -> tuple[int, int, int]:
 
 
 def _filled(language: str, translation: str, values: dict[str, str]) -> Iterator[_Piece]:
-    """Only the translation is searched for links: values are users' text."""
+    """Fill in the values. Only the translation is searched for links: values are users' text."""
     at = 0
     for found in _MARKUP.finditer(translation):
         yield _Piece(translation[at : found.start()])

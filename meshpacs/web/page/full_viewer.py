@@ -42,7 +42,7 @@ class FullViewer:
         self._files = writer.viewer_files
 
     def views(self) -> list[View]:
-        """Its page, and its configuration."""
+        """The routes of the viewer's page and configuration."""
         return [
             View("/viewer", self.index),
             View("/viewer/{path:path}", self.index),

@@ -45,7 +45,7 @@ class Kind(StrEnum):
     PDF = "pdf"
     ECG = "ecg"
     OTHER = "other"
-    """Only its name is shown."""
+    """The instance is listed only by its name."""
 
 
 @dataclass(frozen=True, slots=True)

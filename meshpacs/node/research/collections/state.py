@@ -45,7 +45,7 @@ class Offer(msgspec.Struct):
 
     study: OfferedStudy
     original: Original | None
-    """None if it was released after the backup from which this home was restored."""
+    """Its original; None if it was released after the backup that this home was restored from."""
     reviewed: int = 0
     """The instances that the original had at its review, if that is known."""
     withdrawn: int = 0

@@ -12,11 +12,11 @@ class CountView:
     status: str
     """`answered`, `refused`, `unsupported` or `unreachable`."""
     patients: int = 0
-    """With noise, and rounded. 0: fewer than 10."""
+    """The count, rounded and with noise; 0 for fewer than 10."""
     left: int = 0
     """The counts that the asker has left this month."""
     is_partial: bool = False
-    """Its text index is still being filled."""
+    """Whether the clinic's text index is still being filled."""
     reason: str = ""
 
 
@@ -29,7 +29,7 @@ class SourceView:
     """`unasked`, `waiting`, `open`, `declined`, `refused`, `ended`, `unsupported` or `left`."""
     reason: str
     is_silent: bool
-    """It has not answered last time."""
+    """Whether the source has missed the last request."""
     release: int
     studies: int
     fetched: int
@@ -44,7 +44,7 @@ class OwnPartView:
     """`waiting`, `accepted` or `declined`."""
     reason: str
     work: str
-    """Empty, `preparing`, `reviewing` or `releasing`."""
+    """The current work: empty, `preparing`, `reviewing` or `releasing`."""
     done: int
     total: int
     """The total steps of the work."""

@@ -391,7 +391,7 @@ def _set_missing(study_uid: str, con: Connection) -> None:
 
 
 def _delete_study(study_uid: str, con: Connection) -> None:
-    """Also delete the decisions about words that only this study has: they may be names."""
+    """Delete a study, and the decisions about words that only it has: they may be names."""
     only_here = """SELECT word FROM words JOIN series ON series = id
         GROUP BY word HAVING min(scope = ?)"""
     if con.execute("SELECT 1 FROM series WHERE scope = ?", (study_uid,)).fetchone():

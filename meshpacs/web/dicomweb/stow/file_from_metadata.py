@@ -62,7 +62,7 @@ class BulkPart:
     length: int
     media_type: str
     transfer_syntax: str
-    """Empty if its Content-Type does not name one."""
+    """The transfer syntax in the part's Content-Type, or empty."""
 
 
 Find = Callable[[str], Sequence[BulkPart]]

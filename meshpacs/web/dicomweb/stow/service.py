@@ -122,7 +122,7 @@ class FileStorage:
     """Stores the DICOM files of one request while they arrive."""
 
     def __init__(self, node: Served, source: str, study_uid: str, report: StoreReport) -> None:
-        """With `study_uid`, only instances of that study."""
+        """With `study_uid`, instances of other studies are refused."""
         self._node = node
         self._source = source
         self._study_uid = study_uid
