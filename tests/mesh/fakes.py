@@ -76,8 +76,8 @@ class FakeEngine:
     def unlinked(self, peer: NodeId, now: Micros) -> list[Effect]:
         return self._called("unlinked", peer)
 
-    def heard(self, peer: NodeId, now: Micros) -> list[Effect]:
-        return self._called("heard", peer)
+    def greeted(self, peer: NodeId, roster: bytes, now: Micros, *, outbound: bool) -> list[Effect]:
+        return self._called("greeted", peer)
 
     def unreachable(self, peer: NodeId, now: Micros) -> list[Effect]:
         return self._called("unreachable", peer)
@@ -152,6 +152,7 @@ class FakeLink:
         self.boot = boot
         self.ready_s = trio.current_time()
         self.version = "0.1.0"
+        self.roster = b""
         self.address = "127.0.0.1:1"
         self.meter = LinkMeter(
             {Ping.TYPE: Count(2, 20), Pong.TYPE: Count(1, 9)},

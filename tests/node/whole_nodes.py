@@ -11,6 +11,7 @@ import trio.testing
 
 from meshpacs.archive.file_import.views import ImportSummary
 from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.ids import NodeId
 from meshpacs.dataset.attributes import Level
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import ConfigFile
@@ -46,6 +47,7 @@ class LocalNode:
     flags: dict[str, Any] = field(default_factory=lambda: {"mesh_listen": own_address()})
     copy_times: CopyTimes | None = None
     relay_times: RelayTimes | None = None
+    only_neighbours: tuple[NodeId, ...] = ()
     running: NodeService | None = None
     closed: trio.Event = field(default_factory=trio.Event)
 
@@ -82,7 +84,11 @@ class LocalNode:
         try:
             config = ConfigFile(self.home.config, self.flags)
             async with open_node(
-                self.home, config, copy_times=self.copy_times, relay_times=self.relay_times
+                self.home,
+                config,
+                only_neighbours=self.only_neighbours,
+                copy_times=self.copy_times,
+                relay_times=self.relay_times,
             ) as node:
                 task_status.started(node)
                 await node.stopping.wait()

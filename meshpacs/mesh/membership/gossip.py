@@ -1,4 +1,4 @@
-"""Keeps the rosters of neighbours equal (PROTOCOL 1.7).
+"""Keeps the rosters of members equal whenever they talk (PROTOCOL 1.7).
 
 Both sides of a new control link send `Heads`. The answer has the founders' entries that the sender
 lacks and, if admissions or records differ, the receiver's `Digests`, which are answered with the
@@ -7,6 +7,11 @@ missing ones. Each answer ends with a `RosterNews` with `last` set, even if it i
 
 What a merge has added goes to all other neighbours at once. New `Heads` follow, so that what could
 not be merged yet is requested again. This ends, because only changes are forwarded.
+
+An overlay can be split while its parts still reach each other over other links. So `Hello` has a
+digest of the heads, and members whose rosters differ exchange the same messages over a direct link.
+There `Heads` is sent once for each pair of digests, so the exchange ends even if the rosters cannot
+become equal.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,9 +21,9 @@ from typing import assert_never
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.limits import MAX_ROSTER_DIGESTS
 from meshpacs.common.members import Member
-from meshpacs.mesh.membership.roster import Roster
-from meshpacs.mesh.protocol.effects import Effect, KeepRoster, Send
-from meshpacs.mesh.protocol.messages import Digests, Heads, RosterItems, RosterNews
+from meshpacs.mesh.membership.roster import Roster, heads_digest
+from meshpacs.mesh.protocol.effects import Effect, KeepRoster, Send, SendDirect
+from meshpacs.mesh.protocol.messages import ChainHead, Digests, Heads, RosterItems, RosterNews
 
 RosterMessage = Heads | Digests | RosterNews
 
@@ -36,13 +41,26 @@ class _Neighbour:
         self.settled = self.settled or (self.heads is not None and not self.answers_due)
 
 
+@dataclass(slots=True)
+class _Contact:
+    """A member that this node has talked with outside the overlay."""
+
+    digest: bytes = b""
+    """Digest of its heads; empty if its release answers no `Heads` on a direct link."""
+    compared: tuple[bytes, bytes] | None = None
+    """This node's digest and the member's at the last comparison."""
+    pushed: tuple[ChainHead, ...] = ()
+    """The founders' chains that were last sent to an older release."""
+
+
 class RosterGossip:
-    """Compares this node's roster with its neighbours'."""
+    """Compares this node's roster with those of other members."""
 
     def __init__(self, roster: Roster) -> None:
         """Whoever else merges items into the roster passes them to `learn`."""
         self.roster = roster
         self._neighbours: dict[NodeId, _Neighbour] = {}
+        self._contacts: dict[NodeId, _Contact] = {}
         self._head = roster.head()
 
     def members(self) -> Mapping[NodeId, Member]:
@@ -63,21 +81,54 @@ class RosterGossip:
         neighbour = self._neighbours.get(peer)
         return neighbour is not None and neighbour.settled
 
+    def greeted(self, peer: NodeId, digest: bytes) -> None:
+        """Note the roster digest in the `Hello` of a link that is no control link."""
+        contact = self._contacts.setdefault(peer, _Contact())
+        # The last comparison may have been lost with its link.
+        contact.digest, contact.compared = digest, None
+
+    def compare(self, peer: NodeId) -> list[Effect]:
+        """Begin to synchronize over a direct link, if the rosters differ in a new way."""
+        contact, heads = self._contacts.setdefault(peer, _Contact()), self.roster.heads()
+        if not contact.digest:
+            return self._push_entries(peer, contact)
+        pair = heads_digest(heads), contact.digest
+        is_new, contact.compared = pair != contact.compared, pair
+        return [SendDirect(peer, heads)] if is_new and pair[0] != pair[1] else []
+
+    def _push_entries(self, peer: NodeId, contact: _Contact) -> list[Effect]:
+        """Send all founders' entries to an older release, which cannot say which it lacks."""
+        chains = self.roster.heads().chains
+        if contact.pushed == chains:
+            return []
+        contact.pushed = chains
+        entries = RosterItems(entries=self.roster.everything().entries)
+        return [SendDirect(peer, replace(part, last=False)) for part in entries.messages()]
+
     def receive(
-        self, peer: NodeId, message: RosterMessage, neighbours: Sequence[NodeId]
+        self,
+        peer: NodeId,
+        message: RosterMessage,
+        neighbours: Sequence[NodeId],
+        *,
+        direct: bool = False,
     ) -> tuple[list[Effect], bool]:
         """Process a member's message; also return whether members or head have changed.
 
-        `neighbours` are those with a control link.
+        `neighbours` are those with a control link. A message from a `direct` link is answered
+        there, and does not settle a control link.
         """
+        send = SendDirect if direct else Send
+        known = None if direct else self._neighbours.get(peer)
         match message:
             case Heads():
-                return self._compare(peer, message), False
+                if direct:
+                    self._contacts.setdefault(peer, _Contact()).digest = heads_digest(message)
+                return [send(peer, each) for each in self._answer(message, known)], False
             case Digests():
                 lacking = self.roster.lacking(message)
-                return [Send(peer, news) for news in lacking.messages()], False
+                return [send(peer, news) for news in lacking.messages()], False
             case RosterNews():
-                known = self._neighbours.get(peer)
                 if known is not None and message.last:
                     known.answers_due = max(0, known.answers_due - 1)
                     known.settle()
@@ -90,19 +141,17 @@ class RosterGossip:
         """Store and forward what this node itself has merged, such as its own record."""
         return self._forward(news, neighbours, None)
 
-    def _compare(self, peer: NodeId, heads: Heads) -> list[Effect]:
+    def _answer(self, heads: Heads, neighbour: _Neighbour | None) -> tuple[RosterMessage, ...]:
         ours = self.roster.heads()
         answer = RosterItems(entries=self.roster.entries_beyond(heads)).messages()
         digests: tuple[Digests, ...] = ()
         if (heads.admissions, heads.records) != (ours.admissions, ours.records):
             digests = self.roster.digests(MAX_ROSTER_DIGESTS)
-        neighbour = self._neighbours.get(peer)
         if neighbour is not None:
             neighbour.heads = heads
             neighbour.answers_due += len(digests)
             neighbour.settle()
-        messages: tuple[RosterMessage, ...] = (*answer, *digests)
-        return [Send(peer, message) for message in messages]
+        return (*answer, *digests)
 
     def _forward(
         self, news: RosterItems, neighbours: Sequence[NodeId], source: NodeId | None

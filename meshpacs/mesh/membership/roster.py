@@ -172,8 +172,7 @@ class Roster:
     def head(self) -> Digest:
         """One digest of who is a member. It does not depend on names and addresses."""
         heads = self.heads()
-        membership = replace(heads, records=heads.admissions)
-        return Digest(hashlib.sha256(pack(membership)).digest())
+        return heads_digest(replace(heads, records=heads.admissions))
 
     def _ranks(self, nodes: Container[NodeId]) -> list[tuple[NodeId, int]]:
         records = self._items.records
@@ -419,6 +418,11 @@ class _NewItem:
     add: Callable[[], str | None]
     added: list[bytes]
     """Gets the packed item once it is added."""
+
+
+def heads_digest(heads: Heads) -> Digest:
+    """One digest that is equal for two rosters only if their heads are."""
+    return Digest(hashlib.sha256(pack(heads)).digest())
 
 
 def _part(digest: bytes, parts: int) -> int:

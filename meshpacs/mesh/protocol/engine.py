@@ -117,7 +117,7 @@ K = TypeVar("K")
 
 
 class Gossip(Protocol):
-    """Synchronizes the roster with neighbours: `meshpacs.mesh.membership.gossip`."""
+    """Synchronizes the roster with other members: `meshpacs.mesh.membership.gossip`."""
 
     def linked(self, peer: NodeId) -> list[Effect]:
         """A control link was established."""
@@ -125,8 +125,19 @@ class Gossip(Protocol):
     def settled(self, peer: NodeId) -> bool:
         """Whether both sides of a link have had the same roster since it was established."""
 
+    def greeted(self, peer: NodeId, digest: bytes) -> None:
+        """Note the roster digest in the `Hello` of a link that is no control link."""
+
+    def compare(self, peer: NodeId) -> list[Effect]:
+        """Begin to synchronize over a direct link, if the rosters differ."""
+
     def receive(
-        self, peer: NodeId, message: Heads | Digests | RosterNews, neighbours: list[NodeId]
+        self,
+        peer: NodeId,
+        message: Heads | Digests | RosterNews,
+        neighbours: list[NodeId],
+        *,
+        direct: bool,
     ) -> tuple[list[Effect], bool]:
         """Handle a message; also return whether the members or the roster's head changed."""
 
@@ -293,7 +304,10 @@ class Engine:
         if not direct:
             # A message over a direct link does not show that the control link works.
             self.peers.heard(peer, now)
-        return self._handle_ended(self._dispatch(peer, message, now, direct=direct), now)
+        effects = self._dispatch(peer, message, now, direct=direct)
+        if direct and self._gossip is not None:  # either roster may have changed since `Hello`
+            effects += self._gossip.compare(peer)
+        return self._handle_ended(effects, now)
 
     def _dispatch(
         self, peer: NodeId, message: Message, now: Micros, *, direct: bool
@@ -332,7 +346,7 @@ class Engine:
                 self.peers.receive_pong(peer, message, now, self._wall_clock.at(now))
                 return []
             case Heads() | Digests() | RosterNews():
-                return self._receive_roster(peer, message, now)
+                return self._receive_roster(peer, message, now, direct=direct)
             case Unsupported() | RunsTwice():
                 return []
             case (
@@ -419,10 +433,17 @@ class Engine:
         self._overlay.unlinked(peer, now)
         return self._handle_ended(self._remove(peer, now) + self._overlay.fill(now), now)
 
-    def heard(self, peer: NodeId, now: Micros) -> list[Effect]:
-        """A link with this member was established that the engine does not use."""
+    def greeted(self, peer: NodeId, roster: bytes, now: Micros, *, outbound: bool) -> list[Effect]:
+        """A link was established that is no control link; `roster` is from the peer's `Hello`.
+
+        Only the dialer begins to synchronize the rosters, as only it is known to reach the other.
+        Neighbours synchronize over their control link.
+        """
         self.failure_detector.heard(peer, now)
-        return []
+        if self._gossip is None:
+            return []
+        self._gossip.greeted(peer, roster)
+        return self._gossip.compare(peer) if outbound and peer not in self.peers else []
 
     def unreachable(self, peer: NodeId, now: Micros) -> list[Effect]:
         """The link for a `Dial` or `SendDirect` could not be made, or a direct link broke."""
@@ -459,11 +480,11 @@ class Engine:
         return effects + self._update_members(now) if changed else effects
 
     def _receive_roster(
-        self, peer: NodeId, message: Heads | Digests | RosterNews, now: Micros
+        self, peer: NodeId, message: Heads | Digests | RosterNews, now: Micros, *, direct: bool
     ) -> list[Effect]:
         if self._gossip is None:
             return []
-        effects, changed = self._gossip.receive(peer, message, self._neighbour_ids())
+        effects, changed = self._gossip.receive(peer, message, self._neighbour_ids(), direct=direct)
         self._update_carries(self.peers.get(peer))
         return effects + self._update_members(now) if changed else effects
 

@@ -51,6 +51,9 @@ class Hello:
     version: str
     aes: bool = False
     """Whether AES-256-GCM is faster for the sender than ChaCha20-Poly1305 (PROTOCOL 2.3)."""
+    roster: bytes = b""
+    """Digest of the sender's `Heads`; empty from joiners and releases before 0.4.0 (PROTOCOL 1.7).
+    """
 
 
 @dataclass(slots=True)

@@ -299,7 +299,7 @@ class ConnectionManager:
         line = Speed(FASTEST_BYTES_S if is_local else 0)
         managed.link.measure(self._lines.setdefault((peer, purpose), line))
         try:
-            await self._driver.tell(lambda engine, now: engine.heard(peer, now))
+            await self._tell_greeted(managed.link)
             yield managed.link
         finally:
             with trio.move_on_after(CLOSE_S, shield=True):
@@ -344,12 +344,17 @@ class ConnectionManager:
             elif link.purpose == LinkPurpose.DIRECT:
                 await self._serve_direct(managed)
             else:
-                await self._driver.tell(lambda engine, now: engine.heard(link.peer, now))
+                await self._tell_greeted(link)
                 await self._on_bulk(link)
         finally:
             with trio.move_on_after(CLOSE_S, shield=True):
                 await self._remove(managed)
         return True
+
+    async def _tell_greeted(self, link: Link) -> None:
+        await self._driver.tell(
+            lambda engine, now: engine.greeted(link.peer, link.roster, now, outbound=link.outbound)
+        )
 
     def _add(self, link: Link) -> ManagedLink:
         managed = ManagedLink(link, link.peer, trio.current_time())
@@ -432,6 +437,7 @@ class ConnectionManager:
             for message in self._waiting.pop(peer, []):
                 self._post(managed, message)
         try:
+            await self._tell_greeted(managed.link)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._close_when_idle, managed)
                 await self._read(managed)

@@ -35,7 +35,7 @@ from meshpacs.mesh.membership.authentication import (
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.membership.invite import Invite
 from meshpacs.mesh.membership.keys import Identity, KeyPair, read_chain, sign
-from meshpacs.mesh.membership.roster import Roster
+from meshpacs.mesh.membership.roster import Roster, heads_digest
 from meshpacs.mesh.protocol.codec import decode, encode, pack, unpack
 from meshpacs.mesh.protocol.messages import Hello, LinkPurpose
 from meshpacs.mesh.transport.encrypted_stream import EncryptedStream
@@ -107,6 +107,11 @@ def _set_limits(channel: EncryptedStream, purpose: LinkPurpose) -> None:
         channel.limit(MAX_CONTROL_FRAME_BYTES)
 
 
+def _own_hello(authenticator: Authenticator, purpose: int) -> Hello:
+    roster = heads_digest(authenticator.roster.heads())
+    return Hello(int(purpose), authenticator.boot, authenticator.version, is_aes_faster(), roster)
+
+
 async def _receive_hello(channel: EncryptedStream) -> Hello:
     hello = decode(await channel.receive())
     if not isinstance(hello, Hello):
@@ -147,7 +152,7 @@ async def member_handshake(
     credentials = handshake.read(await messages.read())
     authenticator.verify_credentials(credentials, handshake.remote_static, target)
     await messages.write(handshake.write(authenticator.credentials()))
-    hello = Hello(int(purpose), authenticator.boot, authenticator.version, is_aes_faster())
+    hello = _own_hello(authenticator, purpose)
     return await _send_hello(messages.encrypted(handshake), target, hello, address)
 
 
@@ -227,6 +232,7 @@ def _link(
         purpose=purpose,
         boot=hello.boot,
         version=hello.version,
+        roster=hello.roster,
         address=address,
         outbound=outbound,
         invite=invite,
@@ -329,6 +335,6 @@ async def _answer_hello(
     address: str,
     invite: bytes = b"",
 ) -> Link:
-    own = Hello(hello.purpose, authenticator.boot, authenticator.version, is_aes_faster())
+    own = _own_hello(authenticator, hello.purpose)
     await channel.send([(encode(own),)])
     return _link(channel, peer, own, hello, address, outbound=False, invite=invite)

@@ -111,12 +111,17 @@ class Link:
         address: str,
         outbound: bool,
         invite: bytes = b"",
+        roster: bytes = b"",
     ) -> None:
-        """`boot` and `version` are the peer's. A join link has its invite's public key."""
+        """`boot`, `version` and `roster` are from the peer's `Hello`.
+
+        A join link has its invite's public key.
+        """
         self.peer = peer
         self.purpose = purpose
         self.boot = boot
         self.version = version
+        self.roster = roster
         self.address = address
         self.outbound = outbound
         self.invite = invite

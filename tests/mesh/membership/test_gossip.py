@@ -11,8 +11,8 @@ from meshpacs.common.ids import NodeId
 from meshpacs.mesh.membership.founder_chains import Assign, Close, Revoke, write_entry
 from meshpacs.mesh.membership.gossip import RosterGossip
 from meshpacs.mesh.membership.node_record import write_record
-from meshpacs.mesh.membership.roster import Roster
-from meshpacs.mesh.protocol.effects import Effect, KeepRoster, Send
+from meshpacs.mesh.membership.roster import Roster, heads_digest
+from meshpacs.mesh.protocol.effects import Effect, KeepRoster, Send, SendDirect
 from meshpacs.mesh.protocol.messages import Digests, Heads, RosterItems, RosterNews
 from tests.mesh.membership.sample_mesh import Mesh, identity, mesh_of
 
@@ -270,6 +270,83 @@ def test_false_admissions_by_one_invite_cause_few_messages(seed: int) -> None:
     network.link(CARL, ANNA)
     network.run()
     assert network.messages - silent == 4, "heads, and that nothing is lacking, each way"
+
+
+# ---------------------------------------------------------------- direct links
+
+
+def talk(anna: RosterGossip, bert: RosterGossip) -> int:
+    """Let Anna compare over a direct link, as the engine does. Returns the number of messages."""
+    nodes, count = {ANNA: anna, BERT: bert}, 0
+    queue = deque(anna.compare(BERT))
+    while queue:
+        effect = queue.popleft()
+        if not isinstance(effect, KeepRoster):
+            assert isinstance(effect, SendDirect)
+            count += 1
+            assert count < 100, "roster synchronization does not end"
+            receiver, sender = nodes[effect.peer], BERT if effect.peer == ANNA else ANNA
+            queue += receiver.receive(sender, effect.message, [], direct=True)[0]
+            queue += receiver.compare(sender)
+    return count
+
+
+def greeting(mesh: Mesh) -> tuple[RosterGossip, RosterGossip]:
+    anna, bert = RosterGossip(mesh.copy()), RosterGossip(mesh.copy())
+    anna.greeted(BERT, heads_digest(bert.roster.heads()))
+    bert.greeted(ANNA, heads_digest(anna.roster.heads()))
+    return anna, bert
+
+
+def test_members_that_are_no_neighbours_synchronize_in_both_directions() -> None:
+    mesh = mesh_of("bert", "carl")
+    anna, bert = greeting(mesh)
+    assert talk(anna, bert) == 0, "equal rosters cost no message"
+    new_entry(mesh, Revoke(identity("carl").node))(bert.roster)
+    bert.roster.merge(admissions=[mesh.admission(identity("dora"), mesh.invite("dora"), mesh.anna)])
+    anna.roster.merge(records=[mesh.record(identity("bert"), "Bert", number=9)])
+    assert talk(anna, bert)
+    assert anna.roster.heads() == bert.roster.heads()
+    assert identity("carl").node not in anna.members()
+    assert talk(anna, bert) == 0
+
+
+def test_both_branches_of_a_fork_cross_a_direct_link() -> None:
+    mesh = mesh_of("bert", "carl")
+    anna, bert = greeting(mesh)
+    new_entry(mesh, Revoke(identity("carl").node))(anna.roster)
+    new_entry(mesh, Assign(identity("bert").node, "relay"))(bert.roster)
+    talk(anna, bert)
+    assert len(anna.roster.forks()) == len(bert.roster.forks()) == 1
+
+
+def test_rosters_that_stay_different_are_compared_once_on_each_link() -> None:
+    anna = RosterGossip(mesh_of("bert").roster)
+    for _ in range(2):
+        anna.greeted(BERT, b"another digest")
+        assert anna.compare(BERT) == [SendDirect(BERT, anna.roster.heads())]
+        assert anna.compare(BERT) == []
+
+
+def test_an_older_release_gets_all_entries_once_after_each_change() -> None:
+    mesh = mesh_of("bert", "carl")
+    anna, old = RosterGossip(mesh.copy()), mesh.copy()
+    anna.greeted(BERT, b"")
+    assert anna.compare(BERT)
+    anna.greeted(BERT, b"")
+    assert anna.compare(BERT) == []
+    new_entry(mesh, Revoke(identity("carl").node))(anna.roster)
+    (push,) = anna.compare(BERT)
+    old.merge(push.message.entries)
+    assert identity("carl").node not in old.members()
+
+
+def test_messages_over_a_direct_link_do_not_settle_a_control_link() -> None:
+    gossip = RosterGossip(mesh_of().roster)
+    gossip.linked(BERT)
+    for message in (gossip.roster.heads(), RosterNews((), (), ())):
+        gossip.receive(BERT, message, [BERT], direct=True)
+    assert not gossip.settled(BERT)
 
 
 # ---------------------------------------------------------------- shared destinations

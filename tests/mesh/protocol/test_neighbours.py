@@ -7,13 +7,12 @@ import pytest
 
 from meshpacs.common.ids import MILLISECOND, SECOND, Digest, Micros, NodeId
 from meshpacs.common.members import Member, Role
-from meshpacs.mesh.protocol.effects import Dial, Disconnect, Effect, Send
+from meshpacs.mesh.protocol.effects import Dial, Disconnect, Effect, Send, SendDirect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import (
     Ask,
     ChainHead,
     Closed,
-    Digests,
     Got,
     Heads,
     Message,
@@ -283,6 +282,7 @@ class FakeGossip:
         self.after = members
         self.received: list[tuple[NodeId, Message, list[NodeId]]] = []
         self.in_sync: list[NodeId] = []
+        self.digests: dict[NodeId, bytes] = {}
 
     def linked(self, peer: NodeId) -> list[Effect]:
         return [Send(peer, HEADS)]
@@ -290,8 +290,14 @@ class FakeGossip:
     def settled(self, peer: NodeId) -> bool:
         return peer in self.in_sync
 
+    def greeted(self, peer: NodeId, digest: bytes) -> None:
+        self.digests[peer] = digest
+
+    def compare(self, peer: NodeId) -> list[Effect]:
+        return [SendDirect(peer, HEADS)]
+
     def receive(
-        self, peer: NodeId, message: Heads | Digests | RosterNews, neighbours: list[NodeId]
+        self, peer: NodeId, message: Message, neighbours: list[NodeId], *, direct: bool
     ) -> tuple[list[Effect], bool]:
         self.received.append((peer, message, neighbours))
         return [Send(peer, HEADS)], isinstance(message, RosterNews)
@@ -394,7 +400,23 @@ def test_own_additions_to_the_roster_are_sent_to_the_neighbours() -> None:
     assert Harness((ANNA,)).engine.roster_extended(RosterItems(entries=(b"e",)), NOW) == []
 
 
+def test_the_dialer_of_any_link_compares_rosters_unless_the_peer_is_a_neighbour() -> None:
+    engine, gossip = engine_with_gossip(dict(EVERYBODY))
+    engine.linked(ANNA, NOW, outbound=True)
+    assert engine.greeted(ANNA, b"a", NOW, outbound=True) == []
+    assert engine.greeted(BERT, b"b", NOW, outbound=False) == []
+    assert engine.greeted(CARL, b"c", NOW, outbound=True) == [SendDirect(CARL, HEADS)]
+    assert gossip.digests == {ANNA: b"a", BERT: b"b", CARL: b"c"}
+
+
+def test_rosters_are_compared_at_each_message_over_a_direct_link() -> None:
+    engine, _ = engine_with_gossip(dict(EVERYBODY))
+    assert engine.receive(BERT, Got(1), NOW, direct=True) == [SendDirect(BERT, HEADS)]
+    assert engine.receive(BERT, Got(1), NOW) == []
+
+
 def test_without_gossip_roster_messages_are_ignored() -> None:
+    assert Harness((ANNA,)).engine.greeted(BERT, b"b", NOW, outbound=True) == []
     assert Harness((ANNA,)).engine.receive(ANNA, HEADS, NOW) == []
 
 

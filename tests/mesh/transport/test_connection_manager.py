@@ -340,7 +340,7 @@ async def test_an_idle_direct_link_is_closed_without_an_event(
     await link.closed.wait()
     assert trio.current_time() - began >= 2 * DIRECT_IDLE_S - 1
     await trio.testing.wait_all_tasks_blocked()
-    assert names(setup) == []
+    assert names(setup) == ["greeted"]
 
 
 async def test_the_newer_of_two_direct_links_is_used(setup: Setup) -> None:
@@ -364,7 +364,7 @@ async def test_bulk_links_are_passed_to_the_handler_or_the_caller(setup: Setup) 
         assert setup.pacer.transfers == 1
     assert setup.pacer.transfers == 0
     assert dialled.aclosed
-    assert setup.engine.calls == 2 * [("heard", ANNA)], "so that queries say when that was"
+    assert setup.engine.calls == 2 * [("greeted", ANNA)], "so that queries say when that was"
     setup.answers[ANNA] = Unavailable("Refused.")
     with pytest.raises(Unavailable):
         async with setup.manager.bulk(ANNA):

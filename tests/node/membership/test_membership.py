@@ -20,6 +20,7 @@ from meshpacs.node.health.views import PeerState
 from meshpacs.node.membership.membership import ENGINE_S
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, wait_for_state
+from tests.waiting import until
 
 
 async def test_an_invite_contains_role_expiry_and_addresses_of_other_members(tmp_path):
@@ -129,6 +130,28 @@ async def test_a_member_to_revoke_is_given_by_its_name_or_the_beginning_of_its_i
         gone = await service.membership.revoke(duplicate.service.node.hex()[:12].upper())
         assert gone.node == duplicate.service.node
         assert [peer.name for peer in await service.status.peers()] == ["Sued"]
+
+
+@pytest.mark.parametrize("way", ["query", "open direct link", "bulk link"])
+async def test_a_revocation_crosses_a_split_overlay_when_members_talk(tmp_path, way):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        ost, west = [await mesh.member(name, nord) for name in ("Ost", "West")]
+        nord_id, ost_id, west_id = (each.service.node for each in (nord, ost, west))
+        await until(lambda: west_id in ost.context.roster.members())
+        for node, neighbour in ((nord, nord_id), (ost, west_id), (west, ost_id)):
+            await node.stop()
+            node.only_neighbours = (neighbour,)
+            await node.start()
+        if way == "open direct link":
+            assert (await nord.find()).report.complete
+        await nord.service.membership.revoke("West")
+        if way == "bulk link":
+            async with ost.context.connections.bulk(nord_id):
+                pass
+        else:
+            await nord.find()
+        await until(lambda: west_id not in ost.context.roster.members())
 
 
 async def test_a_revoked_clinic_still_finds_its_own_studies(tmp_path):
