@@ -131,7 +131,7 @@ class Archive:
         issuers: Callable[[], Mapping[NodeId, str]] = dict,
         s3_files: S3Files | None = None,
     ) -> None:
-        """Use `Archive.open`."""
+        """Call `Archive.open` instead."""
         self._storage = storage
         self._issuer = issuer
         self._issuers = issuers
@@ -139,11 +139,11 @@ class Archive:
         self._successors: Callable[[], Mapping[NodeId, Collection[NodeId]]] = dict
         self._states = StudyStateCache()
         self.folder = storage.blobs.folder
-        """The folder with the folders of images."""
+        """The parent folder of `blobs/` and the other image folders."""
         self.is_missing = False
-        """Whether it stands in for an archive that was not there at the start."""
+        """Whether this object stands in for an archive that was missing at the start."""
         self.rereading = Rereading(storage)
-        """Which images are to be read again next."""
+        """The position of the scrub, which verifies all stored images in turn."""
         self.hidden = HiddenStudies(storage)
         """Erased instances that can be restored."""
         self.unreleased = UnreleasedList(storage.blobs.images.blobs, self.check_folder)
@@ -157,7 +157,7 @@ class Archive:
         self.is_checked = False
         """Whether index and files have been compared since the start."""
         self._index_checked = True
-        """Whether the index was closed in order before the start, or has been read since."""
+        """Whether the index was closed cleanly before the start, or has been checked since."""
 
     @classmethod
     def open(
@@ -182,14 +182,14 @@ class Archive:
             sync: makes a file descriptor durable.
             keep_free_bytes: free space of the disk that instances may not use.
             issuer: default Issuer of Patient ID for instances received directly.
-            issuers: returns the same of each member that has one. Called in threads.
+            issuers: returns the default issuer of each member that has one. Called in threads.
             folder_id: says where the images lie, and recognizes whether they are there.
             corrections: what happens if an image is resent with other metadata.
             check: compare index and files, which takes minutes for millions of instances. Without
                 it, call `check_index` and `compare_files` while the archive is in use.
 
         Raises:
-            ArchiveMissing: it is not. Nothing was written.
+            ArchiveMissing: the folder is not this archive's. Nothing was written.
             LocalFault: the character set is unknown, or a newer version has written the index.
             Unavailable: the disk is full, read-only or failing, or the index is in use.
         """
@@ -234,10 +234,10 @@ class Archive:
         return archive
 
     def check_index(self) -> None:
-        """Read the whole index to find damage, unless it was closed in order.
+        """Read the whole index to find damage, unless it was closed cleanly.
 
         Raises:
-            IndexDamaged: there is some. The next start builds a new index.
+            IndexDamaged: damage was found. The next start builds a new index.
         """
         if not self._index_checked:
             self._storage.index.check()
@@ -263,7 +263,7 @@ class Archive:
         return archive
 
     def close(self) -> None:
-        """Note that the archive was closed in order, and close its files."""
+        """Record a clean shutdown, and close the archive's files."""
         try:
             if self._index_checked:
                 with suppress(MeshError):  # the next start checks more; nothing is lost
@@ -370,7 +370,7 @@ class Archive:
         expected: Collection[InstanceEntry],
         manifest: NewManifest | None = None,
     ) -> int:
-        """Remove a study for ever; returns the number of conflicts removed with it.
+        """Remove a study permanently; returns the number of conflicts removed with it.
 
         `expected` are the instances that the caller has decided to remove. `manifest` is stored in
         the same transaction. If the disk is full, the reserve's space is used.
@@ -426,7 +426,7 @@ class Archive:
 
     @property
     def transactions(self) -> tuple[int, int]:
-        """The numbers of the index's last transactions that have begun, and ended."""
+        """The numbers of the index's last begun and last ended transaction."""
         return self._storage.index.transactions
 
     def note_changed(self, study_uids: Iterable[str]) -> None:
@@ -447,7 +447,7 @@ class Archive:
             return index_reader.entries(con, study_uid)
 
     def compare_study(self, study_uid: str) -> None:
-        """Until all files are compared, look for those of a study when somebody needs it."""
+        """Compare one study with its files on demand, while the full comparison is not done."""
         if not self.is_checked:
             compare_study(self._storage, self.repaired, study_uid)
 
@@ -470,7 +470,8 @@ class Archive:
     ) -> tuple[InstanceEntry, ...]:
         """A study's instances that were received directly; this node's manifest lists them.
 
-        After an erasure only later ones. Its time counts only if the index is older than it.
+        After an erasure, only those received later. Its time, `since_us`, is used only if the index
+        does not know the erasure, as after a restore.
         """
         self.compare_study(study_uid)
         with self._storage.index.reading() as con:
@@ -505,15 +506,15 @@ class Archive:
             return tuple(study_uid for (study_uid,) in rows)
 
     def position_after_open(self, position: ChangePosition | None) -> ChangePosition:
-        """A position that an earlier process has kept, as `changed_studies` needs it now.
+        """Convert a position stored by an earlier process into one valid for `changed_studies`.
 
-        Without one it is that of the last change before the archive was opened.
+        The default is the position of the last change before the archive was opened.
         """
         last = self._storage.index.last_before_open, ROW_MOST
         return last if position is None else min(position, last)
 
     def absent_studies(self, study_uids: Iterable[str]) -> tuple[str, ...]:
-        """Those of these studies of which the archive has nothing."""
+        """The given studies of which the archive has no instance."""
         with self._storage.index.reading() as con:
             return tuple(
                 uid
@@ -522,7 +523,7 @@ class Archive:
             )
 
     def set_decoder(self, decode: Decode) -> None:
-        """Compare images also if their pixels are compressed."""
+        """Set the decoder that lets duplicates be compared even if their pixels are compressed."""
         self._storage.decode = decode
 
     def join_split_studies(self) -> int:
@@ -539,7 +540,7 @@ class Archive:
         """Check that the folder is still this archive's.
 
         Raises:
-            ArchiveMissing: it is not.
+            ArchiveMissing: the folder is missing, or another archive's.
         """
         self._storage.blobs.check_folder()
 
@@ -574,10 +575,10 @@ class Archive:
         return file
 
     def require_space(self, size: int, what: str) -> None:
-        """Check that there is space for so many more bytes.
+        """Check that there is space for `size` more bytes.
 
         Raises:
-            DiskReserveReached: there is not.
+            DiskReserveReached: they would use the space that is kept free.
         """
         with disk_faults(self.folder):
             self._storage.blobs.space.require(size, what)
@@ -594,14 +595,14 @@ class Archive:
         space.create_reserve()
 
     def sync_p95_us(self) -> int | None:
-        """How long the disk takes to make something durable; None after too few measurements."""
+        """The 95th percentile of the disk's sync times; None after too few measurements."""
         return self._storage.blobs.sync_times.p95_us()
 
     def check_disk(self) -> None:
         """Check by a write that an instance of 1 MiB could be stored; most are smaller.
 
         Raises:
-            DiskFull, DiskReadOnly, Unavailable: it could not.
+            DiskFull, DiskReadOnly, Unavailable: the write has failed.
         """
         with disk_faults(self.folder):
             self._storage.blobs.try_storing()
@@ -630,9 +631,9 @@ class Archive:
             return tuple((study_uid, Micros(at_us)) for study_uid, at_us in rows)
 
     def set_published(self, study_uid: str, at_us: Micros, *, whole: bool = True) -> None:
-        """Note that signed notes say the same as the correction that was made at this time.
+        """Note that the correction made at `at_us` has been published in signed notes.
 
-        Unless `whole`, they lack a part that is too long.
+        Unless `whole`, the notes lack a part that is too long for them.
         """
 
         def publish(tx: IndexTransaction) -> None:
@@ -679,7 +680,7 @@ class Archive:
             return con.execute("SELECT 1 FROM facts WHERE name = 'unlisted'").fetchone() is not None
 
     def note_manifests_complete(self) -> None:
-        """Note that the lost manifests are here again."""
+        """Note that the lost manifests have been recovered."""
         self._storage.index.write(
             lambda tx: tx.con.execute("DELETE FROM facts WHERE name = 'unlisted'")
         )

@@ -140,7 +140,7 @@ class Contents:
         raise self._remove_lost(found, "its bytes have changed")
 
     def _is_read(self, found: StoredContent, index: int, buffer: memoryview) -> bool:
-        """Read a chunk; returns whether it is right."""
+        """Read a chunk into the buffer; returns whether it is intact."""
         root = found.content.root
         with self._storage.blobs.open(found.name) as file:
             count = self._read(file, root, found.offset + index * LEAF_BYTES, buffer)
@@ -159,7 +159,7 @@ class Contents:
         return self._verified.read(file, root, offset, buffer)
 
     def _remove_cached(self, found: StoredContent) -> bool:
-        """Remove a damaged file if the bucket has its content; returns whether it has."""
+        """Remove a damaged local file if the bucket has its content; returns whether it does."""
 
         def remove(tx: IndexTransaction) -> bool:
             if has_object := is_uploaded(tx.con, found.name):
@@ -192,8 +192,8 @@ class Contents:
     ) -> tuple[bytes, int] | None:
         """The corrected beginning of a data set, and the number of the chunk that follows it.
 
-        From there on receivers get it as it is stored. So a large image need not be in memory. None
-        if that is not possible, as for deflated ones.
+        From that chunk on receivers get the stored bytes, so a large image need not be in memory.
+        None if that is not possible, as for deflated data sets.
 
         Raises:
             Unavailable, Damaged: see `read_leaf`.

@@ -1,4 +1,4 @@
-"""`Storage`: what all operations of one archive use."""
+"""`Storage`: the files, index and settings that all operations of one archive share."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -15,9 +15,9 @@ class CorrectionPolicy(StrEnum):
     NEWER = "newer"
     """The newer metadata is used, if the same AE has sent both."""
     FIRST = "first"
-    """The first one stays."""
+    """The first version stays active."""
     ASK = "ask"
-    """The first one stays until somebody decides."""
+    """The first version stays active until a user decides."""
 
 
 Decode = Callable[[bytes, str], bytes | bytearray | None]
@@ -32,12 +32,12 @@ class Storage:
     blobs: BlobStore
     index: Index
     codec: str
-    """Decodes bytes beyond ASCII whose character set is not declared."""
+    """The codec for bytes beyond ASCII whose character set is not declared."""
     corrections: CorrectionPolicy = CorrectionPolicy.NEWER
     decode: Decode = lambda _data, _syntax: None
-    """Set by the node, which has the decoders."""
+    """The pixel decoder. It is set by the node, which has the decoders."""
     resent: dict[str, None] = field(default_factory=dict)
-    """Studies whose modality has resent images with other metadata, and that
-    were not looked at since."""
+    """Studies whose modality has resent images with other metadata, and that are not examined
+    yet."""
     correcting: Lock = field(default_factory=Lock)
-    """Held while these studies are corrected."""
+    """Held while the studies in `resent` are corrected."""

@@ -75,7 +75,7 @@ def forget_absent_instances(tx: IndexTransaction, study_uid: str) -> None:
 def forget_correction(tx: IndexTransaction, study_uid: str) -> None:
     """Remove the correction of a study that is not here any more: it has the patient's name.
 
-    If the study is fetched again, the signed notes say it. One that is not published yet stays.
+    If the study is fetched again, the signed notes restore it. An unpublished correction stays.
     """
     tx.con.execute(
         "DELETE FROM corrections WHERE study_uid = ?1 AND published"

@@ -30,8 +30,8 @@ STUCK_S = 8.0
 """Seconds that a check may take; less than the 15 s after which a command gives up."""
 
 SLOW_US = 1_000_000
-"""The 95th percentile of syncs from which a disk is slow. Hard disks were seen to take 10 to 30 ms,
-and some hundred when other programs used them, too."""
+"""A disk is slow if the 95th percentile of its syncs reaches this. Hard disks were seen to take 10
+to 30 ms, and some hundred when other programs used them, too."""
 
 MIB = 1024 * 1024
 
@@ -41,7 +41,7 @@ class DiskState(StrEnum):
 
     FINE = "fine"
     LOW = "low"
-    """Almost full."""
+    """The disk is almost full."""
     SLOW = "slow"
     FULL = "full"
     """No instances are accepted; everything else works."""
@@ -55,7 +55,7 @@ class DiskState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """The result of a check."""
+    """The result of a disk check."""
 
     state: DiskState
     free_bytes: int = 0

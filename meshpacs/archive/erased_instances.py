@@ -46,10 +46,10 @@ NEVER_US = 2**63 - 1
 """A time after all others."""
 
 OWN, FETCHED = "own-", "fetched-"
-"""How the names of hidden files begin: whether the instance was received directly."""
+"""Name prefixes of hidden files: the instance was received directly, or fetched."""
 
 MANIFESTS = "manifests"
-"""The file beside them with their study's manifests, for the case that the index is lost."""
+"""The file with a hidden study's manifests, in case the index is lost."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,14 +69,14 @@ class HiddenStudies:
     """The folder `hidden/` of an archive. Call all methods in worker threads, one at a time."""
 
     def __init__(self, storage: Storage) -> None:
-        """The folder is created when it is needed."""
+        """The folder `hidden/` is created when it is needed."""
         self._storage = storage
         self.folder = storage.blobs.images.hidden
         self._removing = Lock()
         """Keeps `fill` from bringing back a file that is being removed."""
 
     def names(self) -> tuple[str, ...]:
-        """The names under which something is hidden."""
+        """The names of the subfolders of `hidden/`, one for each erased study."""
         return tuple(path.name for path in _listed(self.folder))
 
     def count(self, name: str) -> int:
@@ -171,7 +171,8 @@ class HiddenStudies:
         directly at `conflicts_since_us` or later stay: no manifest lists them, and this archive may
         be the only one that has them. Erased instances do not count as lost any more.
 
-        A crash leaves the instance visible or hidden, and at worst its file in both places.
+        The files are made durable in `hidden/` before their rows are removed. So a crash leaves an
+        instance visible or hidden, at worst with its file in both places, and never lost.
         """
         rows = self._rows(study_uid, conflicts_since_us)
         rows = [row for row in rows if is_erased(row.sop_uid, row.identity.root)]
@@ -186,7 +187,7 @@ class HiddenStudies:
         self._storage.blobs.check_folder()
         with disk_faults(folder):
             folder.mkdir(parents=True, exist_ok=True)
-            with suppress(OSError):  # a full disk must not keep anything on show
+            with suppress(OSError):  # a full disk must not keep erased instances visible
                 write_durably(folder / MANIFESTS, msgpack.packb(manifests))
             for row in rows:
                 prefix = OWN if row.own else FETCHED
@@ -267,9 +268,9 @@ class HiddenStudies:
         )
 
     def restore(self, name: str, roots: Mapping[Digest, bool] | None = None) -> int:
-        """Show again what is hidden under a name, or these contents of it; return how many.
+        """Make the instances hidden under a name visible again, or only `roots`; return how many.
 
-        `roots` says of each whether it still counts as received here.
+        `roots` says of each content whether it still counts as received here.
 
         Raises:
             MeshError: the disk is full or failing. What is left stays hidden.
@@ -296,7 +297,7 @@ class HiddenStudies:
         return restored
 
     def delete_contents(self, name: str, roots: Collection[Digest]) -> int:
-        """Delete these hidden contents for ever, and their files in `damaged/`; return how many.
+        """Delete these hidden contents permanently, and their files in `damaged/`; return how many.
 
         Raises:
             MeshError: the disk is read-only or failing. Some files may be left.
@@ -331,7 +332,7 @@ class HiddenStudies:
         return [path for folder in folders for path in folder.glob(f"{index.name}*")]
 
     def delete(self, name: str) -> int:
-        """Delete what is hidden under a name for ever; return the number of instances.
+        """Permanently delete the instances hidden under a name; return their number.
 
         Raises:
             MeshError: the disk is read-only or failing. Some files may be left.

@@ -26,19 +26,19 @@ log = structlog.get_logger()
 T = TypeVar("T")
 
 SEARCHES = 4
-"""Searches at the same time. SQLite releases the interpreter's lock while it reads."""
+"""Maximum concurrent searches. SQLite releases the GIL while it reads."""
 
 READS = 8
-"""Other reads at the same time: leaves for members that fetch, exports."""
+"""Maximum concurrent other reads: chunks for members that fetch, exports."""
 
 WRITES = 8
-"""Writes at the same time; they share their commits."""
+"""Maximum concurrent writes; they share their commits."""
 
 STORE_THREADS = 8
-"""Associations that have a thread of their own. The others call `write` for each piece of data."""
+"""Maximum associations with their own thread. The others call `write` for each piece of data."""
 
 PAUSE = 3.0
-"""Pause after each step of a check, in durations of the step: it uses a quarter of a processor."""
+"""Pause after each step of a check, as a multiple of its duration: it uses a quarter of a core."""
 
 CLOSE_S = 1.5
 """Seconds that running reads have to end when the archive is closed."""
@@ -48,7 +48,7 @@ class ArchiveExecutor:
     """An open archive; the methods are for trio tasks."""
 
     def __init__(self, archive: Archive) -> None:
-        """Use `open`."""
+        """Call `ArchiveExecutor.open` instead."""
         self.archive = archive
         self.spare_buffers: list[memoryview] = []
         """Buffers of received instances, to be used again."""
@@ -187,7 +187,7 @@ class ArchiveExecutor:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody searches, reads or writes."""
+        """Whether no search, read or write is running."""
         limiters = self._searches, self._reads, self._writes, self._store_threads
         return not any(limiter.borrowed_tokens for limiter in limiters)
 

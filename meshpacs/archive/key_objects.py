@@ -1,4 +1,4 @@
-"""The Key Object Selections that were received and not looked at yet: some are rejection notes.
+"""The received Key Object Selections that are not examined yet: some are rejection notes.
 
 Their rows are written in the transaction that stores them, so a crash loses none.
 """
@@ -18,7 +18,7 @@ class KeyObject(NamedTuple):
 
 
 def new_key_objects(storage: Storage) -> tuple[KeyObject, ...]:
-    """Some of them. The first call adds those that an earlier release has stored."""
+    """The next batch of unexamined objects. The first call adds those of earlier releases."""
 
     def add_earlier(tx: IndexTransaction) -> None:
         tx.con.execute(
@@ -37,7 +37,7 @@ def new_key_objects(storage: Storage) -> tuple[KeyObject, ...]:
 
 
 def forget_key_object(storage: Storage, sop_uid: str) -> None:
-    """Note that one was looked at."""
+    """Remove a Key Object Selection from the queue once it has been examined."""
     storage.index.write(
         lambda tx: tx.con.execute("DELETE FROM key_objects WHERE sop_uid = ?", (sop_uid,))
     )

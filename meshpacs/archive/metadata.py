@@ -40,16 +40,16 @@ from meshpacs.json_xml.json_writer import Document, RepeatedElements, write_json
 from meshpacs.transcoding.frames import end_of_header
 
 VERSION = b"2"
-"""Changes with what is written for a data set."""
+"""The version of the stored metadata. Raise it when the JSON of a data set changes."""
 
 LEVEL = 1
 """Compression level. Images of a series differ so little that the fastest level saves 95 %."""
 
 LARGEST_KEPT = 1 / 8
-"""Share of all kept metadata that one series can have."""
+"""Maximum share of one series in all cached metadata."""
 
 PAUSE = 3.0
-"""Pause after each instance, in durations of its work, if nobody waits."""
+"""Pause after each instance in background work, as a multiple of the time that it took."""
 
 AVAILABLE_SYNTAX = "00083002"
 
@@ -145,7 +145,7 @@ class Metadata:
         return self._write(entries, correction)
 
     def _state(self, entries: Sequence[InstanceEntry], correction: Correction) -> bytes:
-        """Identifies what the metadata is made of."""
+        """A digest of the instances and the correction from which metadata is made."""
         digest = sha256(VERSION + self._storage.codec.encode())
         for entry in entries:
             digest.update(entry.sop_uid.encode() + entry.root)

@@ -89,7 +89,7 @@ class RepairReport:
 def open_index(path: Path, blobs: BlobStore, report: RepairReport, *, check: bool) -> Index:
     """Open the index. A damaged one is moved to `damaged/` and replaced by an empty one.
 
-    With `check`, all of it is read to find damage, unless it was closed in order.
+    With `check`, all of it is read to find damage, unless it was closed cleanly.
     """
     try:
         index = _open_checked(path, blobs, check=check)
@@ -147,7 +147,7 @@ def note_manifests_lost(tx: IndexTransaction) -> None:
 
 
 def end_session(tx: IndexTransaction) -> None:
-    """Note that the archive is closed in order."""
+    """Record that the archive is closed cleanly."""
     tx.con.execute("INSERT OR REPLACE INTO facts VALUES ('clean', x'31')")
 
 
@@ -207,7 +207,7 @@ def store_received(storage: Storage, report: RepairReport) -> None:
 def compare_files(storage: Storage, report: RepairReport) -> Iterator[None]:
     """Make blobs and index agree, in short steps, while others may use the archive.
 
-    Each difference is looked at again in a transaction, because nobody else writes then.
+    Each difference is checked again in a transaction, because nobody else writes then.
     """
     blobs = storage.blobs
     unindexed: list[BlobName] = []
@@ -419,7 +419,7 @@ def _recover(storage: Storage, names: Sequence[BlobName], report: RepairReport) 
             continue  # removed meanwhile
 
     def add(tx: IndexTransaction) -> list[bool]:
-        """Returns for each whether it could be added."""
+        """Add the blobs; returns for each whether it could be added."""
         added = []
         for name, written in found.items():
             if _is_unindexed(tx, blobs, name):

@@ -1,4 +1,4 @@
-"""`Rereading`: goes through all stored images, and remembers how far it came.
+"""`Rereading`: scrubs all stored images in turn, and remembers its position.
 
 Disks change bytes unnoticed. Whoever reads an image verifies it, but many are not read for years.
 """
@@ -12,28 +12,28 @@ from meshpacs.common.ids import Digest, Micros
 
 
 class RereadProgress(msgspec.Struct, frozen=True):
-    """How far the images have been read again."""
+    """The progress of the scrub, which reads and verifies all images."""
 
     began_us: Micros
     content: int = 0
-    """Row of the last one that was read."""
+    """Row of the last content that was verified."""
     damaged: int = 0
     """Images that were found damaged, in all."""
     damaged_us: Micros = 0
-    """When the last one was found."""
+    """When the last damaged image was found."""
     completed_us: Micros = 0
-    """When all had been read for the last time."""
+    """When the last full pass was completed."""
 
 
 @dataclass(frozen=True, slots=True)
 class NextImage:
-    """The image that is to be read."""
+    """The image that the scrub verifies next."""
 
     content: int
     root: Digest
     transfer_syntax: str
     share: float
-    """Share of the images before it."""
+    """The fraction of all images that comes before this one."""
 
 
 class Rereading:
@@ -50,7 +50,7 @@ class Rereading:
         return msgspec.msgpack.decode(row[0], type=RereadProgress)
 
     def keep(self, progress: RereadProgress) -> None:
-        """Store it durably."""
+        """Store the progress durably."""
         packed = msgspec.msgpack.encode(progress)
         self._index.write(
             lambda tx: tx.con.execute(

@@ -25,7 +25,7 @@ ABSENT = FileNotFoundError, NotADirectoryError
 
 
 class UnreleasedList:
-    """For one thread at a time. A change is durable when its method returns."""
+    """The list of unreleased studies, for one thread at a time. Changes are durable on return."""
 
     def __init__(self, blobs: Path, check_folder: Callable[[], None] = lambda: None) -> None:
         """`check_folder` raises an error if nothing may be written there."""
@@ -40,7 +40,7 @@ class UnreleasedList:
                         yield json.loads(line)
 
     def digest(self) -> bytes:
-        """Of the file's bytes; empty if there is no file."""
+        """A digest of the file's bytes; empty if there is no file."""
         with disk_faults(self.path), suppress(*ABSENT), self.path.open("rb") as file:
             return hashlib.file_digest(file, "sha256").digest()
         return b""
@@ -62,5 +62,5 @@ class UnreleasedList:
 
 
 def _line(study_uid: str) -> bytes:
-    """It begins with the line break, because the line before may be unfinished."""
+    """A study's line. It begins with the line break, as the line before may be unfinished."""
     return b"\n" + json.dumps(study_uid).encode()

@@ -20,13 +20,13 @@ ANSWER_S = 15.0
 """Seconds to wait for a response."""
 
 FIND_S = 45.0
-"""The same for a query, which may take 30 s (docs/protocol.md, 4.4)."""
+"""Seconds to wait for the result of a query, which may take 30 s (docs/protocol.md, 4.4)."""
 
 START_S = 5.0
 """Seconds to wait for a node that is starting."""
 
 POLL_S = 0.05
-"""Seconds between two looks at `running.json`."""
+"""Seconds between two polls of `running.json`."""
 
 LINE_BYTES = 256 * 1024 * 1024
 """Longest line of a stream: an answer with many rows."""

@@ -62,7 +62,7 @@ def home_option(command: Command) -> Command:
 
 
 def home_option_of_caller(command: Command) -> Command:
-    """The same for a command that reads or writes the caller's files, and so runs as the caller."""
+    """Like `home_option`, for a command that uses the caller's files, and so runs as the caller."""
     return _home_option(_chosen_home)(command)
 
 

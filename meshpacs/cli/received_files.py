@@ -131,7 +131,7 @@ def receive_medium(
 
 @contextmanager
 def _new_folder(folder: Path) -> Iterator[AddFile]:
-    """The folder may have other files, as a USB stick does."""
+    """Write an export into a folder, which may have other files, as a USB stick does."""
 
     def add(member: tarfile.TarInfo, content: IO[bytes]) -> None:
         (folder / member.name).parent.mkdir(parents=True, exist_ok=True)
@@ -173,6 +173,6 @@ def _new_zip(file: Path) -> Iterator[AddFile]:
 
 
 def _make_durable(file: IO[bytes]) -> None:
-    """A stick is pulled out as soon as the command has ended."""
+    """Flush a file to the disk: users pull a USB stick out as soon as the command has ended."""
     file.flush()
     sync_file(file.fileno())

@@ -56,7 +56,7 @@ def other_owner(folder: Path) -> str | None:
 
 
 def _require_access(folder: Path) -> None:
-    """Windows cannot continue a command as another user; administrators can open the home."""
+    """Check that the user may open the home. Windows cannot run a command as another user."""
     try:
         with suppress(FileNotFoundError):
             os.scandir(folder).close()

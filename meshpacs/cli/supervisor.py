@@ -110,7 +110,7 @@ def _run(home: Home, line: Sequence[str], stopping: Event, log: RotatingLog) -> 
 
 
 def _ask_to_stop(home: Home, node: subprocess.Popen[bytes]) -> None:
-    """A service has no console that could send a signal. A node that starts does not answer yet."""
+    """Ask the node to stop until it answers. A service has no console that could send a signal."""
     while node.poll() is None:
         with suppress(MeshError, OSError):
             Client(home).post("/v1/stop")

@@ -37,7 +37,7 @@ class Table:
             out.print(self.fitted(out.width), soft_wrap=True)
 
     def fitted(self, width: int) -> "Text":
-        """Return the table for a terminal with so many columns."""
+        """Return the table for a terminal that is `width` columns wide."""
         lines = list(self._lines(width))
         for line in lines:
             line.rstrip()

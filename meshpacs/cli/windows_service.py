@@ -77,7 +77,7 @@ def _service_line(folder: Path) -> str:
 
 
 def description(folder: Path) -> str:
-    """What `install` sets up."""
+    """A description of the service that `install` sets up."""
     return (
         f"Service  {sddl.SERVICE_NAME}, started at boot and after a failure\n"
         f"Account  {ACCOUNT}\n"

@@ -18,16 +18,16 @@ class ActingUser:
 
 
 NOBODY = ActingUser("")
-"""The node itself."""
+"""The acting user of work that the node does by itself."""
 
 _acting: ContextVar[ActingUser] = ContextVar("acting_user", default=NOBODY)
 
 
 def acting_user() -> ActingUser:
-    """For whom the present task works."""
+    """The user for whom the current task works."""
     return _acting.get()
 
 
 def act_for(user: ActingUser) -> None:
-    """Say for whom the present task works from now on, and those that it starts."""
+    """Set the user for whom the current task, and tasks that it starts, work from now on."""
     _acting.set(user)

@@ -2,7 +2,7 @@
 
 Identified means that a caller has proved who it is, such as with a token or an accepted
 association. Honest callers do that in their first packet, so they are unidentified for milliseconds
-only, however slow their line.
+only, however slow their connection.
 
 A new connection never waits for old ones. When there are too many, the oldest one of the source
 with the most connections is closed. So whoever opens many connections from one address closes their
@@ -52,13 +52,13 @@ class LimitedConnection:
     """One connection that counts for a limit."""
 
     source: str
-    """The address or network that it is counted for."""
+    """The address or network for which the connection is counted."""
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     """Cancelled to close the connection. The task that serves it must enter this scope."""
     displaced: bool = False
-    """Whether it was closed because there were too many."""
+    """Whether the connection was closed because there were too many."""
     group: dict["LimitedConnection", None] | None = None
-    """The connections that it is counted with, oldest first."""
+    """The connections with which this one is counted, oldest first."""
 
 
 class ConnectionLimiter:

@@ -34,7 +34,7 @@ class FetchDone:
     partial: bool
     """Whether some instances could not be fetched, see `missing`."""
     missing: tuple[str, ...]
-    """Up to 100 SOP Instance UIDs."""
+    """Up to 100 SOP Instance UIDs of instances that could not be fetched."""
     missing_total: int
     conflicts: int
     took_us: Micros

@@ -89,7 +89,6 @@ class InstanceEntry(NamedTuple):
 
     @property
     def content(self) -> Content:
-        """The content that this instance has."""
         return Content(self.transfer_syntax, self.size_bytes, self.root)
 
 
@@ -98,7 +97,7 @@ class InstanceReference:
     """One instance in a request for storage commitment."""
 
     sop_class: str
-    """As stated in the request."""
+    """The SOP Class UID as stated in the request."""
     sop_uid: str
 
 

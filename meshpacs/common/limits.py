@@ -155,8 +155,8 @@ MAX_COPY_BYTES = 1 << 44
 """Size of a study of which copies are made: 16 TiB. SQLite cannot add up much larger ones."""
 
 MAX_UNKNOWN_STUDIES_PER_MEMBER = 10_000
-"""Studies of which this node knows only one member's lease, 0.7 KB each. A node that has
-lost everything learns of so many at a time from each member: 1 TB if a study has 100 MB."""
+"""Studies of which this node knows only one member's lease, 0.7 KB each. A node that has lost
+everything learns of this many at a time from each member: 1 TB if a study has 100 MB."""
 MAX_ALLOWED_HOLDERS = 256
 """Members of `copies.members` that get copies: 9 KiB in a node record."""
 
@@ -209,7 +209,7 @@ KEEP_FREE_BYTES = 256 * MIB
 continue. The index's log grows to 32 MiB before it is copied into the index, and concurrent
 arrivals may exceed the limit by some tens of MiB; the rest is for other programs."""
 MIN_KEEP_FREE_BYTES = 16 * MIB
-"""Smallest value that can be configured for it: enough for a small index, whose log is cut when
+"""Smallest configurable value of the free space: enough for a small index, whose log is cut when
 space is short."""
 RESERVE_FILE_BYTES = 32 * MIB
 """Size of the file that a deletion gives up when the disk is completely full. One deleted instance
@@ -280,9 +280,9 @@ EXPORT_REVIEW_S = 7 * 86_400
 """How long the review of a de-identified export is kept after its last change."""
 
 MAX_EXPORT_INSTANCES = 200_000
-"""One export. Its DICOMDIR is in memory, with 300 bytes for each."""
+"""Instances of one export. Its DICOMDIR is in memory, with 300 bytes for each."""
 MAX_PART_INSTANCES = 50_000
-"""One DICOMDIR of an export of the archive, unless one study has more. Viewers read it at once."""
+"""Instances per DICOMDIR of an archive export, unless a study has more. Viewers read it whole."""
 MAX_EXPORT_CONVERTED_BYTES = 64 * MIB
 """An instance that an export converts to explicit VR, or whose PDF document it extracts."""
 MAX_EXPORT_PICTURES = 48
@@ -310,7 +310,7 @@ measured), so this allows more than a thousand a second."""
 MAX_ASSOCIATE_BYTES = MIB
 """One A-ASSOCIATE-RQ or -AC. 128 contexts with 40 transfer syntaxes each have 350 KiB."""
 MAX_PRESENTATION_CONTEXTS = 128
-"""Their ids are the odd numbers of one byte (PS3.8 9.3.2.2)."""
+"""Contexts of one association. Their ids are the odd numbers of one byte (PS3.8 9.3.2.2)."""
 MAX_TRANSFER_SYNTAXES = 256
 """Transfer syntaxes proposed in one context. The standard has 60."""
 MAX_NEGOTIATION_ITEMS = 1024
@@ -338,13 +338,13 @@ MAX_PREFETCH_ARRIVALS = 10_000
 PREFETCH_PRIORS, MAX_PREFETCH_PRIORS = 3, 20
 """Priors of each examination: the default of `prefetch.priors`, and its largest value."""
 PREFETCH_DAYS, MAX_PREFETCH_DAYS = 3, 30
-"""The same for `prefetch.days`. Monday's priors come on Friday, before their holders close."""
+"""Default and maximum of `prefetch.days`. Monday's priors come on Friday, before holders close."""
 MAX_WORKLIST_FILE_BYTES = MIB
 """One file in a worklist folder. An entry has 2 KiB."""
 MAX_PERFORMED_STEPS = 100_000
 """Procedure steps that modalities have reported by MPPS within 30 days."""
 MAX_PERFORMED_STEPS_BYTES = 1024 * MIB
-"""The file with these steps, which lists about 8 million instances then."""
+"""The file of performed steps, which lists about 8 million instances at this size."""
 MAX_GROUPED_STEPS = 100
 """Scheduled steps that one performed step is for."""
 
@@ -387,14 +387,14 @@ MAX_WEB_OFFSET = 100_000
 MAX_KEPT_SEARCHES = 64
 """Answers to searches from which clients get the later pages."""
 MAX_KEPT_SEARCH_BYTES = 32 * MIB
-"""All of these answers: 300,000 matches or more."""
+"""Total size of the kept answers to searches: 300,000 matches or more."""
 KEPT_SEARCH_S = 600
 """Time for which an answer is kept after its last use."""
 MAX_METADATA_BYTES = 48 * MIB
 """Size of one data set as DICOM JSON. Beyond it, more of its values become bulk data."""
 MAX_METADATA_VALUES = 6_000_000
-"""Values in it; an element or item counts as six more. Each takes about 60 bytes of memory. An
-enhanced MR with 10,000 frames has 5,000,000."""
+"""Values in one data set's metadata; an element or item counts as six more. Each takes about 60
+bytes of memory. An enhanced MR with 10,000 frames has 5,000,000."""
 MAX_SERIES_METADATA_BYTES = GIB
 """Metadata of one series as DICOM JSON: 100,000 images with 10 KiB each."""
 MAX_KEPT_METADATA_BYTES = 256 * MIB
@@ -404,15 +404,14 @@ MAX_FRAMES_PER_REQUEST = 1_000
 MAX_STORED_PARTS = 20_000
 """Files in one request to store; the largest CT studies have 10,000."""
 MAX_STORED_METADATA_BYTES = 16 * MIB
-"""Metadata in one request to store, if they come without DICOM files. Those of an image have 10 to
-20 KiB."""
+"""Metadata in one request to store without DICOM files. An image has 10 to 20 KiB."""
 MAX_PARSED_VALUES = 3_000_000
 """Values in one part with JSON or XML; an object, list or element counts as three more. Real
 metadata of the largest size stays below it, and no document takes more than 250 MB when parsed."""
 MAX_TOKENS = 1_000
-"""Tokens in the file."""
+"""Tokens of API clients at one node."""
 MAX_USERS = 1_000
-"""Users in the file."""
+"""Users of the web page at one node."""
 MAX_PASSWORD_CHARACTERS = 256
 MAX_RECENT_CALLERS = 30
 """AEs whose last association the page shows."""
@@ -448,25 +447,26 @@ MAX_KNOWN_PATIENTS = 1_000
 # ---------------------------------------------------------------- collections
 
 MAX_COLLECTIONS = 50
-"""At one node. Each has an open archive."""
+"""Collections at one node. Each has an open archive."""
 MAX_WAITING_COLLECTIONS = 10
-"""Those of one creator that a clinic has not accepted."""
+"""Collections of one creator that a clinic has not accepted yet."""
 MAX_COLLECTION_MEMBERS = 100
 MAX_COLLECTION_STUDIES = 10_000
-"""Of one source, with withdrawn ones. Their release, at 120 bytes each, must fit into a frame."""
+"""Studies of one source in a collection, with withdrawn ones. Their release, at 120 bytes each,
+must fit into a frame."""
 MAX_LABEL_KEYS = 200
 """Different keys in one collection. Each is a column of its exports."""
 MAX_LABEL_KEY_CHARACTERS = 64
 MAX_LABEL_CHARACTERS = 1_000
 MAX_COLLECTION_TEXT_CHARACTERS = 1_000
 MAX_COUNTS_A_MONTH = 100
-"""For one asker."""
+"""Cohort counts that one member may ask for in a month."""
 MAX_OPT_OUTS = 20_000
 
 MAX_DIAGNOSIS_CHARACTERS = 200
 MAX_DISCUSSION_CHARACTERS = 8_000
 MAX_CASES_PER_ANSWER = 24
-"""With their texts and thumbnails they must fit into a frame."""
+"""Teaching cases in one answer. With their texts and thumbnails they must fit into a frame."""
 MAX_THUMBNAIL_BYTES = 48 * KIB
 MAX_KEY_IMAGE_BYTES = 1 * MIB
 
@@ -475,14 +475,14 @@ MAX_KEY_IMAGE_BYTES = 1 * MIB
 MAX_LOG_FILE_BYTES = 10 * MIB
 OLD_LOG_FILES = 4
 MAX_LOG_LINE_BYTES = 1 * MIB
-"""A longer line is written in pieces."""
+"""One line of the log; a longer one is written in pieces."""
 
 # ---------------------------------------------------------------- full viewer
 
 MAX_VIEWER_BYTES = 1024 * MIB
 """Unpacked package of the OHIF viewer; version 3.13 has 213 MB."""
 MAX_VIEWER_FILES = 5_000
-"""Its files; version 3.13 has 249."""
+"""Files of the OHIF viewer; version 3.13 has 249."""
 MAX_WORK_ITEMS = 10_000
 """Work items of UPS-RS, with those that have ended lately."""
 MAX_WORK_ITEM_BYTES = 256 * KIB

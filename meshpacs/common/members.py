@@ -50,23 +50,23 @@ class Member:
     """`host:port`, from its newest record, best first."""
     version: str = ""
     destinations: tuple[str, ...] = ()
-    """Titles of the AEs that it sends to for other members (12.1)."""
+    """Titles of the AEs to which the member sends for other members (12.1)."""
     hours: bytes = b""
-    """When it is usually online (10.1). Empty: it neither takes nor gives copies."""
+    """The member's usual online hours (10.1). Empty: it neither takes nor gives copies."""
     away_until_s: int = 0
-    """Unix time until which it is away, as announced."""
+    """Unix time until which the member has announced that it is away."""
     relays: tuple[NodeId, ...] = ()
-    """Members through which it can be called, because nobody can dial it (14)."""
+    """Relays through which the member can be called if it cannot be dialled (14)."""
     relaying: bool = False
-    """Whether it is a relay for others."""
+    """Whether the member is a relay for others."""
     retired: bool = False
-    """A founder has said that it will leave (1.2)."""
+    """Whether a founder has announced that the member will leave (1.2)."""
     meeting_place: str = ""
-    """The web address at which it connects browsers with clinics (15.2)."""
+    """The web address at which the member connects browsers with clinics (15.2)."""
 
     @property
     def outdated(self) -> bool:
-        """Whether its release is older than `CURRENT_SINCE`."""
+        """Whether the member's release is older than `CURRENT_SINCE`."""
         return () < version_number(self.version) < CURRENT_SINCE
 
     @property

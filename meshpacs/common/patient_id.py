@@ -9,8 +9,8 @@ class PatientId:
 
     number: str
     issuer: str
-    """Empty if unknown."""
+    """The Issuer of Patient ID; empty if unknown."""
 
     def __str__(self) -> str:
-        """As in HL7 and IHE profiles: 4711^^^CLINIC-NORTH."""
+        """The ID as HL7 and IHE profiles write it: 4711^^^CLINIC-NORTH."""
         return f"{self.number}^^^{self.issuer}" if self.issuer else self.number

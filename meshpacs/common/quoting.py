@@ -11,12 +11,12 @@ _NOT_QUOTABLE = re.compile(r'["`“”„\x00-\x1f]|\$(?=[\w{(?^$:"`“”„\x0
 
 
 def quote(word: str) -> str:
-    """One word of a command."""
+    """Quote one word of a command for this system's shell."""
     return quote_for_windows(word) if sys.platform == "win32" else shlex.quote(word)
 
 
 def join(words: Iterable[str]) -> str:
-    """A command of these words."""
+    """Quote these words, and join them to a command line."""
     return " ".join(map(quote, words))
 
 

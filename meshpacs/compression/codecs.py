@@ -18,13 +18,13 @@ else:
 Buffer = bytes | bytearray | memoryview
 
 LEVEL = 3
-"""Measured with CT: 3 to 12 % smaller than with level 1."""
+"""The zstd level. Measured with CT: 3 to 12 % smaller than with level 1."""
 
 SAMPLES, SAMPLE_BYTES = 8, 4 * KIB
-"""The pieces of a chunk by which its codec is chosen."""
+"""Number and size of the samples of a chunk by which its codec is chosen."""
 
 LARGEST_SHARE = 15 / 16
-"""Data that stay larger than this count as compressed already."""
+"""Data that compress to more than this share of their size count as compressed already."""
 
 _SMALL_WINDOW: dict[int, int] = {
     zstd.DecompressionParameter.window_log_max: (LEAF_BYTES - 1).bit_length()

@@ -28,7 +28,7 @@ COMMAND = (sys.executable, "-P", "-m", "meshpacs.compression.worker")
 ZSTD_CODECS = (Codec.ZSTD, Codec.BYTE_PLANES)
 
 ZSTD_BYTES_S, JPEG_LS_BYTES_S = 200_000_000, 20_000_000
-"""Speeds until this node has measured its own; that of JPEG-LS includes the proof."""
+"""Speeds until this node has measured its own; that of JPEG-LS includes the round-trip check."""
 
 ZSTD_LEAD = 3
 """How many times faster than the link zstd must be: both sides need processor time for the rest of
@@ -146,7 +146,7 @@ class Compressor:
     def __init__(self, codecs: Codecs) -> None:
         self._codecs = codecs
         self._backlog_bytes = 0.0
-        """Estimate of what the link had still to carry at `_backlog_s`."""
+        """Estimated bytes that the link had yet to carry at `_backlog_s`."""
         self._backlog_s = trio.current_time()
 
     def gains(self, offered: Collection[int], link_bytes_s: int) -> bool:

@@ -28,7 +28,7 @@ SAMPLE_VALUES = 32 * 1024
 
 LEAST_COLUMNS = 16
 CANDIDATES = 8
-"""Lengths of a row that are compared, of those with the highest autocorrelation."""
+"""Number of row lengths that are compared: those with the highest autocorrelation."""
 
 START_OF_SCAN = bytes.fromhex("ffda0008010100000000")
 PARAMETERS_16_BITS = bytes.fromhex("fff8000d01ffff0012004301140040")
@@ -51,7 +51,7 @@ class Layout(NamedTuple):
 
 
 def encode(chunk: bytes) -> bytes:
-    """Encode a chunk and prove the round trip. Empty if it has no image, or the proof fails."""
+    """Encode a chunk and verify the round trip. Empty if it has no image, or that fails."""
     layout = _estimate(chunk)
     if layout is None:
         return b""
@@ -124,7 +124,7 @@ def _middle(chunk: bytes, start: int, width: int) -> NDArray[Any]:
 
 
 def _bits(values: NDArray[Any], distance: int) -> float:
-    """About the bits that a value needs if it is predicted by one so far before it."""
+    """Estimate the bits per value if each is predicted from the one `distance` before it."""
     errors = (values[distance::7] - values[:-distance:7]).astype(np.float32)  # a seventh is enough
     return float(np.log2(1 + 2 * np.abs(errors)).mean())
 

@@ -8,7 +8,7 @@ from meshpacs.common.limits import GIB, KIB
 SAMPLE_BYTES = 256 * KIB
 SAMPLES = 9
 FASTEST_BYTES_S = 100 * GIB
-"""The speed of what took no time."""
+"""The speed assumed for a sample that took no measurable time."""
 
 
 class Speed:
@@ -21,7 +21,7 @@ class Speed:
         self._bytes, self._took_s = 0, 0.0
 
     def add(self, size_bytes: int, took_s: float) -> None:
-        """Note that so many bytes took so long."""
+        """Add a sample: `size_bytes` took `took_s`."""
         self._bytes += size_bytes
         self._took_s += took_s
         if self._bytes >= SAMPLE_BYTES:

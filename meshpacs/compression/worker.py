@@ -21,7 +21,7 @@ class Decode(msgspec.Struct, frozen=True, tag=True):
 
 
 def serve() -> None:
-    """Encode and decode."""
+    """Run encoding and decoding jobs until the input ends."""
     from meshpacs.compression import jpeg_ls
 
     def run(job: Encode | Decode, data: bytes, _check: object) -> bytes:

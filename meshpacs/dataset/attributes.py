@@ -23,7 +23,7 @@ An attribute without a value has `()`.
 NUMBER_VRS = frozenset({"DS", "IS", "FL", "FD", "SL", "SS", "SV", "UL", "US", "UV"})
 
 NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,3})?")
-"""A value of these VRs as text."""
+"""Matches a number as text, as in the VRs DS and IS."""
 
 
 class Level(StrEnum):
@@ -36,7 +36,7 @@ class Level(StrEnum):
 
 
 LEVELS = (Level.PATIENT, Level.STUDY, Level.SERIES, Level.IMAGE)
-"""From the top down."""
+"""The levels, from the top down."""
 
 
 def levels_to(level: Level) -> tuple[Level, ...]:

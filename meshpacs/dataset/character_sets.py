@@ -128,8 +128,8 @@ class Charset:
     default: str
     """Configured codec for undeclared bytes beyond ASCII."""
     undeclared: tuple[str, ...] = ("utf_8",)
-    """Codecs that are tried for them before that. Bytes that are valid UTF-8 are practically never
-    anything else."""
+    """Codecs that are tried for undeclared bytes before `default`. Bytes that are valid UTF-8 are
+    practically never anything else."""
 
     def text(self, raw: bytes, *, name: bool = False) -> str:
         """Decode a value. `name` is for PN, in which `^` and `=` are delimiters, too."""

@@ -10,7 +10,7 @@ JsonAttribute = dict[str, str | list[JsonValue]]
 """One attribute, with `vr` and `Value`."""
 
 LONGEST_NUMBER = 100
-"""Characters of a number. Valid ones have at most 24, and Python refuses to read 4,300 digits."""
+"""Maximum length of a number. Valid ones have up to 24; Python refuses 4,300 digits."""
 
 NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 """JSON has no such numbers. As these texts, JavaScript, Java, C# and Python read them."""

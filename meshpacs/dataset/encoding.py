@@ -228,7 +228,7 @@ class _Header:
 
     tag: int
     vr: str
-    """Empty in implicit VR."""
+    """The element's VR; empty in implicit VR."""
     start: int
     length: int
 

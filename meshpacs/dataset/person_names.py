@@ -11,7 +11,7 @@ import unicodedata
 from functools import lru_cache
 
 GROUPS = 3
-"""Alphabetic, ideographic, phonetic (PS3.5 6.2.1.1)."""
+"""Component groups of a name: alphabetic, ideographic, phonetic (PS3.5 6.2.1.1)."""
 
 _ACCENTS = re.compile("[\u0300-\u036f]")
 """Combining Diacritical Marks, without U+3099 and U+309A, which distinguish か and が."""
@@ -38,10 +38,10 @@ _LETTERS = str.maketrans(
 
 
 _TRANSLITERATIONS = str.maketrans({"ä": "ae", "ö": "oe", "ü": "ue", "ø": "oe", "å": "aa"})
-"""As in passports, and in systems that have only ASCII."""
+"""Transliterations as in passports, and in systems that have only ASCII."""
 
 TRANSLITERATED = re.compile("(?<=[aou])e|(?<=a)a")
-"""The second letter of such a pair in a folded text."""
+"""Matches the second letter of a transliteration, such as `ue`, in a folded text."""
 
 
 def fold_text(text: str) -> str:

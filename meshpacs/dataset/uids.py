@@ -83,13 +83,13 @@ JPEGS = frozenset(
         "JPEGLSNearLossless",
     )
 )
-"""JPEG and JPEG-LS."""
+"""The transfer syntaxes of JPEG and JPEG-LS."""
 
 WAVELETS = frozenset(
     SYNTAX_KEYWORDS[keyword]
     for keyword in ("JPEG2000Lossless", "JPEG2000", "HTJ2KLossless", "HTJ2KLosslessRPCL", "HTJ2K")
 )
-"""JPEG 2000 and High-Throughput JPEG 2000."""
+"""The transfer syntaxes of JPEG 2000 and High-Throughput JPEG 2000."""
 
 RLE = SYNTAX_KEYWORDS["RLELossless"]
 
@@ -98,7 +98,7 @@ ENCAPSULATED_UNCOMPRESSED = SYNTAX_KEYWORDS["EncapsulatedUncompressedExplicitVRL
 VIDEOS = frozenset(
     uid for keyword, uid in SYNTAX_KEYWORDS.items() if keyword.startswith(("MPEG", "HEVC"))
 )
-"""Videos: all frames are one stream."""
+"""The transfer syntaxes of videos, in which all frames are one stream."""
 
 DECODABLE_SYNTAXES = JPEGS | WAVELETS | {RLE}
 """Transfer syntaxes that the extra `meshpacs[pixel]` can decode."""
@@ -124,7 +124,6 @@ def syntax_keyword(uid: str) -> str:
 VERIFICATION = "1.2.840.10008.1.1"
 
 ENCAPSULATED_PDF = "1.2.840.10008.5.1.4.1.1.104.1"
-"""Encapsulated PDF Storage."""
 
 STORAGE_COMMITMENT = "1.2.840.10008.1.20.1"
 """Storage Commitment Push Model (PS3.4 J.3)."""

@@ -40,7 +40,7 @@ TAG = keyword_dict
 STANDARD_ROOT = "1.2.840.10008."
 
 OLDEST = 90
-"""Greater ages are given as this one (45 CFR 164.514(b)(2))."""
+"""Maximum age in years; greater ones are given as this (45 CFR 164.514(b)(2))."""
 
 TEXTS = DIVIDED | UNDIVIDED
 NUMBERS = frozenset({"AT", "FD", "FL", "SL", "SS", "SV", "UL", "US", "UV", "OD", "OF", "OL", "OV"})
@@ -65,7 +65,7 @@ class Value(NamedTuple):
 
     vr: str
     raw: bytes | memoryview
-    """In little endian."""
+    """The value's bytes, in little endian."""
     items: "list[Attributes] | None" = None
     is_compressed: bool = False
 
@@ -91,7 +91,7 @@ class Attributes(dict[int, Value]):
         return int(text) if re.fullmatch(r"[+-]?[0-9]{1,12}", text) else default
 
     def own_values(self) -> Iterator[str]:
-        """The patient's names and numbers."""
+        """The patient's names and IDs."""
         for tag, value in self.items():
             if tag in rules.OWN:
                 text = self.text(tag)
@@ -146,7 +146,7 @@ class Cleaner:
         self._shift = timedelta(self._pseudonyms.days_back(patient))
         self._is_signed = bool(source.number("PixelRepresentation"))
         self.is_ascii = True
-        """Whether all text so far is. Other text is written as UTF-8."""
+        """Whether all text so far is ASCII. Other text is written as UTF-8."""
 
     def clean(self, source: Attributes, parent: int = 0) -> dict[int, bytes]:
         """The new elements of a data set or item, in explicit VR little endian."""
@@ -194,7 +194,7 @@ class Cleaner:
         return b""
 
     def _text(self, source: Attributes, tag: int, vr: str, text: str) -> str:
-        """One of the values of an attribute."""
+        """Clean one of the values of an attribute."""
         if vr in FORMS:
             if not FORMS[vr].fullmatch(text):
                 return ""
@@ -221,7 +221,7 @@ class Cleaner:
         return cleaned if vr in CHARACTER_SET_VRS else cleaned.encode("ascii", "replace").decode()
 
     def _shifted(self, text: str) -> str:
-        """A date, or a date and time, as precise as it was. Empty if it is none."""
+        """Shift a date, or a date and time, and keep its precision. Empty if it is invalid."""
         if not (found := _DATE.fullmatch(text)):
             return ""
         year, month, day, rest = found.groups()
@@ -234,7 +234,7 @@ class Cleaner:
 
 @lru_cache(maxsize=16_384)
 def _action(tag: int) -> Action:
-    """The dictionary has no overlays and curves, whose groups repeat."""
+    """The action for a tag. The dictionary lacks overlays and curves, whose groups repeat."""
     if not dictionary_has_tag(tag) or tag >> 16 < 8 or not tag & 0xFFFF:
         return Action.REMOVE
     return rules.table().get(tag, Action.CLEAN)
@@ -242,7 +242,7 @@ def _action(tag: int) -> Action:
 
 @lru_cache(maxsize=1024)
 def _is_registered(uid: str) -> bool:
-    """Some devices make their own UIDs below the standard's root, with dates or serial numbers."""
+    """Whether a UID is the standard's. Some devices put dates or serials below its root."""
     return bool(re.fullmatch(r"(\.[0-9]{1,4}){1,10}", uid[len(STANDARD_ROOT) - 1 :])) and (
         len(uid) <= 34 or bool(UID(uid).keyword)
     )

@@ -34,12 +34,12 @@ SCOPE = ""
 
 @dataclass(slots=True)
 class Written:
-    """The result of a run."""
+    """The result of de-identifying a folder."""
 
     written: int = 0
     unchanged: int = 0
     left_out: list[tuple[str, Why]] = field(default_factory=list)
-    """Paths of originals."""
+    """The paths of originals that were left out, each with the reason."""
 
 
 class Folders:

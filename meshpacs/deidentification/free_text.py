@@ -1,4 +1,4 @@
-"""Passes text word by word. A word that may not pass becomes `X`."""
+"""Filters text word by word. A word that may not pass becomes `X`."""
 
 import re
 from collections.abc import Collection, Iterable
@@ -25,7 +25,7 @@ _RUNS = re.compile(r"\d+|\D+")
 _CONTROLS = re.compile("[\0-\x08\x0b\x0e-\x1f\x7f-\x9f]")
 
 EXAMPLE_CHARACTERS = 30
-"""On each side of the word."""
+"""Characters of context on each side of a word in its example."""
 
 LONGEST_WORD = 64
 
@@ -34,13 +34,13 @@ class WordFilter:
     """Cleans the texts of one instance, and collects the words that a person can tick."""
 
     def __init__(self, own: Iterable[str], ticked: Collection[str]) -> None:
-        """`own` are the patient's names and numbers, `ticked` folded words."""
+        """`own` are the patient's names and IDs, `ticked` folded words."""
         forms = (form for value in own for form in spellings(value))
         self._own = {word for form in forms for word in split_words(form)}
         self._own |= {re.sub("(?<=[aou])e", "", word) for word in self._own if len(word) > 4}
         self._ticked = ticked
         self.found: dict[str, tuple[str, str]] = {}
-        """For each such word the keyword of an attribute that has it, and the text around it."""
+        """For each word that needs a tick: an attribute's keyword, and the text around it."""
 
     def clean(self, text: str, keyword: str, known: Collection[str] | None = ()) -> str:
         """The text as it may leave. `known` words need no tick; None stands for all words."""
@@ -68,7 +68,7 @@ class WordFilter:
         return _replaced(text, unticked)
 
     def is_own(self, word: str) -> bool:
-        """Also with digits attached, as in `meier2`, and inflected: `annas`, `horvatova`."""
+        """Whether a word is the patient's, also with digits or inflected: `meier2`, `annas`."""
         return word in self._own or any(
             (len(run) > 2 and run in self._own)
             or (len(run) > 3 and run[-1] == "s" and run[:-1] in self._own)

@@ -42,7 +42,7 @@ METHODS = {
     "113108": "Retain Patient Characteristics Option",
     "113111": "Retain Safe Private Option",
 }
-"""Of PS3.16 CID 7050."""
+"""The codes of the de-identification methods (PS3.16 CID 7050)."""
 
 METHOD_CODES = [code(value, "DCM", meaning) for value, meaning in METHODS.items()]
 
@@ -128,7 +128,7 @@ def clean(data: bytes, job: Cleaning, check: CheckSize) -> bytes:
 def _read(
     data: bytes, job: Inspection | Cleaning, check: CheckSize
 ) -> tuple[Attributes, Pixels | None, Why | None]:
-    """Decoding the pixels also drops what a codec's stream has beside them, such as EXIF."""
+    """Read and decode an instance. Decoding also drops metadata in the stream, such as EXIF."""
     if job.source in DEFLATED_SYNTAXES:
         data = inflate(data)
         check(len(data))
@@ -178,7 +178,7 @@ def _refusal(source: Attributes, syntax: str) -> Why | None:
 
 
 def _may_have_text(source: Attributes, pixels: Pixels) -> bool:
-    """All images may, except measured values as a scanner has reconstructed them.
+    """Whether an image may have burned-in text: all but a scanner's reconstructions may.
 
     Burned In Annotation counts only if it says YES: most images with text lack it.
     """

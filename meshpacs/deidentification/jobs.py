@@ -11,7 +11,7 @@ Box = tuple[int, int, int, int]
 
 
 class Why(StrEnum):
-    """Why something is left out, as words for programs."""
+    """Why an instance or series is left out; the values are for API clients."""
 
     DOCUMENT = "document"
     RAW_DATA = "raw_data"
@@ -35,7 +35,7 @@ class Inspection(msgspec.Struct, frozen=True, tag=True):
     source: str
     """Transfer syntax of the data set."""
     codec: str
-    """For text that its declared character set does not have."""
+    """The codec for text that its declared character set does not have."""
 
 
 class Cleaning(msgspec.Struct, frozen=True, tag=True):
@@ -87,7 +87,7 @@ class Findings(msgspec.Struct, frozen=True):
     """What an inspection has found in one instance."""
 
     why: Why | None = None
-    """Set if it cannot be de-identified."""
+    """The reason, if the instance cannot be de-identified."""
     series: Series = Series()
     sop_uid: str = ""
     number: int = 0

@@ -8,13 +8,13 @@ from meshpacs.deidentification.jobs import Box
 
 MIN_SCORE = 0.5
 MIN_CHARACTERS = 2
-"""The detector alone takes anatomy for letters, and a single one is mostly a side marker."""
+"""Minimum text length: the detector takes anatomy for letters, and one is mostly a side marker."""
 
 MAX_HEIGHT = 1 / 6
-"""Of a line of text, as a part of the image."""
+"""Maximum height of a line of text, as a fraction of the image."""
 
 MARGIN = 0.2
-"""Around a line, as a part of its height."""
+"""Margin of the mask around a line, as a fraction of the line's height."""
 
 Line = tuple[Sequence[Sequence[float]], str, float]
 """The corners of a line of text in a picture, what was read, and its score."""

@@ -28,7 +28,7 @@ class Pixels:
         self.is_signed = bool(source.number("PixelRepresentation"))
         self.is_planar = self.samples > 1 and bool(source.number("PlanarConfiguration"))
         self.is_paired = self.interpretation.endswith("_422")
-        """Two pixels share their chroma: Y Y Cb Cr (PS3.3 C.7.6.3.1.2)."""
+        """Whether two pixels share their chroma: Y Y Cb Cr (PS3.3 C.7.6.3.1.2)."""
         count = self.frames * self.rows * self.columns * (2 if self.is_paired else self.samples)
         size = -(-count * self.bits // 8)
         self._stored = source.number("BitsStored") or self.bits
@@ -46,7 +46,7 @@ class Pixels:
             self._clear_unused_bits()
 
     def _clear_unused_bits(self) -> None:
-        """Old devices draw overlays there. In signed values they repeat the sign."""
+        """Clear the unused bits, where old devices draw overlays; signed values get their sign."""
         step, (top, sign) = self.bits // 8, divmod(self._high, 8)
         used = (1 << self._high + 1) - (1 << self._high + 1 - self._stored)
         for place in range(step):
@@ -78,7 +78,7 @@ class Pixels:
                     self.data[at : at + len(line)] = line
 
     def encoded(self) -> bytes:
-        """The element."""
+        """The pixels as an encoded element."""
         padding = bytes(len(self.data) % 2)
         vr = b"OB" if self.bits <= 8 else PIXEL_VRS[self.tag]
         head = element_header(self.tag, len(self.data) + len(padding), vr)

@@ -91,7 +91,7 @@ class Review:
         """Progress. Whoever prepares the review sets `total` to the number of instances."""
 
     async def create(self) -> None:
-        """Make the folder and the file, unless they exist."""
+        """Create the review's folder and database, unless they exist."""
         try:
             await trio.Path(self.file.parent).mkdir(0o700, parents=True, exist_ok=True)
             await trio.Path(self.file).touch(0o600)
@@ -115,7 +115,7 @@ class Review:
         return await trio.to_thread.run_sync(transaction, limiter=self._one_thread)
 
     async def inspect(self, scope: str, stamps: Mapping[bytes, str], read: Read) -> None:
-        """Make these the instances of a scope. The stamp of each changes with its content."""
+        """Set and inspect the instances of a scope. The stamp of each changes with its content."""
         extras = "+" if self._workers.pool.renderable else ""  # installing them changes findings
         stamps = {name: stamp + extras for name, stamp in stamps.items()}
         unseen = await self.do(lambda con: store.unseen(con, scope, stamps))
@@ -223,6 +223,6 @@ class Review:
 
 
 def check_ready(con: sqlite3.Connection) -> None:
-    """Raises `LocalFault` while the review is being prepared."""
+    """Raise `LocalFault` while the review is being prepared."""
     if not store.setting(con, "is_ready"):
         raise LocalFault("The review is not ready yet.", "Wait until it is prepared.")

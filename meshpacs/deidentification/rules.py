@@ -14,7 +14,7 @@ class Action(Enum):
     EMPTY = auto()
     DUMMY = auto()
     CLEAN = auto()
-    """It passes by the rule for its VR."""
+    """The attribute is cleaned by the rule for its VR."""
 
 
 def tags(keywords: str) -> frozenset[int]:
@@ -31,7 +31,7 @@ ALSO_REMOVED = tags("""
     ExtendedOffsetTable ExtendedOffsetTableLengths EncapsulatedPixelDataValueTotalLength
     PixelData FloatPixelData DoubleFloatPixelData
 """)
-"""Removed whatever the table says. The pixels of the instance itself are added afterwards."""
+"""Attributes removed whatever the table says. The instance's own pixels are added afterwards."""
 
 EMPTY_IN_REQUEST = tags("ReferencedStudySequence RequestedProcedureID")
 """Removed elsewhere, but of type 2 in Referenced Request Sequence (PS3.3 C.17.2)."""
@@ -43,7 +43,7 @@ OWN = tags("""
     PatientName OtherPatientNames PatientBirthName PatientMotherBirthName PatientID OtherPatientIDs
     AccessionNumber AdmissionID
 """)
-"""The patient's names and numbers, at any depth. Their words never pass in a text."""
+"""Attributes with the patient's names and IDs, at any depth. Their words never pass in a text."""
 
 BINARY = tags("""
     RedPaletteColorLookupTableData GreenPaletteColorLookupTableData BluePaletteColorLookupTableData

@@ -54,7 +54,7 @@ class _Choice(msgspec.Struct):
     removed: set[Box] = set()
     is_left_out: bool = False
     looked_at: int | None = None
-    """The digest of the instances that the series had then."""
+    """The digest of the series' instances at the time when a person checked it."""
 
 
 class Instance(NamedTuple):
@@ -63,7 +63,7 @@ class Instance(NamedTuple):
     name: bytes
     uid: str
     written: str | None
-    """A note of whoever has written it."""
+    """A note by which the writer of the de-identified file recognizes it later."""
 
 
 class Plan(NamedTuple):
@@ -144,7 +144,7 @@ def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]
 
 
 def picture(con: Connection, series: str, number: int) -> bytes | None:
-    """A JPEG file."""
+    """One review picture of a series, as a JPEG file."""
     query = "SELECT file FROM pictures WHERE series = ? AND number = ?"
     row = con.execute(query, (series, number)).fetchone()
     return None if row is None else bytes(row[0])
@@ -191,12 +191,12 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
 
 
 def can_be_taken(series: SeriesView) -> bool:
-    """Whether it leaves, or would after a decision."""
+    """Whether a series is included, or would be after a decision."""
     return series.why in {None, Why.CHOSEN, Why.MAY_HAVE_TEXT}
 
 
 def left_out(con: Connection, series: Sequence[SeriesView]) -> list[LeftOutView]:
-    """Those of these series that are left out, and the studies that could not be opened."""
+    """The given series that are left out, and the studies that could not be opened."""
     missing = con.execute("SELECT scope FROM scopes WHERE is_missing ORDER BY scope")
     return [LeftOutView(Why.UNAVAILABLE, 0, study) for (study,) in missing] + [
         LeftOutView(

@@ -22,7 +22,7 @@ class SeriesView:
 
     id: str
     version: str
-    """Changes with its instances, and with the text that OCR has found."""
+    """A token that changes with the series' instances, and with the text that OCR has found."""
     study_uid: str
     series_uid: str
     modality: str
@@ -39,7 +39,7 @@ class SeriesView:
     """Whether OCR has read all its pictures."""
     is_looked_at: bool
     why: Why | None
-    """Set if it is left out."""
+    """The reason, if the series is left out."""
 
     @property
     def is_checked(self) -> bool:
@@ -65,14 +65,14 @@ class ReviewView:
     """Steps of the preparation: instances, and then pictures for OCR."""
     is_ready: bool
     instances: int
-    """Those that would leave."""
+    """Number of instances that would be released."""
     words: tuple[WordView, ...]
-    """Rare ones first."""
+    """The words that can be ticked, rare ones first."""
     series: tuple[SeriesView, ...]
-    """Those with text first."""
+    """The series, those with burned-in text first."""
     left_out: tuple[LeftOutView, ...]
     warnings: tuple[str, ...]
-    """`faces`, `no_ocr`, `no_pictures`."""
+    """Warning codes: `faces`, `no_ocr`, `no_pictures`."""
     fault: str = ""
     """Why the preparation has stopped."""
 
@@ -81,7 +81,7 @@ class Mask(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     series: str
     box: Box
     similar: bool = False
-    """Also in all series of the same device model and image size."""
+    """Whether the masks also apply to all series of the same device model and image size."""
 
 
 class Decisions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

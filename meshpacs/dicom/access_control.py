@@ -55,14 +55,14 @@ class AccessControl:
     _logged: RepeatFilter = field(default_factory=RepeatFilter)
 
     def services(self, calling: str, host: str) -> frozenset[Service]:
-        """Services that a caller may use: on this host itself, all."""
+        """Services that a caller may use; all, if it calls from this host."""
         if is_loopback(host):
             return frozenset(Service)
         known = {service.value for service in Service}
         return frozenset(Service(name) for name in self.ae_registry.allows(calling, host) & known)
 
     def command_that_allows(self, calling: str, host: str, services: Iterable[str]) -> str:
-        """The command that allows a caller these services, too."""
+        """The shell command that additionally allows a caller these services."""
         entry = next(iter(self.ae_registry.entries_for(calling, host)), None)
         words = [calling, entry.host if entry else host]
         for service in services:

@@ -80,7 +80,7 @@ class DicomConnection:
         self._reading = ReceiveBuffer()
         self._indicated: deque[Pdu | PdvFragment] = deque()
         self._lost = False
-        """Whether nothing more will be indicated."""
+        """Whether the association has ended, so that no further PDU will be indicated."""
         self._closed = False
         """Whether the connection is closed, or is to be closed."""
         self._send_lock = trio.Lock()
@@ -136,7 +136,7 @@ class DicomConnection:
                 case ProviderAbort():
                     self._lost = True
                 case Connect():
-                    pass  # it is connected
+                    pass  # the connection is open already
                 case _:
                     assert_never(effect)
         if self.association.state is State.IDLE:
@@ -213,7 +213,7 @@ class DicomConnection:
             await self.abort()
 
     async def _process(self, size: int) -> None:
-        """Decode what was read: nothing at the end of the connection."""
+        """Decode the `size` bytes that were read; 0 means the end of the connection."""
         if not size:
             await self._perform(self.association.transport_closed(_now()))
             self._closed = True
@@ -262,7 +262,7 @@ class DicomConnection:
 
     @asynccontextmanager
     async def _sending(self) -> AsyncIterator[None]:
-        """Exclude other senders. If there are none, other tasks do not run here."""
+        """Exclude other senders. Without contention this does not yield to other tasks."""
         try:
             self._send_lock.acquire_nowait()
         except trio.WouldBlock:
@@ -298,7 +298,7 @@ class DicomConnection:
 
     @asynccontextmanager
     async def used_by_thread(self, for_s: float) -> AsyncIterator["ThreadConnection"]:
-        """Let a thread receive and send for at most so long; no task may receive meanwhile."""
+        """Let a thread receive and send for at most `for_s`; no task may receive meanwhile."""
         async with self._sending():
             until_s = monotonic() + for_s
             in_thread = ThreadConnection(

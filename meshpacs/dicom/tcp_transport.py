@@ -25,7 +25,7 @@ RECEIVE_BYTES = 256 * 1024
 """Size of the receive buffer: two of DCMTK's largest PDUs."""
 
 PARTS_PER_WRITE = 1024
-"""Most parts that Linux and macOS take in one write."""
+"""Maximum buffers that Linux and macOS take in one write."""
 
 STEPS_PER_TURN = 64
 """Steps until other tasks run, below a millisecond; a step is one PDU or fragment."""
@@ -61,10 +61,10 @@ class Transport(Protocol):
 
     @property
     def usable_by_thread(self) -> bool:
-        """Whether a thread can read it, by `recv_within`."""
+        """Whether a thread can read from this transport, by `recv_within`."""
 
     def recv_within(self, buffer: memoryview, wait_s: float, /) -> int | None:
-        """Read in a thread, waiting for so long; 0 at the end, None if nothing came."""
+        """Read in a thread, waiting up to `wait_s`; 0 at the end, None if nothing came."""
 
     def setsockopt(self, level: int, option: int, value: int, /) -> None:
         """Set an option of the TCP connection."""
@@ -121,7 +121,7 @@ class TcpTransport:
                 return size
 
     def recv_within(self, buffer: memoryview, wait_s: float, /) -> int | None:
-        """Read in a thread, waiting for so long; 0 at the end, None if nothing came."""
+        """Read in a thread, waiting up to `wait_s`; 0 at the end, None if nothing came."""
         if sys.platform == "win32":  # pragma: no cover  # it has no `poll`
             return None
         poll = select.poll()
@@ -129,11 +129,9 @@ class TcpTransport:
         return self.recv_nowait(buffer) if poll.poll(wait_s * 1000) else None
 
     def setsockopt(self, level: int, option: int, value: int, /) -> None:
-        """Set an option of the connection."""
         self._sock.setsockopt(level, option, value)
 
     def shutdown(self, how: int, /) -> None:
-        """Shut down the connection."""
         self._sock.shutdown(how)
 
 
@@ -148,7 +146,6 @@ class ReceiveBuffer:
     """The buffer that is read into, and the PDUs and fragments in it that are still to be used."""
 
     def __init__(self) -> None:
-        """The buffer is reused for each read."""
         self.buffer = memoryview(bytearray(RECEIVE_BYTES))
         self.pending: Iterator[Pdu | PdvFragment] = iter(())
         """Bytes read and not used yet; raises PeerFault where the peer breaks PS3.8."""

@@ -116,7 +116,7 @@ class TlsTransport:
     # ------------------------------------------------------------ `Transport`
 
     usable_by_thread = False
-    """Only tasks of the event loop can read it."""
+    """A TLS connection can be read only by tasks of the event loop."""
 
     def recv_nowait(self, buffer: memoryview, /) -> int | None:
         """Return None: `recv_into` decrypts."""
@@ -188,11 +188,9 @@ class TlsTransport:
                 await self.recv_into(memoryview(bytearray(1)))
 
     def setsockopt(self, level: int, option: int, value: int, /) -> None:
-        """Set an option of the TCP connection."""
         self._sock.setsockopt(level, option, value)
 
     def shutdown(self, how: int, /) -> None:
-        """Shut down the TCP connection."""
         self._sock.shutdown(how)
 
     # ------------------------------------------------------------ encrypted bytes

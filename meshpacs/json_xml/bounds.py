@@ -7,8 +7,8 @@ from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_PARSED_VALUES, MAX_SEQUENCE_DEPTH
 
 JSON_DEPTH = 3 * MAX_SEQUENCE_DEPTH + 5
-"""A sequence is an attribute, a list and an item. Around them are a list and a data set, and inside
-them an attribute, its values and a person's name."""
+"""Maximum nesting. A sequence is an attribute, a list and an item. Around them are a list and a
+data set, and inside them an attribute, its values and a person's name."""
 
 _STRING = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 _NO_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[]{}")

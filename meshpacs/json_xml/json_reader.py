@@ -44,7 +44,7 @@ class BulkElement:
     tag: int
     vr: str
     address: str
-    """Its BulkDataURI."""
+    """The element's BulkDataURI."""
 
 
 Piece = bytes | BulkElement
@@ -69,7 +69,7 @@ def read_json(document: Json) -> list[Piece]:
 class _Reader:
     def __init__(self) -> None:
         self.beyond_ascii = False
-        """Whether text that was read has other characters."""
+        """Whether any text that was read has characters beyond ASCII."""
 
     def elements(self, document: Json, depth: int) -> dict[int, list[Piece]]:
         """The pieces of each element of a data set or item, by tag."""

@@ -63,23 +63,24 @@ from meshpacs.transcoding.documents import ENCAPSULATED_DOCUMENT
 from meshpacs.transcoding.element_writer import OPEN_VRS, PIXEL_REPRESENTATION, in_byte_order, vr_of
 
 BULK_BYTES = 4 * KIB
-"""Larger binary values get an address."""
+"""Size above which a binary value gets an address (a BulkDataURI)."""
 
 TABLE_BYTES = 256 * KIB
 TABLE_GROUPS = frozenset({0x0028, 0x5400})
-"""The same for lookup tables and waveforms in sequences, which few viewers request by address."""
+"""Lookup tables and waveforms in sequences get an address only above `TABLE_BYTES`, as few viewers
+request them by address."""
 
 TEXT_BYTES = MIB
-"""The same for text and numbers."""
+"""Size above which text and numbers get an address."""
 
 SHORT_BYTES = 256
-"""The same for all values, if the metadata is too large otherwise."""
+"""Size above which any value gets an address, if the metadata is too large otherwise."""
 
 BULK_TEXT_VRS = frozenset({*NUMBERS, "DS", "IS", "LT", "ST", "UC", "UT"})
 """VRs of text and numbers that can have an address (PS3.18 F.2.2). Others become UN for it."""
 
 ELEMENT_VALUES, TOP_VALUES = 6, 50
-"""An element or item takes about as much memory as so many values; outside of sequences more."""
+"""Memory of an element or item, counted in values: in a sequence, and at the top level."""
 
 ADDRESS_BYTES = 300
 """What an address counts as, so that its beginning does not change which values get one."""
@@ -105,7 +106,7 @@ class BulkValue:
     start: int
     length: int
     big_endian: bytes
-    """Its VR if its words have to be swapped, else empty."""
+    """The value's VR if its words have to be swapped, else empty."""
 
 
 class _Written(NamedTuple):
@@ -113,11 +114,11 @@ class _Written(NamedTuple):
 
     tag: int
     raw: bytes
-    """Its bytes in the data set."""
+    """The element's bytes in the data set."""
     name: str
     json: msgspec.Raw
     noted: bytes | None
-    """Its value, if that says how later elements are read."""
+    """The element's value, if that determines how later elements are read."""
 
 
 class RepeatedElements:
@@ -233,11 +234,11 @@ class _Writer:
         self._left_out = 0
         """Elements of the current sequence since it has become too large."""
         self._last_tag = 0
-        """That of the last element; 0 before the pixels."""
+        """The tag of the last element from the pixels on; 0 before them."""
         self._previous: Sequence[_Written] = ()
         self._current: list[_Written] = []
         self._next = 0
-        """Position in the elements of the data set before."""
+        """Position in the elements of the previous data set."""
 
     # ------------------------------------------------------------ the data set itself
 

@@ -49,7 +49,7 @@ log = structlog.get_logger()
 T = TypeVar("T")
 
 EVENTS = 1024
-"""Most events that wait for the engine. Tasks that bring more
+"""Maximum events that wait for the engine. Tasks that bring more
 wait, so a reader stops reading from its peer, and a flood of messages slows down its sender."""
 
 EngineCall = Callable[[Engine, Micros], list[Effect]]
@@ -250,7 +250,7 @@ class EngineDriver:
                 assert_never(effect)
 
     def _corrected(self, member: MemberAnswer) -> MemberAnswer:
-        """Add what the links know: a home runs twice, or a member is off and not just far away."""
+        """Add what the links know: a home runs twice, or a member is offline, not just far away."""
         if member.status is Status.ANSWERED and self._connections.runs_twice(member.node):
             return replace(member, status=Status.DUPLICATED)
         if member.status is Status.OUTSIDE:

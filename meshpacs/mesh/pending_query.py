@@ -69,7 +69,6 @@ class PendingQuery:
     # ------------------------------------------------------------ called by the driver
 
     def add_rows(self, holder: NodeId, rows: tuple[Row, ...]) -> None:
-        """Add the rows of one holder."""
         has = self._has_recent_keys
         if rows and has and (holder in self._outdated() or not all(has(r.record) for r in rows)):
             self._ignoring.add(holder)
@@ -155,7 +154,7 @@ class PendingQuery:
 async def no_holdings(
     _wanted: Sequence[tuple[str, Sequence[NodeId]]],
 ) -> Mapping[tuple[NodeId, str], tuple[InstanceEntry, ...]]:
-    """Lets `merge_answers` merge without the lists of instances."""
+    """An `AskHolders` without answers, to merge without the lists of instances."""
     return {}
 
 

@@ -12,12 +12,12 @@ CANNOT_PERFORM_SUB_OPERATIONS = 0xA702
 """Statuses of C-MOVE (PS3.4 C.4.2.1.5)."""
 
 PRIORITIES = 3
-"""Medium, high, low (PS3.7 9.1.1.1.5)."""
+"""Number of priorities: medium, high, low (PS3.7 9.1.1.1.5)."""
 
 MAX_MESSAGE_ID = 0xFFFF
 
 MAX_REASONS = 16
-"""Different reasons for failures that are counted separately."""
+"""Maximum different reasons for failures that are counted separately."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class DeliveryOrder:
     series: tuple[str, ...] = ()
     """Only these series of the studies; empty for all."""
     instances: tuple[str, ...] = ()
-    """Only these instances of them; empty for all."""
+    """Only these instances of the studies; empty for all."""
     originator: str = ""
     """Title of the AE that sent the C-MOVE."""
     originator_id: int = 0
@@ -61,24 +61,24 @@ class SubOperationCounts:
     """Counts the C-STORE sub-operations of one retrieval, as its responses report them."""
 
     total: int
-    """Known before the first one starts; 0 until then."""
+    """Number of sub-operations, known before the first one starts; 0 until then."""
     completed: int = 0
     warning: int = 0
     failed: list[str] = field(default_factory=list)
-    """SOP Instance UIDs of failed ones."""
+    """SOP Instance UIDs of failed sub-operations."""
     lost: int = 0
-    """Further failed ones, whose UIDs are unknown because the member that sent them is gone."""
+    """Further failures, whose UIDs are unknown because the member that sent them is gone."""
     reasons: Counter[str] = field(default_factory=Counter, compare=False)
     """Number of failures by reason, so that the log needs only one line for a retrieval."""
 
     @property
     def failures(self) -> int:
-        """Number of failed ones."""
+        """Number of failed sub-operations."""
         return len(self.failed) + self.lost
 
     @property
     def remaining(self) -> int:
-        """Number of those that were not tried yet."""
+        """Number of sub-operations that were not tried yet."""
         return self.total - self.completed - self.warning - self.failures
 
     def fail(self, sop_uid: str, reason: str) -> None:
@@ -87,7 +87,7 @@ class SubOperationCounts:
         self._count_reason(reason, 1)
 
     def fail_remaining(self, reason: str) -> None:
-        """Count all remaining ones as failed, as their result will never be known."""
+        """Count all remaining sub-operations as failed, as their result will never be known."""
         left = self.remaining
         if left:
             self.lost += left

@@ -92,7 +92,7 @@ def recent_keys_matcher(query: Query) -> Predicate | None:
 
 
 def may_be_unindexed(query: Query) -> bool:
-    """Whether a query needs what nodes index in the background: a text, or those keys."""
+    """Whether a query needs what nodes index in the background: a text, or a key new in 0.3.0."""
     return query.text is not None or recent_keys_matcher(query) is not None
 
 

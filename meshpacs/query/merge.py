@@ -79,18 +79,18 @@ class Match:
 
     record: Record
     holders: tuple[NodeId, ...]
-    """Members that have it or a part of it, sorted."""
+    """Members that hold the match or a part of it, sorted."""
     differing: bool = False
     """Whether holders have different values or, for one SOP Instance UID, different contents."""
     unresolved: bool = False
     """Whether holders have different parts and not all lists are known. Counts are then
     minimums."""
     partial: tuple[NodeId, ...] = ()
-    """Holders that have only a part of it, or may have."""
+    """Holders that have, or may have, only a part of the match."""
     origin: NodeId | None = None
-    """The member whose Patient ID it is, if that has no issuer; None if no holder says so."""
+    """The member that issued a Patient ID without issuer; None if no holder says so."""
     snippet: Snippet | None = None
-    """Why it matches the query's text."""
+    """The text by which the study matches the query's text."""
 
 
 Found = Sequence[tuple[NodeId, Row]]

@@ -52,7 +52,7 @@ class PagedRows:
         self._taken = bound = min(self._reached.values())
         taken = {}
         for holder, rows in self._rows.items():
-            # Patients without a number are never merged.
+            # Patients without a Patient ID are never merged.
             ready = [(key := self._key(row)) < bound or not key for row in rows]
             taken[holder] = tuple(row for row, now in zip(rows, ready, strict=True) if now)
             self._rows[holder] = [row for row, now in zip(rows, ready, strict=True) if not now]

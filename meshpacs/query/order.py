@@ -29,7 +29,7 @@ COLUMNS = ("date", "patient", "description", "accession", "referrer")
 NEWEST_FIRST = Order("date", descending=True)
 
 KEY_CHARACTERS = 256
-"""Of a text in a sort key. The standard allows 64, and as many for each group of a name."""
+"""Maximum characters of a text in a sort key. The standard allows 64 per value or name group."""
 
 _BACKWARDS = str.maketrans("0123456789", "9876543210")
 

@@ -68,7 +68,7 @@ class Query:
     limit: int = MAX_ROWS_PER_HOLDER
     """Maximum number of rows from one holder."""
     order: Order | None = field(default=None, metadata=OMITTED_IF_NONE)
-    """Releases before 0.3.0 ignore it, and return up to `limit` rows in any order."""
+    """The sort order. Releases before 0.3.0 ignore it, and return any `limit` rows."""
     text: str | None = field(default=None, metadata=OMITTED_IF_NONE)
     """What a study must contain besides the keys, in the syntax of `text.py` (5.11)."""
 
@@ -77,7 +77,7 @@ _NO_STUDY = STUDY_INSTANCE_UID, ("2.25.0.0",)
 
 
 def guarded(query: Query) -> Query:
-    """A query as it is sent. Releases before 0.3.0 ignore a text, so a key lets them find nothing.
+    """Add a key to a text query so that releases before 0.3.0, which ignore text, find nothing.
 
     A key that names studies stays; the origin drops what such releases return for it.
     """
@@ -138,7 +138,7 @@ class Snippet:
     """A part of the value because of which a study matches a text."""
 
     attribute: str
-    """A keyword, or else a tag."""
+    """The attribute's keyword, or else its tag."""
     before: str
     match: str
     after: str
@@ -154,7 +154,7 @@ class Row:
     studies: tuple[StudyState, ...]
     """The holder's state of the study; for a patient, of each study."""
     origin: NodeId | None = field(default=None, metadata=OMITTED_IF_NONE)
-    """The member that has received the study, if the Patient ID has no issuer (5.6)."""
+    """The study's owner, if the Patient ID has no issuer (5.6)."""
     snippet: Snippet | None = field(default=None, metadata=OMITTED_IF_NONE)
 
 
@@ -217,7 +217,7 @@ class CompletenessReport:
     took_us: Micros
     cancelled: bool = False
     doubtful: bool = False
-    """Whether members reported as OUTSIDE may have been within the hops, behind one that failed."""
+    """Whether members reported as OUTSIDE may have been within the hops, beyond one that failed."""
 
     @property
     def asked(self) -> tuple[MemberAnswer, ...]:

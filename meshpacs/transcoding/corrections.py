@@ -1,4 +1,4 @@
-"""Corrections: new values of what describes a study, and data sets that have them.
+"""Corrections: new values for a study's metadata, and their application to data sets.
 
 A correction is a small data set with the new values, in explicit little endian and UTF-8. Images
 are stored as they were received; whoever receives one gets its data set with the new values.
@@ -178,7 +178,7 @@ def _data_set(elements: Mapping[int, NewElement]) -> bytes:
 
 
 def _item(elements: Mapping[int, NewElement]) -> bytes:
-    """An item of a sequence."""
+    """Encode elements as one item of a sequence."""
     content = _data_set(elements)
     return element_header(ITEM, len(content)) + content
 

@@ -11,7 +11,7 @@ def encapsulated_document(data: bytes | bytearray) -> bytes:
     """The document in a data set in explicit little endian (PS3.3 C.24.2).
 
     Raises:
-        LocalFault: there is none.
+        LocalFault: the data set has no document.
     """
     reader = ElementReader(data, EXPLICIT_LITTLE)
     document = b""

@@ -44,10 +44,10 @@ class Element:
 
     tag: int
     vr: bytes
-    """Empty if the data set does not say it, or something that is no VR."""
+    """The VR; empty if the data set states none, or an invalid one."""
     kind: Kind
     value: memoryview
-    """Empty for items and fragments."""
+    """The value's bytes; empty for items and fragments."""
     order: str
     """Byte order of the value, `<` or `>` as in `struct`."""
     explicit: bool
@@ -82,7 +82,6 @@ class ElementReader:
         self._depth = 0
         self._syntax = transfer_syntax
         self.at = 0
-        """Current position."""
 
     def elements(self) -> Iterator[Element]:
         """The elements of the data set.

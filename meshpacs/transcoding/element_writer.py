@@ -115,7 +115,7 @@ class _Writer:
         self._write_value(tag, change[0], memoryview(change[1]), "<")
 
     def _write(self, element: Element, vr: bytes) -> list[int]:
-        """Write one element; returns the same as `write_elements`."""
+        """Write one element; returns the positions of open VRs, as `write_elements` does."""
         if element.kind is Kind.FRAGMENTS:
             self._write_fragments(element)
             return []

@@ -31,7 +31,7 @@ EXTENDED_TABLE = 0x7FE00001
 PIXEL_VRS = {0x7FE00008: b"OF", 0x7FE00009: b"OD", 0x7FE00010: b"OW"}
 
 MAX_FRAMES = 10_000_000
-"""Number of Frames in one data set. The largest slide images have a million."""
+"""Maximum Number of Frames in one data set. The largest slide images have a million."""
 
 MAX_TABLE_BYTES = 8 * MAX_FRAMES
 
@@ -65,10 +65,10 @@ Piece = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """Where one frame is."""
+    """The location of one frame in a data set."""
 
     pieces: tuple[Piece, ...]
-    """Its bytes, in this order."""
+    """The ranges of the frame's bytes, in order."""
     skipped_bits: int = 0
     """Bits of the first byte, or big-endian word, that belong to the frame before."""
     bits: int = 0
@@ -83,7 +83,7 @@ class Frame:
 
     @property
     def is_plain(self) -> bool:
-        """Whether its bytes are in the data set as they are sent."""
+        """Whether the frame's stored bytes can be sent unchanged."""
         return not self.bits and not self.big_endian
 
     def convert(self, stored: bytes) -> bytes:
@@ -117,7 +117,7 @@ class FrameIndex:
         if not 0 < self.count <= MAX_FRAMES:
             raise Refused(Reason.MALFORMED, f"The instance has {self.count} frames.")
         self.representative = min(self._number(0x00286010, 0) or (self.count + 1) // 2, self.count)
-        """The frame that the data set names as such, or the one in the middle."""
+        """The Representative Frame Number, or else that of the frame in the middle."""
         self.pixels = self._number(0x00280010, 0) * self._number(0x00280011, 0)
         """Number of pixels of one frame."""
         self._encapsulated = self._pixels.length == UNDEFINED
@@ -394,7 +394,7 @@ class _DisplayScanner(_PixelScanner):
         super().__init__(window)
         self.pieces: list[Piece] = []
         self._start: int | None = None
-        """Position of the last element, if it is one of them."""
+        """Position of the last element, if it is in `DISPLAY_GROUPS`."""
 
     def _read_ordinary_elements(self, position) -> None:  # type: ignore[no-untyped-def]
         if position is not self.stack[0]:  # the others must pass `_element`

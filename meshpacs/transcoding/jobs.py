@@ -39,9 +39,9 @@ class Region(msgspec.Struct, frozen=True):
     left: int
     top: int
     width: int | None = None
-    """None: up to the right edge."""
+    """The width; None: up to the right edge."""
     height: int | None = None
-    """None: up to the bottom."""
+    """The height; None: down to the bottom."""
     mirrored: bool = False
     """Whether left and right change places."""
     upside_down: bool = False
@@ -61,7 +61,7 @@ class Rendering(msgspec.Struct, frozen=True, tag=True):
     frames: tuple[int, ...] = (1,)
     """Numbers, from 1, of the frames that the data set has. It can lack the others."""
     window: Window | None = None
-    """Replaces the window of the image."""
+    """A window that replaces the image's own."""
     viewport: tuple[int, int] | None = None
     """Width and height that the picture must fit into. None: a pixel for each pixel."""
     region: Region | None = None
@@ -74,7 +74,7 @@ class Photo(msgspec.Struct, frozen=True, tag=True):
     """Read a JPEG or PNG file instead of a data set. The answer is `PHOTO_SIZE` and its pixels."""
 
     compressed: bool
-    """Whether they shall be a baseline JPEG file, or else plain RGB."""
+    """Whether the pixels shall be a baseline JPEG file, or else plain RGB."""
     keep_grey: bool = False
     """Whether plain pixels of a grey picture have one sample, of 8 or 16 bits as in the file."""
 
@@ -84,7 +84,7 @@ Job = Decoding | FrameDecoding | Rendering | Photo
 JPEG_BASELINE = "1.2.840.10008.1.2.4.50"
 
 PHOTO_SIZE = struct.Struct("<HH")
-"""Rows and columns."""
+"""The header of the answer to `Photo`: rows and columns."""
 
 LENGTH = struct.Struct("<Q")
 """Length of a picture, before it in the answer to `Rendering`."""

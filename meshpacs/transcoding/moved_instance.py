@@ -16,7 +16,7 @@ from meshpacs.transcoding.element_reader import ElementReader
 from meshpacs.transcoding.transfer_syntax import inflate
 
 REQUEST_ATTRIBUTES = 0x0040_0275
-"""Names the order, and so the wrong patient's, although it belongs to the series."""
+"""Request Attributes Sequence. It belongs to the series, but names the wrong patient's order."""
 
 
 def study_values(data: bytes, transfer_syntax: str, codec: str) -> bytes:

@@ -28,10 +28,10 @@ INSTITUTION, BIRTH_DATE, SEX = 0x0008_0080, 0x0010_0030, 0x0010_0040
 READ = frozenset({INSTITUTION, PATIENT_NAME, PATIENT_ID, ISSUER_OF_PATIENT_ID, BIRTH_DATE})
 
 ISSUER_CHARACTERS = 64
-"""Length of VR LO."""
+"""Maximum length of an Issuer of Patient ID (VR LO)."""
 
 FIRST_BYTES = 16 * 1024
-"""Bytes of a file in which its patient is looked for first; then in twice as many."""
+"""Bytes of a file that are first searched for the patient; doubled as needed."""
 
 _GERMAN = str.maketrans(
     {"ä": "ae", "ö": "oe", "ü": "ue", "Ä": "Ae", "Ö": "Oe", "Ü": "Ue", "ß": "ss"}
@@ -145,7 +145,7 @@ class PatientReader:
         """The bytes read so far."""
 
     def read(self, piece: bytes | None) -> PatientHead | None:
-        """Take the next piece, or None at the end; return the patient once he is known.
+        """Take the next piece, or None at the end; return the patient once that is known.
 
         Raises:
             Refused: this is no DICOM file, or it is malformed.

@@ -229,7 +229,7 @@ class _Image:
     start: int
     """Position of the data set or item that has them."""
     elements: bytes
-    """Explicit little endian."""
+    """The describing elements, in explicit little endian."""
     pixels: memoryview
 
     def parse(self) -> "Dataset":
@@ -365,7 +365,7 @@ CODING_STYLE, SCAN = 0x52, 0xDA
 """Marker segments: COD of JPEG 2000, SOS of JPEG-LS."""
 
 MAX_SEGMENTS = 256
-"""Marker segments that are searched. Real frames have ten."""
+"""Maximum marker segments that are searched. Real frames have ten."""
 
 
 def is_lossy(frame: bytes, syntax: str) -> bool:

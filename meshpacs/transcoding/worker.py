@@ -52,7 +52,7 @@ ALARM_DELAY_S = 10
 """Time between the node's timeout and the alarm, so that normally the node ends the process."""
 
 NICE = 5
-"""Lower priority than the node."""
+"""The niceness of this process: a lower priority than the node's."""
 
 LATE_IMPORTS = (
     "meshpacs.transcoding.gdcm_plugin",
@@ -69,7 +69,7 @@ RENDERING = (
     "meshpacs.transcoding.rendering.photos",
     "numpy.ma",  # for `numpy.unique` and `numpy.quantile`
 )
-"""The same for rendering, if Pillow is installed."""
+"""Modules that the first rendering would import, if Pillow is installed."""
 
 Decode = Callable[[bytes, str, str, CheckSize], bytes | bytearray]
 
@@ -87,7 +87,7 @@ def job_header(job: msgspec.Struct, size_bytes: int) -> bytes:
 
 
 def serve(decode: Decode = decode) -> None:
-    """Decode and render."""
+    """Run decoding and rendering jobs until the input ends."""
 
     def run(job: Job, data: bytes, check: CheckSize) -> bytes | bytearray:
         if isinstance(job, Decoding):

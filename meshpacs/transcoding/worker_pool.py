@@ -1,4 +1,4 @@
-"""Gives instances in the transfer syntax that a receiver needs, or as pictures, a few at a time.
+"""Converts instances to the transfer syntax that a receiver needs, or renders them as pictures.
 
 `Transcoder` converts uncompressed instances in threads. It passes compressed ones, and all that are
 rendered, to `DecoderPool`, a pool of separate processes (see `worker.py`). A process starts when
@@ -47,7 +47,7 @@ unknown origin."""
 RECEIVE_BYTES = 1024 * 1024
 
 FAILED_KEPT = 10_000
-"""Damaged instances that are remembered."""
+"""Maximum undecodable instances that are remembered."""
 
 T = TypeVar("T")
 
@@ -72,7 +72,7 @@ class Transcoder:
         # A thread may outlive its conversion, so threads have a limit of their own.
         self._threads = trio.CapacityLimiter(MAX_CONVERSIONS)
         self._failed: OrderedDict[Digest, None] = OrderedDict()
-        """Contents whose pixels could not be decoded, the last ones."""
+        """The most recent contents whose pixels could not be decoded."""
 
     def has_failed(self, entry: InstanceEntry) -> bool:
         """Whether the pixels of this instance could not be decoded before."""

@@ -1,1 +1,1 @@
-"""What Windows does in its own way. `api`, `files` and `services` can be imported only there."""
+"""Code that is specific to Windows. `api`, `files` and `services` can be imported only there."""

@@ -26,7 +26,7 @@ def function(name: str, *arguments: Any, returns: Any = BOOL) -> Callable[..., A
 
 
 def unchecked(name: str, *arguments: Any, returns: Any) -> Any:
-    """The same for a function that reports errors in another way."""
+    """Like `function`, for one that reports errors in another way."""
     library, _, symbol = name.partition(".")
     found = _library(library)[symbol]
     found.argtypes, found.restype = arguments, returns

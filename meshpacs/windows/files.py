@@ -20,7 +20,7 @@ TOKEN_QUERY = 0x8
 GENERIC_WRITE, SHARE_ALL, OPEN_EXISTING, BACKUP_SEMANTICS = 0x4000_0000, 0x7, 3, 0x0200_0000
 
 CANNOT_FLUSH = frozenset({1, 5, 32, 50, 87})
-"""Invalid function, access denied, sharing violation, not supported, invalid parameter."""
+"""Error codes: invalid function, access denied, sharing violation, unsupported, bad parameter."""
 
 _get_security = unchecked(
     "advapi32.GetNamedSecurityInfoW", LPCWSTR, DWORD, DWORD, *[LPVOID] * 5, returns=DWORD

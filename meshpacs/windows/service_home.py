@@ -5,7 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 
 KEY = r"SYSTEM\CurrentControlSet\Services\meshpacs\Parameters"
-"""Only administrators can change it, and Windows removes it with the service."""
+"""The service's registry key. Only administrators can change it; it goes with the service."""
 
 
 def installed_home() -> Path | None:

@@ -28,7 +28,7 @@ class ServiceState:
     at_boot: bool = True
     pid: int = 0
     error: int = 0
-    """The code with which it has ended."""
+    """The error code with which the service has ended."""
 
     @property
     def word(self) -> str:

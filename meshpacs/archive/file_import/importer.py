@@ -28,7 +28,7 @@ WORKERS = 4
 
 GROUP_FILES = 16
 GROUP_BYTES = 4 * 1024 * 1024
-"""Files that one thread stores with one commit, and their bytes."""
+"""Maximum bytes of the files that one thread stores with one commit."""
 
 CLOSE_S = 3.0
 """Seconds that the current files have to be finished when an import is stopped; the node may take 5
@@ -45,13 +45,13 @@ class Handling:
     own: bool = True
     """False for a copy of another clinic's instance."""
     issuer: str = ""
-    """For a Patient ID without one, unless the import has one."""
+    """The Issuer of Patient ID for instances that lack one, unless the import sets one."""
     check: Callable[[str, str, Digest], None] | None = None
     """Gets Study and SOP Instance UID and root before the instance is stored; raises `Refused`."""
 
 
 Screen = Callable[[Path], Handling]
-"""Looks at the path of a file before it is read. Raises `Refused` to leave it out."""
+"""Decides by a file's path how it is imported. Raises `Refused` to leave it out."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,15 +59,15 @@ class ImportedFile:
     """The outcome of one file."""
 
     name: str
-    """For the user who imports, not for logs; a zip file's member is `file.zip!member`."""
+    """The name for the importing user, not for logs; a zip file's member is `file.zip!member`."""
     taken: ImportStatus
     size_bytes: int = 0
     reason: Reason | None = None
-    """Why it was refused or skipped."""
+    """Why the file was refused or skipped."""
     what: str = ""
     mend: str = ""
     result: StoreResult | None = None
-    """The result of storing it, unless it was refused or skipped."""
+    """The result of storing the file, unless it was refused or skipped."""
 
 
 @dataclass(slots=True)
@@ -85,7 +85,6 @@ class ImportCounts:
     """Size of the files stored."""
 
     def add(self, outcome: ImportedFile) -> None:
-        """Count one file."""
         self.seen += 1
         name = outcome.taken.value
         setattr(self, name, getattr(self, name) + 1)
@@ -122,7 +121,7 @@ class Import:
                 yield from group
 
     def groups(self) -> Generator[Sequence[ImportedFile]]:
-        """Outcomes of the files, those together that share a commit, as soon as they are stored.
+        """Yield the outcomes of the files, grouped by commit, as soon as they are stored.
 
         A full or failing disk refuses single files, because the next one may fit.
 
@@ -140,7 +139,7 @@ class Import:
                         yield self._count([refused_file(found.name, found.fault)])
                         continue
                     pending.add(pool.submit(self._store, found, [*map(self._handling, found)]))
-                    # Only as many as keep the threads busy, so that the import can stop soon.
+                    # Queue just enough to keep the threads busy, so that a stop is quick.
                     while len(pending) >= 2 * self._workers:
                         done, pending = wait(pending, return_when=FIRST_COMPLETED)
                         for future in done:

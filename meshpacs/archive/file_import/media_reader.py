@@ -46,8 +46,8 @@ ZIP_SIGNATURES = frozenset({b"PK\3\4", b"PK\5\6"})
 """The first bytes of a zip file; the second if it is empty (APPNOTE.TXT 4.3.7, 4.3.16)."""
 
 ZIP_METHODS = frozenset({zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED})
-"""Only these are unpacked in bounded memory: of bzip2 the standard library unpacks at once all that
-it has read, which can grow a million times, and LZMA files themselves choose how much they need."""
+"""The methods that need bounded memory: of bzip2 the standard library unpacks at once all that it
+has read, which can grow a million times, and LZMA files themselves choose how much they need."""
 
 ZIP_ERRORS = (
     zipfile.BadZipFile, NotImplementedError, RuntimeError, zlib.error, EOFError, struct.error,
@@ -62,12 +62,12 @@ class MediaFile:
     """A file that may be an instance."""
 
     name: str
-    """For the user who imports. Not for logs, as users name folders after patients."""
+    """The name for the importing user. Not for logs, as users name folders after patients."""
     size_bytes: int
     chunks: Callable[[], Iterator[bytes]]
     """Reads the file; raises `Refused` if that fails."""
     zip_file: Path | None = None
-    """The zip file that it is in."""
+    """The zip file that contains the file, if any."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -325,7 +325,7 @@ class ZipSource:
             self.release()
 
     def release(self) -> None:
-        """Count one user less, and close the zip file after the last one."""
+        """Decrement the reference count, and close the zip file when it reaches zero."""
         with self._lock:
             self._users -= 1
             last = not self._users

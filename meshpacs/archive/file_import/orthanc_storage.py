@@ -26,16 +26,16 @@ ZLIB_HEADERS = frozenset({b"\x78\x01", b"\x78\x5e", b"\x78\x9c", b"\x78\xda"})
 """The first bytes of a zlib stream, for each compression level (RFC 1950 2.2)."""
 
 DEFLATE_RATIO = 1032
-"""No deflate stream grows more."""
+"""The maximum compression ratio of a deflate stream."""
 
 META_BYTES = 16 * 1024
-"""Enough for the file meta information that Orthanc and modalities write."""
+"""Bytes to read: enough for the file meta information that Orthanc and modalities write."""
 
 BITS_ALLOCATED = 0x0028_0100
 
 
 def content_size(head: bytes, file_size: int) -> int | None:
-    """The size of the content, if a file that begins so is one of these."""
+    """The size of the content if `head` begins a compressed Orthanc file, else None."""
     size = int.from_bytes(head[:SIZE_BYTES], "little")
     is_zlib = head[SIZE_BYTES : SIZE_BYTES + 2] in ZLIB_HEADERS
     return size if is_zlib and 0 < size <= DEFLATE_RATIO * file_size else None

@@ -35,7 +35,7 @@ def is_home(folder: Path) -> bool:
 
 
 class ArchiveFiles:
-    """Recognizes such files during one import."""
+    """Recognizes files of other nodes' archives during one import."""
 
     def __init__(self, own_home: Path) -> None:
         """Files of `own_home` count as copied out of it."""
@@ -43,7 +43,7 @@ class ArchiveFiles:
         self._find_home = lru_cache(maxsize=1024)(self._home_of)
 
     def recognize(self, path: Path) -> ArchiveFile | None:
-        """What a file is to the node that has stored it; None if no node has."""
+        """The home and archive folder to which a file belongs; None if no node has stored it."""
         name = BlobName.parse(path.name, fetched=False)
         if (found := self._find_home(path.parent)) is not None:
             home, kind = found
@@ -53,10 +53,10 @@ class ArchiveFiles:
         return ArchiveFile(name)
 
     def check_is_new(self, path: Path, fix: str) -> None:
-        """Check that a file is not in another node's archive, where its decisions are not at hand.
+        """Check that a file is not in another node's archive, whose erasures would be ignored.
 
         Raises:
-            LocalFault: it is.
+            LocalFault: the file is in another node's home or backup.
         """
         if (found := self._find_home(path.parent)) is not None:
             raise LocalFault(

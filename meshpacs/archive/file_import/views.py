@@ -42,6 +42,6 @@ class ImportSummary:
     """Size of the stored files."""
     finished: bool
     left_out: int = 0
-    """Those of the skipped files that are erased, damaged or inactive in another node's archive."""
+    """Skipped files that are erased, damaged or inactive in another node's archive."""
     restricted: int | None = None
     """Restricted patients that were taken over from old homes; None if there was no old home."""

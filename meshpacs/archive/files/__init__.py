@@ -1,1 +1,1 @@
-"""The files of instances, and the disk that has them."""
+"""The files of instances, and the disk that stores them."""

@@ -103,7 +103,7 @@ class RemoteBlob(io.RawIOBase):
 
 
 class BlobStore:
-    """The folders of one archive."""
+    """The blobs and temporary files of one archive, in their folders."""
 
     def __init__(
         self,
@@ -150,8 +150,8 @@ class BlobStore:
                 keep_private(each)
             for blobs in self._blobs.values():
                 _create_subfolders(blobs)
-            # Folders that exist already, too: the process that created them may have been killed
-            # before they were durable, and a power cut would take all that was synced below them.
+            # Sync existing folders, too: the process that created them may have been killed before
+            # they were durable, and a power cut would take all that was synced below them.
             for parent in (folder.parent, folder, *self._blobs.values()):
                 self.sync_folder(parent)
 
@@ -187,12 +187,12 @@ class BlobStore:
     def start_writeback(self, file: BinaryIO) -> None:
         """Have the disk begin to write a file, where the system can be told so.
 
-        Of several files that are then made durable one after another, all share the first one's
-        journal commit. Eight took 4.5 ms instead of 6.7 (ext4, measured).
+        Several files that are then synced one after another share the first one's journal commit.
+        Eight took 4.5 ms instead of 6.7 (ext4, measured).
         """
         if hasattr(os, "posix_fadvise"):
-            # Linux begins to write dirty pages, and drops from memory only written ones: none of a
-            # file that has just been written. Python has no `sync_file_range`.
+            # On this advice Linux begins to write dirty pages. It drops only clean ones, of which a
+            # new file has none. Python has no `sync_file_range`.
             with suppress(OSError):
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
@@ -235,7 +235,7 @@ class BlobStore:
         sync_folder(folder, self.sync_times.sync)
 
     def try_storing(self) -> None:
-        """Take a small file the way of an instance, and remove it.
+        """Store a small test file by the same steps as an instance, and remove it.
 
         Raises:
             OSError: an instance could not be stored.
@@ -270,7 +270,7 @@ class BlobStore:
             replace_file(path, self.damaged / path.name)
 
     def walk(self) -> Iterator[tuple[bool, Path, dict[str, int]]]:
-        """Every subfolder of blobs: whether they were fetched, and the size of each by its name."""
+        """Yield each subfolder of blobs: whether they were fetched, its path, and sizes by name."""
         for fetched, blobs in self._blobs.items():
             for subfolder in SUBFOLDERS:
                 yield fetched, blobs / subfolder, _sizes(blobs / subfolder)

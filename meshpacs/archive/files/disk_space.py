@@ -18,10 +18,10 @@ START_BYTES = 4 * MIB
 SYNCS_KEPT = 256
 
 SYNC_AGE_S = 300.0
-"""The durations of so many syncs are remembered, and count for so long."""
+"""Seconds for which the last `SYNCS_KEPT` sync durations count for the percentile."""
 
 SYNCS_NEEDED = 20
-"""Below so many there is no percentile: one sync that waited for another program says little."""
+"""Minimum syncs for a percentile: one sync that waited for another program says little."""
 
 
 class DiskSpace:
@@ -62,10 +62,10 @@ class DiskSpace:
             return False
 
     def require(self, size: int, what: str = "an instance") -> None:
-        """Check that so many more bytes may be written.
+        """Check that `size` more bytes may be written.
 
         Raises:
-            DiskReserveReached: they may not.
+            DiskReserveReached: they would use the space that is kept free.
             OSError: the system does not tell how much is free.
         """
         if not self._keep_free_bytes:
@@ -84,7 +84,7 @@ class DiskSpace:
 
     @property
     def is_low(self) -> bool:
-        """Whether little more is free beside the index than instances may not use."""
+        """Whether the index's disk has little more free space than `keep_free_bytes`."""
         return (
             bool(self._keep_free_bytes)
             and self.index_free_bytes() < self.keep_free_bytes + RESERVE_FILE_BYTES

@@ -33,10 +33,10 @@ from meshpacs.common.mounts import absent_mount, are_apart, network_fault
 ID_FILE = "archive.id"
 
 REPLACED_FILE = "archive.replaced"
-"""Is written into the home when a folder without images is accepted in place of the archive."""
+"""A marker in the home: a folder without images was accepted in place of the archive."""
 
 PLACE_FILE = "images.path"
-"""In the home: the value of `archive.images` with which the archive was last opened."""
+"""The file in the home with the value of `archive.images` at the last start."""
 
 ID_BYTES = 16
 
@@ -72,7 +72,7 @@ class FolderId:
 
     @property
     def images(self) -> ImageFolders:
-        """Where the images lie."""
+        """The folders in which the images are stored."""
         return ImageFolders.find(self._folder)
 
     @property
@@ -90,7 +90,7 @@ class FolderId:
         """Check the folder before anything is written into it.
 
         Raises:
-            ArchiveMissing: it is not the archive.
+            ArchiveMissing: the folder is not the archive.
             LocalFault: a new index would be on a network file system.
         """
         with disk_faults(self._folder):
@@ -108,7 +108,7 @@ class FolderId:
                 raise fault
 
     def was_mounted(self, since_ns: int) -> bool:
-        """Whether a missing archive is there now. Not if it is being copied: a part may lack."""
+        """Whether a missing archive was mounted. One being copied may be incomplete."""
         try:
             self.check_before_start()
             if self._file.exists():
@@ -132,9 +132,9 @@ class FolderId:
         return (self._archive / "index.sqlite").exists()
 
     def keep(self) -> None:
-        """Write the id of an archive that was opened to where it is missing.
+        """Write the id of the opened archive into the home or the folder, where it is missing.
 
-        If the disk is full, nothing is checked until a start succeeds in it.
+        If the disk is full, nothing is checked until a later start has written the id.
         """
         with suppress(OSError):
             known, found = _read(self._home_file), _read(self._file)
@@ -171,7 +171,7 @@ class FolderId:
         """Check that the folder is still the archive, usually by one system call.
 
         Raises:
-            ArchiveMissing: it is not.
+            ArchiveMissing: the folder is missing, or another archive's.
         """
         if not self._id:
             return

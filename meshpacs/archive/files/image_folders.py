@@ -1,4 +1,4 @@
-"""`ImageFolders`: where the images of an archive lie. The index is always in `archive/`.
+"""`ImageFolders`: where the images of an archive are stored. The index is always in `archive/`.
 
 | layout | `blobs/` is in | the other folders are in |
 |---|---|---|
@@ -19,7 +19,7 @@ from meshpacs.common.mounts import are_apart
 BESIDE_BLOBS = ("fetched", "hidden", "received", "arriving", "staging", "damaged")
 
 HOME_FILE = "home.path"
-"""Names the home in a folder of images that is outside of it, for an import of that folder."""
+"""The file that names the home in an external image folder, for imports of that folder."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,11 +28,11 @@ class ImageFolders:
 
     blobs: Path
     root: Path
-    """Has the folders `BESIDE_BLOBS`."""
+    """The parent of the folders in `BESIDE_BLOBS`."""
 
     @classmethod
     def plain(cls, folder: Path) -> Self:
-        """All side by side in a folder."""
+        """The layout with all image folders side by side in one folder."""
         return cls(folder / "blobs", folder)
 
     @classmethod

@@ -28,7 +28,7 @@ from typing import BinaryIO
 from meshpacs.common.disk import FULL, open_private, remove_file
 
 PREPARED = 64
-"""After so many instances the index flushes. A start may have to read so many."""
+"""The index flushes after this many instances, so a start reads at most this many files."""
 
 MAX_PREPARED_BYTES = 4 * 1024 * 1024
 """After a larger instance the index flushes, too, so that a start never reads many large ones."""
@@ -77,9 +77,9 @@ class PreparedFiles:
         self._needs_refill = True
 
     def refill(self) -> None:
-        """Prepare files for those that were taken, and make durable which names are gone.
+        """Replace the prepared files that were taken, and make the removal of names durable.
 
-        Without the latter, a power cut could bring back what is deleted next.
+        Otherwise a power cut could bring back a prepared file whose instance is deleted next.
 
         Raises:
             OSError: the disk is failing.

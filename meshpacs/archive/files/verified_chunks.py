@@ -1,4 +1,4 @@
-"""Remembers which leaves were verified, so that the system's memory need not be verified again.
+"""Remembers which leaves were verified, so that the page cache need not be verified again.
 
 Whatever comes from the disk is verified. Linux keeps much of it in memory, and says of a read
 whether it needs the disk (preadv2, RWF_NOWAIT). Where it does not say so, as on Windows, macOS and
@@ -22,7 +22,7 @@ if sys.platform == "linux":
     import resource
 
 FILES_KEPT = 32_768
-"""Files that are remembered, with about 300 bytes for each; images of 0.5 MB are then 16 GB."""
+"""Maximum files remembered, with about 300 bytes each; images of 0.5 MB are then 16 GB."""
 
 SETTLED_NS = 2_000_000_000
 """The coarsest resolution of timestamps in any file system."""
@@ -44,7 +44,7 @@ class VerifiedChunks:
     def read(self, file: BinaryIO, root: Digest, offset: int, buffer: memoryview) -> int:
         """Read into the buffer, and return how many bytes there were.
 
-        If some come from the disk, the content is forgotten: the system also reads what follows.
+        If some come from the disk, the whole content is unverified again: the system reads ahead.
         """
         count = 0
         if NOWAIT and root in self._files:
@@ -81,7 +81,7 @@ class VerifiedChunks:
 
     @contextmanager
     def kept(self, path: Path, root: Digest) -> Iterator[None]:
-        """Keep the verified leaves of a file, of which the block removes another name."""
+        """Keep a file's chunks verified while the block removes one of its hard links."""
         before = _status(path)
         yield
         after = _status(path)
@@ -137,6 +137,6 @@ def _is_unchanged(before: os.stat_result, after: os.stat_result) -> bool:
 
 
 def _state(status: os.stat_result) -> int:
-    """A number that differs as soon as a file has changed, or is another one."""
+    """A fingerprint of a file's status, which differs once the file is changed or replaced."""
     times = status.st_mtime_ns, status.st_ctime_ns
     return hash((status.st_dev, status.st_ino, status.st_size, *times))

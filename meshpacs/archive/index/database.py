@@ -33,7 +33,7 @@ SCHEMA_VERSION, S3_SCHEMA_VERSION = 1, 2
 images in S3, which they would take for lost."""
 
 BATCH_WRITES = 256
-"""Writes that may share one commit; far more than there are threads."""
+"""Maximum writes that share one commit; far more than there are threads."""
 
 WAL_PAGES = 2_000
 """Pages (8 MiB) of the log after which it is copied into the index, and written from its beginning
@@ -66,7 +66,8 @@ BEGIN SELECT note_outdated(study) FROM series WHERE series = old.series; END;
 CREATE TEMP TRIGGER version_outdated AFTER UPDATE OF series, content ON instances
 BEGIN SELECT note_outdated(study) FROM series WHERE series IN (old.series, new.series); END;
 """
-"""Keep `Index.outdated`. They are not in the file, which older releases must be able to write."""
+"""Temporary triggers that maintain `Index.outdated`. They are not stored in the file, which older
+releases must be able to write."""
 
 
 @dataclass(slots=True)
@@ -108,7 +109,7 @@ class Index:
         self.path = path
         self._sync_folder = sync_folder
         self._queues: dict[bool, list[_QueuedWrite[object]]] = {True: [], False: []}
-        """Repeatable writes, and the others. Those of one queue may share a commit."""
+        """The queues of repeatable and of other writes. Writes of one queue may share a commit."""
         self._queue_lock = threading.Lock()
         self._write_lock = threading.Lock()
         self._idle: list[sqlite3.Connection] = []
@@ -119,15 +120,15 @@ class Index:
         self.is_damaged = False
         """Whether an operation has found damage."""
         self._log = path.with_name(path.name + "-wal")
-        """The file with the last commits. `sync_folder` makes it durable like a folder."""
+        """The write-ahead log. `sync_folder` makes it durable like a folder."""
         self._waits_for_disk = True
-        """Whether a commit does."""
+        """Whether a commit currently waits for the disk."""
         self._folders_to_sync: dict[Path, None] = {}
         """Folders that repeatable writes have changed, and that are not durable yet."""
         self._on_durable: list[Callable[[], None]] = []
-        """Called once those writes are durable."""
+        """Callbacks to run once the pending repeatable writes are durable."""
         self._sync_failed = False
-        """Whether the last attempt to make them durable has failed."""
+        """Whether the last attempt to make repeatable writes durable has failed."""
         self._untold: OSError | sqlite3.Error | None = None
         """The error of `flush`, for the next writer: Linux reports it only once."""
         self.on_flush: Callable[[], None] = lambda: None
@@ -196,7 +197,7 @@ class Index:
         """Read the whole index to find damage.
 
         Raises:
-            IndexDamaged: there is some.
+            IndexDamaged: damage was found.
         """
         with self.reader() as con:
             (result,) = con.execute("PRAGMA quick_check(1)").fetchone()
@@ -323,11 +324,11 @@ class Index:
 
     @property
     def transactions(self) -> tuple[int, int]:
-        """The numbers of the last transactions that have begun, and ended."""
+        """The numbers of the last begun and the last ended transaction."""
         return self._transactions, self._ended
 
     def _set_durable(self, durable: bool) -> None:
-        """Whether the next commit waits for the disk."""
+        """Set whether the next commit waits for the disk."""
         if durable is not self._waits_for_disk:
             self._writer.execute(f"PRAGMA synchronous = {'FULL' if durable else 'NORMAL'}")
             self._waits_for_disk = durable
@@ -403,7 +404,7 @@ class Index:
         for act in reversed(transaction.on_rollback):
             with suppress(OSError):
                 act()
-        for write in batch:  # each its own exception, which another thread raises
+        for write in batch:  # a new exception for each, as other threads raise them
             if isinstance(error, (sqlite3.Error, OSError)):
                 write.error = self._fault(error)
             else:

@@ -104,7 +104,7 @@ def scan(
 
 
 def header_of(record: Record) -> Header:
-    """The header that a record makes.
+    """Build the header of an instance from its record.
 
     Raises:
         Refused: one of the four UIDs is missing or malformed.
@@ -127,10 +127,10 @@ def _one(record: Record, tag: int) -> str:
 
 
 def pack(record: Record) -> bytes:
-    """A record as the index stores it."""
+    """Serialize a record for the index."""
     return cast("bytes", msgpack.packb(record))
 
 
 def unpack(packed: bytes) -> Record:
-    """The record that `pack` has packed."""
+    """Deserialize a record of the index."""
     return cast("Record", msgpack.unpackb(packed, use_list=False, strict_map_key=False))

@@ -39,7 +39,7 @@ class PatientStudy:
 
     study_uid: str
     patient: PatientId
-    """Without an issuer if the images name none."""
+    """The Patient ID; without an issuer if the instances name none."""
     former: bool
     """Whether these are the values before a correction."""
     received: bool
@@ -59,7 +59,7 @@ def patient_studies(con: sqlite3.Connection, numbers: Collection[str]) -> list[P
 
 @dataclass(frozen=True, slots=True)
 class StudyPatients:
-    """A study's record for each of its patients, normally one; the rest is as in `PatientStudy`."""
+    """A study's record for each of its patients, normally one. See also `PatientStudy`."""
 
     records: list[Record]
     received: bool
@@ -67,7 +67,7 @@ class StudyPatients:
 
 
 def study_patients(con: sqlite3.Connection, study_uids: Iterable[str]) -> dict[str, StudyPatients]:
-    """Those of these studies that are here."""
+    """The patients of each of these studies that is in the archive."""
     found = {}
     for uid in study_uids:
         rows = con.execute("SELECT record FROM studies WHERE study_uid = ?", (uid,))
@@ -79,7 +79,7 @@ def study_patients(con: sqlite3.Connection, study_uids: Iterable[str]) -> dict[s
 def patients_of_instances(
     con: sqlite3.Connection, sop_uids: Iterable[str]
 ) -> list[tuple[Record, list[str]]]:
-    """Those of these instances that are visible, by the record of their study and patient."""
+    """The visible ones of these instances, grouped by the record of their study and patient."""
     rows = con.execute(
         "SELECT studies.record, json_group_array(sop_uid) FROM instances"
         " CROSS JOIN series USING (series) CROSS JOIN studies USING (study)"

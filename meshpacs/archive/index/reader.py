@@ -33,7 +33,7 @@ class StoredContent:
     """A content and where its bytes are."""
 
     number: int
-    """Its row in the index."""
+    """The content's row in the index."""
     content: Content
     offset: int
     """Offset of the data set in the blob."""
@@ -58,9 +58,9 @@ class StoredConflict:
     """The calling AE title, or the member it was fetched from; may be empty."""
     arrived_us: Micros
     equal: bool
-    """Whether both have the same values, so that this is no real conflict."""
+    """Whether both versions have the same values, so that this is no real conflict."""
     settled: bool
-    """Whether it was decided which one is used."""
+    """Whether it was decided which version is active."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +92,7 @@ ChangePosition = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class ChangedStudy:
-    """A study, and where its last change stands among those of all studies."""
+    """A study, and the position of its last change in the order of all changes."""
 
     study_uid: str
     position: ChangePosition
@@ -100,7 +100,7 @@ class ChangedStudy:
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """Numbers of what is visible. Only `conflicts` and `bytes` include inactive versions."""
+    """Counts of visible objects. Only `conflicts` and `bytes` include inactive versions."""
 
     patients: int
     studies: int
@@ -137,7 +137,7 @@ def entries(
 def entries_of(
     con: sqlite3.Connection, study_uid: str, sop_uids: Iterable[str]
 ) -> tuple[InstanceEntry, ...]:
-    """Those of these instances that are visible in this study."""
+    """The entries of the given instances that are visible in this study."""
     found = (
         con.execute(
             f"{_ENTRIES} JOIN studies USING (study) WHERE sop_uid = ? AND study_uid = ?",
@@ -248,7 +248,7 @@ def lost_studies(con: sqlite3.Connection, most: int) -> dict[str, Record | None]
 
 
 def counts(con: sqlite3.Connection, *, only_losses: bool = False) -> Counts:
-    """Count what the archive has. With `only_losses` the other numbers are 0."""
+    """Count the archive's objects. With `only_losses` the other numbers are 0."""
     if only_losses:
         return Counts(0, 0, 0, 0, 0, con.execute("SELECT count(*) FROM losses").fetchone()[0], 0)
     (row,) = con.execute(
@@ -264,7 +264,7 @@ def counts(con: sqlite3.Connection, *, only_losses: bool = False) -> Counts:
 
 
 def date_of_newest(con: sqlite3.Connection, count: int) -> str:
-    """The date (DA) since which there are so many studies; empty if there are fewer."""
+    """The date (DA) since which there are `count` studies; empty if there are fewer in all."""
     row = con.execute(
         "SELECT study_date FROM studies WHERE study_date BETWEEN 0 AND ?"
         " ORDER BY study_date DESC LIMIT 1 OFFSET ?",
@@ -307,7 +307,7 @@ def _arrived_us(con: sqlite3.Connection, row: int) -> Micros:
 
 
 class StudyStateCache:
-    """Remembers the states of studies, least recently used first out (protocol 5.6)."""
+    """A least-recently-used cache of study states (protocol 5.6)."""
 
     def __init__(self) -> None:
         self._states: OrderedDict[str, tuple[int, StudyState]] = OrderedDict()

@@ -111,7 +111,7 @@ SORTED_TEXT_MATCHES = 2_000
 
 @dataclass(frozen=True, slots=True)
 class SearchResult:
-    """The result of a search."""
+    """The rows that a search has found."""
 
     rows: tuple[Row, ...]
     truncated: bool
@@ -142,10 +142,10 @@ class Issuers:
     node: NodeId
     """This node."""
     successors: Mapping[NodeId, Collection[NodeId]]
-    """Of each node that has handed its studies over."""
+    """The successors of each node that has handed its studies over."""
 
     def first_owners(self, origins: Collection[NodeId], *, own: bool) -> set[NodeId]:
-        """The nodes whose Patient ID a study with these origins has; `own`: it was received here.
+        """The nodes that issued the Patient ID of a study with these origins; `own`: received here.
 
         A successor that has imported its predecessor's files has not issued their Patient IDs.
         """
@@ -380,8 +380,8 @@ class Search:
     def _add_issuer(self, record: Record, level: Level, number: object) -> None:
         """Add the default issuer to a PatientID that was received without one.
 
-        It is that of the clinic that has received the study: its patient 7 is not ours. If that
-        clinic has no issuer, the row names the clinic.
+        It is the issuer of the study's owner, whose patient 7 is not this clinic's patient 7. If
+        that clinic has no issuer, the row names the clinic.
         """
         self._origin = None
         missing, issuers = universal(record.get(ISSUER_OF_PATIENT_ID, ())), self._issuers

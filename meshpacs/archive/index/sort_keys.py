@@ -37,8 +37,8 @@ def sorted_studies(
 ) -> Iterator[tuple[str, str, int]]:
     """Sort key, UID and row of each study after `order.after` that fulfils the conditions.
 
-    These are about the tables `t` (studies) and `k` (sort keys). If they are `selective`, the
-    studies are found first, and then sorted. Otherwise they are read in the order of the index.
+    The conditions refer to the tables `t` (studies) and `k` (sort keys). If they are `selective`,
+    the studies are found first, and then sorted. Otherwise they are read in the order of the index.
     """
     assert order.column in COLUMNS
     # The plus rules out the index, and CROSS JOIN fixes the order of the tables (sqlite.org, "The

@@ -49,7 +49,7 @@ SCOPES = ((), (SERIES_INSTANCE_UID,), (SERIES_INSTANCE_UID, SOP_INSTANCE_UID))
 """The UIDs among the old values of a rule for a study, for one series, and for one instance."""
 
 MOST_RULES = 64
-"""Rules of one correction. Most have one; an image that exceeds this is a conflict."""
+"""Maximum rules of one correction. Most have one; an image that exceeds this is a conflict."""
 
 LATEST_S = 2**32
 """Times of corrections are before the year 2106, so that every node can write them."""
@@ -74,7 +74,7 @@ class Rule:
 
     @property
     def scope(self) -> int:
-        """Its place in `SCOPES`."""
+        """The index of the rule's scope in `SCOPES`."""
         return sum(tag in _read(self.old) for tag in SCOPES[-1])
 
     @property
@@ -85,7 +85,7 @@ class Rule:
 
     @property
     def changes_patient(self) -> bool:
-        """Whether it gives instances to another patient: by the ID, or by name and birth date."""
+        """Whether the rule gives instances to another patient: by ID, or by name and birth date."""
         changed = {tag for tag, old, new in self.changes if old != new}
         by_id = not changed.isdisjoint((PATIENT_ID, ISSUER_OF_PATIENT_ID))
         return by_id or changed >= {PATIENT_NAME, BIRTH_DATE}
@@ -116,7 +116,7 @@ class Rule:
 
 
 Correction = tuple[Rule, ...]
-"""The first rule that applies counts."""
+"""The rules of a study's correction. The first one that applies to an instance is used."""
 
 
 class _RuleWithoutOriginals(Rule):
@@ -125,7 +125,7 @@ class _RuleWithoutOriginals(Rule):
 
 
 def without_originals(correction: Correction) -> Correction:
-    """The same, but receivers do not get the replaced values, which can name another patient."""
+    """The correction without sending the replaced values, which can name another patient."""
     return tuple(
         _RuleWithoutOriginals(*(getattr(rule, each.name) for each in fields(rule)))
         for rule in correction
@@ -160,7 +160,7 @@ def read_rule(packed: bytes) -> Rule | None:
 
 
 def _is_origin(at_s: object, source: object) -> bool:
-    """Whether these can be written into the Original Attributes Sequence."""
+    """Whether this time and source can be written into the Original Attributes Sequence."""
     return (
         isinstance(at_s, int)
         and 0 <= at_s < LATEST_S
@@ -170,14 +170,14 @@ def _is_origin(at_s: object, source: object) -> bool:
 
 
 def pack_correction(correction: Correction) -> bytes:
-    """A correction as it is stored."""
+    """Serialize a correction for the index."""
     packed: bytes = msgpack.packb([_fields(rule) for rule in correction])
     return packed
 
 
 @lru_cache(maxsize=64)
 def unpack_correction(packed: bytes) -> Correction:
-    """The correction that `pack_correction` has packed."""
+    """Deserialize a correction of the index."""
     return tuple(Rule(*each) for each in msgpack.unpackb(packed))
 
 

@@ -7,8 +7,8 @@ the second is kept inactive as a conflict, which `meshpacs conflicts` shows.
 Patients are told apart by PatientID, its issuer and the name. Two names with one PatientID are two
 patients, because wrongly merged patients hide one of them and wrongly split ones do not. Instances
 of one study with the same PatientID and issuer are one study, even if the name is spelled in two
-ways or one of them lacks PatientID or issuer. The first instance that has an attribute decides what
-is shown of patient and study, the first one what is shown of the series. A study whose instances
+ways or one of them lacks PatientID or issuer. Each patient and study attribute comes from the first
+instance that has it, the series attributes from the series' first instance. A study whose instances
 have two PatientIDs is two rows. Without a PatientID every study has its own patient.
 """
 
@@ -44,10 +44,10 @@ BIRTH_DATE = 0x0010_0030
 ACCESSION = 0x0008_0050
 
 NOT_COMPARABLE = "\0"
-"""In a column: SQL cannot compare this value as the matching rules do, so every search has it."""
+"""Marks a value that SQL cannot compare as the matching rules do: the row is always a candidate."""
 
 SEPARATOR = "\n"
-"""Between the values of a column that has several."""
+"""Separates the values of a multi-valued column."""
 
 
 class StoreOutcome(StrEnum):
@@ -55,7 +55,7 @@ class StoreOutcome(StrEnum):
 
     STORED = "stored"
     UNCHANGED = "unchanged"
-    """The archive had it already, with the same content."""
+    """The archive had the instance already, with the same content."""
     CONFLICT = "conflict"
     """Another instance has its SOP Instance UID; this one is kept as an inactive version."""
 
@@ -191,7 +191,7 @@ def add_row(
         (header.sop_uid,),
     ).fetchone()
     if held is None:
-        if lost and not own:  # a copy heals what this node has received
+        if lost and not own:  # a fetched copy restores a lost own instance
             query = "SELECT 1 FROM losses JOIN contents USING (root) WHERE sop_uid = ?"
             query += " AND content = ? AND own"
             own = tx.con.execute(query, (header.sop_uid, content)).fetchone() is not None
@@ -306,7 +306,7 @@ _SIMILAR_STUDY = (
     " AND (key_issuer = ?4 OR '' IN (key_issuer, ?4))"
     " ORDER BY (key_id > '') + (key_issuer > '') DESC, study LIMIT 1"
 )
-"""PatientID and issuer are the same, or missing on one side."""
+"""SQL condition: Patient ID and issuer are the same, or missing on one side."""
 
 STUDY_TAGS = TAGS[Level.PATIENT] | TAGS[Level.STUDY]
 
@@ -327,7 +327,7 @@ def _completed(packed: bytes, found: Record) -> Record:
 def complete_study(
     tx: IndexTransaction, study: int, study_uid: str, packed: bytes, found: Record
 ) -> None:
-    """Add what a study's record has lacked so far, perhaps its patient's number or issuer."""
+    """Add attributes that a study's record has lacked so far, such as Patient ID or issuer."""
     record = _completed(packed, found)
     (before,) = tx.con.execute("SELECT patient FROM studies WHERE study = ?", (study,)).fetchone()
     patient = _find_patient(tx, record, study_uid)
@@ -399,7 +399,7 @@ def _search_columns(record: Record) -> tuple[str | None, str, int | str | None]:
 
 
 def _add_value(values: str, value: str) -> str:
-    """A column that has several values, with one more."""
+    """Add a value to a multi-valued column."""
     if not value or value in values.split(SEPARATOR):
         return values
     return SEPARATOR.join(sorted({*values.split(SEPARATOR), value} - {""}))

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 MARKER = "archive.id"
-"""Without this object the bucket is not the archive's, and nothing counts as lost."""
+"""The marker object. Without it the bucket is not the archive's, and nothing counts as lost."""
 
 PART_SEGMENTS = 4
 """Segments in a part of a multipart upload. S3 allows 10,000 parts: a file of 80 GB."""
@@ -47,7 +47,7 @@ def object_id(name: BlobName) -> ObjectId:
 
 
 class Bucket:
-    """All methods raise `BucketUnavailable` if a request fails."""
+    """The objects of one archive. All methods raise `BucketUnavailable` if a request fails."""
 
     def __init__(self, client: S3Client, key: BucketKey) -> None:
         self._client = client
@@ -55,11 +55,11 @@ class Bucket:
         self.abort_uploads = client.abort_uploads
 
     def is_marked(self) -> bool:
-        """Whether an archive with this key has been here."""
+        """Whether the bucket has the marker of an archive with this key."""
         return self._client.get(MARKER, 0, 64) is not None
 
     def mark(self) -> None:
-        """Begin to use the bucket."""
+        """Write the marker by which the bucket becomes this archive's."""
         self._client.put(MARKER, [self._key.fingerprint.encode()])
 
     def require_marked(self) -> None:
@@ -86,7 +86,7 @@ class Bucket:
         """Download and verify a segment.
 
         Raises:
-            ObjectLost: also at the second attempt.
+            ObjectLost: the segment is missing or damaged, also at a second attempt.
         """
         for _ in range(2):
             found = self._client.get(self._key.name(content), number * SEALED_BYTES, SEALED_BYTES)
@@ -109,7 +109,7 @@ class Bucket:
         """Upload a blob if it is intact, and read all of it back.
 
         Raises:
-            FileDamaged: it is not.
+            FileDamaged: the blob is not intact.
         """
         content, size = object_id(found.name), found.offset + found.content.size_bytes
         sealed = self._sealed(found, file)

@@ -26,13 +26,13 @@ CONNECT_S, READ_S = 5, 30
 ATTEMPTS = 3
 
 PAUSE_S = 2.0
-"""After the store was not reached, requests fail at once for so long, and block no threads."""
+"""Seconds for which requests fail at once after the store was not reached, to block no threads."""
 
 REFUSALS = ("AccessDenied", "InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "403")
 
 
 class Credentials(msgspec.Struct, frozen=True):
-    """Empty: those of the AWS environment, such as a role of the host."""
+    """An S3 access key. If empty, the AWS environment's is used, such as a role of the host."""
 
     access_key: str = ""
     secret_key: str = ""
@@ -42,7 +42,7 @@ class S3Client:
     """One folder of a bucket."""
 
     def __init__(self, location: Location, folder: str, region: str, login: Credentials) -> None:
-        """Sends nothing.
+        """Create the client without sending a request.
 
         Raises:
             LocalFault: boto3 is not installed, or refuses the settings.

@@ -27,15 +27,15 @@ from meshpacs.common.limits import MIB
 REQUESTS = 8
 
 AHEAD_FILES, AHEAD_BYTES = 32, 16 * MIB
-"""The most that is requested ahead of one reader. It begins with two files."""
+"""Maximum read-ahead for one reader. It begins with two files."""
 
 MEMORY_BYTES = 48 * MIB
 
 STUDIES = 8
-"""Studies whose order is remembered."""
+"""Maximum number of studies whose order of files is remembered."""
 
 MOST_NOTED = 50_000
-"""Uses and temporary files that wait for the cache."""
+"""Maximum recorded uses and temporary files that wait for the cache."""
 
 IDLE_S = 30.0
 """Seconds without a download after which segments and incomplete files are dropped."""
@@ -83,7 +83,7 @@ class Downloads:
         self._used: set[BlobName] = set()
         self._active_s = 0.0
         self.fault: BucketUnavailable | None = None
-        """Of the last download that has failed."""
+        """The error of the last download that has failed."""
 
     def open(self, name: BlobName) -> BinaryIO:
         """Open the local file, or else the object.

@@ -31,7 +31,7 @@ SEALED_BYTES = SEGMENT_BYTES + OVERHEAD
 
 
 class ObjectId(NamedTuple):
-    """A content. Whether it was fetched is no part of its object's name."""
+    """The content that an object stores. Whether it was fetched is no part of the object's name."""
 
     root: Digest
     transfer_syntax: str
@@ -61,14 +61,14 @@ class BucketKey:
         self._secret = secret
         self._names = AESSIV(self._derived(b"names"))
         self.fingerprint = self._derived(b"fingerprint")[:8].hex()
-        """Public. It names the archive's folder in the bucket."""
+        """The key's public fingerprint. It names the archive's folder in the bucket."""
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read what `text` has shown, as somebody types it.
+        """Parse a key in the format of `text`, as a user types it.
 
         Raises:
-            LocalFault: it has a mistake.
+            LocalFault: the text is mistyped.
         """
         letters = re.sub(r"[\s-]", "", text.upper()).translate(str.maketrans("018", "OIB"))
         try:

@@ -24,7 +24,7 @@ class BucketAddress(msgspec.Struct, frozen=True):
 
 
 class S3Files:
-    """Commands and the running node both use it, so it keeps nothing in memory."""
+    """The files in `s3/`. Commands and the running node both use them, so nothing is cached."""
 
     def __init__(self, home: Path) -> None:
         self._key = home / KEY_FILE
@@ -76,7 +76,7 @@ class S3Files:
         self.note_key_saved(key)
 
     def note_key_saved(self, key: BucketKey) -> None:
-        """A verified backup or a paper has this key."""
+        """Record that this key is safe: in a verified backup, or on paper."""
         self._write(self._saved, key.fingerprint)
 
     def is_key_saved(self) -> bool:

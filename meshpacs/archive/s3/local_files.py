@@ -53,14 +53,14 @@ def add_files(
 
 
 def remove_files(storage: Storage, size_bytes: int) -> None:
-    """Free so many bytes if possible, by the uploaded files that were not used for longest."""
+    """Free `size_bytes` if possible, by removing the least recently used uploaded files."""
     while size_bytes > 0:
         freed = storage.index.write(partial(_remove, blobs=storage.blobs, size_bytes=size_bytes))
         size_bytes = size_bytes - freed if freed else 0
 
 
 def _remove(tx: IndexTransaction, blobs: BlobStore, size_bytes: int) -> int:
-    """Within the transaction, because a file that is stored again is not uploaded any more."""
+    """Runs within the transaction, because a file stored again no longer counts as uploaded."""
     rows = tx.con.execute(
         "SELECT content, root, transfer_syntax, fetched, local_files.size_bytes"
         " FROM local_files JOIN contents USING (content)"

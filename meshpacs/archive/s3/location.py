@@ -20,10 +20,10 @@ class Location:
     """A folder in a bucket."""
 
     endpoint: str
-    """Empty for AWS."""
+    """The endpoint's URL; empty for AWS."""
     bucket: str
     prefix: str
-    """Empty, or it ends with a slash."""
+    """The folder in the bucket: empty, or ending with a slash."""
 
     @classmethod
     def parse(cls, url: str) -> Self:

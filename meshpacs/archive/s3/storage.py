@@ -32,12 +32,12 @@ class Backlog:
     """Images that are only on the local disk."""
     waiting_bytes: int = 0
     cached_bytes: int = 0
-    """Of local files that the bucket has, too."""
+    """Size of the local files that the bucket has, too."""
     deletions: int = 0
 
 
 class S3Storage:
-    """Idle until `step` gets an address. Call the methods in worker threads."""
+    """Moves images to and from the bucket; idle until `step` gets one. For worker threads."""
 
     def __init__(
         self, storage: Storage, hidden: HiddenStudies, contents: Contents, files: S3Files | None
@@ -90,7 +90,7 @@ class S3Storage:
         self.is_on, blobs.open = on, self._downloads.open if on else blobs.open_local
 
     def _bucket(self, *, anew: bool = False) -> Bucket:
-        """The bucket in use. `anew` looks whether its address or the credentials have changed."""
+        """The bucket in use. `anew` checks whether its address or the credentials have changed."""
         with self._connecting:
             if self._connected is None or anew:
                 if self._files is None or not (address := self.files.address()).url:
@@ -277,7 +277,7 @@ class S3Storage:
         local_files.add_files(self._storage, *self._downloads.take())
 
     def shrink_cache(self, size_bytes: int) -> None:
-        """Remove so many bytes of uploaded files, if the key is safe and the bucket is there."""
+        """Remove `size_bytes` of uploaded files, if the key is safe and the bucket is available."""
         if self.files.is_key_saved() and not self.files.needs_comparison:
             self.check_bucket()
             local_files.remove_files(self._storage, size_bytes)

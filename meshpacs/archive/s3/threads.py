@@ -11,7 +11,7 @@ T = TypeVar("T")
 A = TypeVar("A")
 
 IDLE_S = 2.0
-"""So long a thread waits for another job: starting one for each file slows a study down."""
+"""Seconds that a thread waits for another job: starting one for each file slows a study down."""
 
 
 class Workers:

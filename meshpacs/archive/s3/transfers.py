@@ -1,4 +1,4 @@
-"""`Transfers`: uploads, deletions of objects, and downloads for good, one batch at a time.
+"""`Transfers`: uploads, deletions of objects, and permanent downloads, one batch at a time.
 
 Only one batch runs at a time, so an object is never written and deleted at once. An object is
 deleted only if the table `unwanted_objects` names it, never because the index lacks it.
@@ -25,7 +25,7 @@ A = TypeVar("A")
 T = TypeVar("T")
 
 REQUESTS = 4
-"""An upload has up to three parts of 8 MiB in memory."""
+"""Maximum concurrent requests. An upload has up to three parts of 8 MiB in memory."""
 
 BATCH, BATCH_BYTES = 64, 64 * MIB
 
@@ -33,7 +33,7 @@ UNWANTED = "SELECT 1 FROM unwanted_objects WHERE root = ? AND transfer_syntax = 
 
 
 class Transfers:
-    """Each method returns whether it has done anything, and raises a `MeshError` for a failure."""
+    """Each method runs a batch, returns whether it had work, and raises `MeshError` if it fails."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class Transfers:
         self._on_upload = on_upload
         self.workers = Workers(REQUESTS)
         self._moved_back = 0
-        """The row of the last content that `move_back` has looked at."""
+        """The row of the last content that `move_back` has handled."""
 
     def _batch(self, query: str, *values: object) -> list[StoredContent]:
         batch, size = [], 0

@@ -34,7 +34,7 @@ from meshpacs.query.text import parse_text
 FILE = "text.sqlite"
 
 VERSION = 2
-"""Changes with the schema, the documents and their tokens."""
+"""The file's version. Raise it when the schema, the documents or their tokens change."""
 
 SCHEMA = f"""
 CREATE TABLE studies (
@@ -58,18 +58,18 @@ CREATE TABLE numbers (tag, document, number, PRIMARY KEY (tag, document, number)
 FREQUENT_PATIENTS = 10
 
 STEP_S = 1.0
-"""A step ends with the first study that is ready after so many seconds."""
+"""Seconds after which an indexing step ends, once its current study is done."""
 
 STEP_STUDIES = 200
 
 AT_ONCE_INSTANCES = 200
-"""If no more instances are pending, a search indexes them first; that takes up to 0.3 s."""
+"""Maximum pending instances that a search indexes first; that takes up to 0.3 s."""
 
 _STUDIES = "SELECT study, study_uid, changed, instance_count FROM studies"
 
 
 class _Damaged(Unavailable):
-    """The file must be made anew."""
+    """The text index is damaged, and must be rebuilt."""
 
 
 class TextIndex:
@@ -88,7 +88,7 @@ class TextIndex:
         self._version = zlib.crc32(made_with.encode()) >> 1
         self._writing = threading.Lock()
         self._lock = threading.RLock()
-        """For the fields below, and to open or remove the file."""
+        """Protects the fields below, and the opening and removal of the file."""
         self._pending: dict[int, int] = {}
         """The studies that are not indexed as they are, each with its last transaction."""
         self._position: int | None = None
@@ -156,7 +156,7 @@ class TextIndex:
             return len(studies) - (sum(uid in withheld for uid in uids) if withheld else 0)
 
     def prepare_search(self, withheld: Collection[str] = ()) -> int:
-        """Index what is pending if that is little; returns `pending`."""
+        """Index the pending studies if they are few; returns how many are still `pending`."""
         if 0 < self.pending() <= AT_ONCE_INSTANCES:
             with self._lock:
                 studies = [*self._pending]
@@ -264,7 +264,7 @@ class TextIndex:
         self._position, self._pending = position, pending
 
     def _checked(self, rows: sqlite3.Cursor) -> Iterator[tuple[int, str, int, int, str]]:
-        """The rows; damage in them is not taken for damage of the archive's index."""
+        """Yield the rows, so that damage in them is not taken for damage of the archive's index."""
         with self._faults():
             yield from rows
 
@@ -295,8 +295,8 @@ class TextIndex:
     ) -> bool:
         """Remove outdated studies, and index some pending ones; False if there was nothing to do.
 
-        Studies that have changed after the transaction `until` are left for later. `slowly`: nobody
-        waits for it. `wait_s`: for another thread's step.
+        Studies that have changed after the transaction `until` are left for later. `slowly`: this
+        is background work. `wait_s`: how long to wait for another thread's step.
         """
         if not self._writing.acquire(timeout=wait_s):
             return False

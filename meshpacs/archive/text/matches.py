@@ -21,7 +21,7 @@ from meshpacs.query.query import Snippet
 from meshpacs.query.text import AnyOf, Not, Term, TextQuery, terms_of
 
 SERIES_BITS = 20
-"""A document's number is that of its study's row in the archive's index, followed by these bits."""
+"""Low bits of a document's number, for the series; the high bits are its study's row."""
 
 OF_STUDY = f"document BETWEEN ?1 << {SERIES_BITS} AND (?1 + 1 << {SERIES_BITS}) - 1"
 
@@ -69,14 +69,14 @@ class Matches:
         self._query = query
         self._without = without
         self._documents: dict[Term, list[int]] = {term: [] for term in terms_of(query)}
-        """Those of each term that were found. Sets would be slow, as the low bits are alike."""
+        """The documents found for each term. Sets would be slow, as the low bits are alike."""
         self._sorted = cache(lambda term: sorted(self._documents[term]))
         wanted = terms_of(query, negated=False)
         self._shown = sorted(wanted, key=lambda term: (term.tag is not None, not term.words))
         """The terms for a snippet, the least obvious first."""
         found = _evaluate(query, self._find, partial(self._numbers, "study FROM studies"))
         self.studies = {*found}.difference(outdated)
-        """Numbers of rows in the archive's index."""
+        """The matching studies, by their rows in the archive's index."""
 
     def _numbers(self, source: str, *values: object) -> list[int]:
         # One text is read five times as fast as a row for each number.

@@ -43,15 +43,15 @@ _ONE_AT_A_TIME = Lock()
 
 
 UNDECIDED = "conflict IN (SELECT conflict FROM real_conflicts)"
-"""In SQL: the contents differ, and nobody has decided."""
+"""SQL condition: the contents differ, and nobody has decided."""
 
 REAL = "NOT EXISTS (SELECT 1 FROM equal_values WHERE root = a.root AND other = k.root)"
-"""In SQL: more differs than the encoding."""
+"""SQL condition: more differs than the encoding."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoredVersion:
-    """A content and where it is."""
+    """One of a conflict's contents, and its location."""
 
     number: int
     content: Content
@@ -83,11 +83,11 @@ class Redescription:
     """The same image with other metadata."""
 
     rule: Rule
-    """Gives the visible content the metadata of the other one."""
+    """The rule that gives the visible content the metadata of the other one."""
     known: bool
-    """Whether the study's correction does the same already."""
+    """Whether the study's correction already has the effect of `rule`."""
     complete: bool
-    """Whether the rule has all that differs."""
+    """Whether the rule covers all differences."""
 
 
 def read_conflicts(con: sqlite3.Connection, condition: str, *values: object) -> list[Conflict]:
@@ -163,7 +163,7 @@ def _decoded_digests(storage: Storage, stored: StoredVersion) -> Mapping[int, by
 def _with_data(
     storage: Storage, stored: StoredVersion, work: Callable[[memoryview, str], T]
 ) -> T | None:
-    """Do something with a data set; None if it cannot be read, or is too large."""
+    """Call `work` with a data set's bytes; None if it cannot be read, or is too large."""
     content = stored.content
     if content.size_bytes > MAX_CONVERTED_BYTES:
         return None

@@ -55,13 +55,13 @@ from meshpacs.transcoding.corrections import is_same_image
 log = structlog.get_logger()
 
 OLD_CONFLICTS = 16
-"""Conflicts that one call of `settle_old` compares, so that a stop need not wait long."""
+"""Maximum conflicts that one call of `settle_old` compares, so that a stop need not wait long."""
 
 
 def settle(
     storage: Storage, arrived: Iterable[tuple[str, Content]]
 ) -> frozenset[tuple[str, Content]]:
-    """Settle the conflicts of instances that have arrived; returns those that are none.
+    """Settle the conflicts of new instances; returns those that are no real conflicts.
 
     `arrived` are SOP Instance UIDs with the inactive versions. A fault of the disk
     leaves conflicts for `settle_old`, because the instances are stored.
@@ -82,7 +82,7 @@ def settle(
 def settle_old(storage: Storage) -> bool:
     """Settle some conflicts that earlier versions left, or a crash; returns whether there are more.
 
-    At the end `correct_resent_studies` has the studies to look at that wait for a decision.
+    Finally it queues the studies that wait for a decision for `correct_resent_studies`.
     """
     with storage.index.reading() as con:
         row = con.execute("SELECT value FROM facts WHERE name = 'compared'").fetchone()
@@ -107,7 +107,7 @@ def settle_old(storage: Storage) -> bool:
 
 
 def _settle(storage: Storage, conflict: Conflict) -> bool:
-    """Settle one conflict if the contents say the same; returns whether they do."""
+    """Settle one conflict if both contents have the same values; returns whether they do."""
     differing = differing_elements(storage, conflict)
     if differing is None:
         return False
@@ -185,11 +185,11 @@ def _is_complete(storage: Storage, con: sqlite3.Connection, study_uid: str, sour
 
 
 def correct_study(storage: Storage, conflicts: Collection[Conflict]) -> bool:
-    """Describe a study as the inactive versions do; all of one study.
+    """Correct one study so that its metadata is that of these conflicts' inactive versions.
 
     Returns False if nothing was corrected. That is so if they are other images, or do not agree:
     then one correction for the whole study could give some image the name of another patient. If
-    they only say otherwise when an image was written, they are settled, and the first stays.
+    they differ only in when an image was written, they are settled, and the first stays.
     """
     found: list[tuple[Conflict, Redescription]] = []
     rules: dict[bytes, Rule] = {}
@@ -234,7 +234,7 @@ def store_correction(
     *,
     published: bool = False,
 ) -> None:
-    """Store the correction of a study; `published` if signed notes say the same."""
+    """Store the correction of a study; `published` if signed notes have it already."""
     tx.con.execute(
         "INSERT OR REPLACE INTO corrections VALUES (?, ?, 1, ?, ?, ?)",
         (study_uid, pack_correction(correction), came_from, now_us(), published),
@@ -244,9 +244,9 @@ def store_correction(
 def use_correction(
     storage: Storage, study_uid: str, correction: Correction, came_from: str
 ) -> bool:
-    """Use the correction that signed notes say, empty for none; returns whether it is another one.
+    """Apply the correction from signed notes, empty for none; returns whether it changed.
 
-    What was chosen here stays while the notes do not say it: they are not signed yet, or it is too
+    A correction chosen here stays while the notes lack it: they are not signed yet, or it is too
     long for them.
     """
 
@@ -273,9 +273,9 @@ def use_correction(
 
 
 def remove_redundant(storage: Storage, tx: IndexTransaction, study_uid: str) -> None:
-    """Remove contents of which a study's correction has all that differs.
+    """Remove inactive contents whose differences are all covered by the study's correction.
 
-    Not before signed notes say the same, as the index may be lost.
+    Only once the correction is published in signed notes, as the index may be lost.
     """
     published = tx.con.execute(
         "SELECT 1 FROM corrections WHERE study_uid = ? AND applies AND published = 1", (study_uid,)
@@ -290,7 +290,7 @@ def remove_redundant(storage: Storage, tx: IndexTransaction, study_uid: str) -> 
 
 
 def _forget(storage: Storage, conflict: Conflict, tx: IndexTransaction, *, equal: bool) -> None:
-    """Remove a content that says nothing else than the visible one."""
+    """Remove an inactive content that has the same values as the visible one."""
     con, aside, visible = tx.con, conflict.aside, conflict.visible
     if equal:
         con.execute(
@@ -318,6 +318,6 @@ def mark_settled(conflict: Conflict, tx: IndexTransaction, *, redundant: bool = 
 
 
 def mark_all_settled(conflicts: Iterable[Conflict], tx: IndexTransaction) -> None:
-    """Note this of several conflicts."""
+    """Call `mark_settled` for several conflicts."""
     for conflict in conflicts:
         mark_settled(conflict, tx)

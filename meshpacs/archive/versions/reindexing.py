@@ -29,7 +29,7 @@ Headers = dict[int, Header]
 def reindex_study(
     storage: Storage, study_uid: str, change: Callable[[IndexTransaction, Mapping[int, Header]], T]
 ) -> T:
-    """Change the index in some way, and index a study anew, in one transaction.
+    """Run `change` and index a study anew, in one transaction.
 
     `change` gets the headers of the study's instances, as their files have them.
 
@@ -128,7 +128,7 @@ def _rebuild(tx: IndexTransaction, study_uid: str, headers: Headers) -> None:
 
 
 def count_unfilled(con: sqlite3.Connection, withheld: Collection[str]) -> int:
-    """The number of studies that `fill_new_attributes` has yet to read, but for `withheld`."""
+    """The number of studies that `fill_new_attributes` has yet to read, except `withheld`."""
     unfilled = "FROM studies WHERE study <= (SELECT value FROM facts WHERE name = 'unfilled')"
     if withheld:
         return sum(uid not in withheld for (uid,) in con.execute(f"SELECT study_uid {unfilled}"))

@@ -29,7 +29,7 @@ _MAY_BE_SAME = (
 
 
 def _join(tx: IndexTransaction, study_uid: str) -> int:
-    """Join two rows of a study after the other, the one that says less into the other one."""
+    """Merge a study's rows pairwise, the less complete into the other; returns the merges."""
     joined = 0
     while row := tx.con.execute(
         "SELECT a.study, a.record, b.study, b.record"  # noqa: S608

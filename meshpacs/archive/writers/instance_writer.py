@@ -109,9 +109,9 @@ class InstanceWriter:
         self._offset = 0
         """Offset of the data set in the file."""
         self._media = announced or NOT_ANNOUNCED
-        """SOP class and instance UID beside the data set."""
+        """The SOP class and instance UID from the request or the file meta information."""
         self.written: WrittenInstance | None = None
-        """Set by `finish`."""
+        """The complete file and its header; set by `finish`."""
         self.stored = False
         """Whether the archive has the instance, and the file is no longer the writer's."""
         self._until_check = SPACE_CHECK_BYTES
@@ -226,7 +226,7 @@ class InstanceWriter:
     def finish(self) -> StoreResult | None:
         """Do all of `commit` but its waits for the disk, which `commit_together` does for several.
 
-        Returns a verdict if the archive has this very instance already; then nothing is left to do.
+        Returns a result if the archive has this very instance already; then nothing is left to do.
 
         Raises:
             Refused: it cannot be stored; nothing of it remains.
@@ -394,7 +394,7 @@ def _add_to_index(storage: Storage, durable: Sequence[InstanceWriter]) -> list[S
 
 
 def _set_damaged_aside(storage: Storage, content: Content) -> None:
-    """Verify the stored blob of a content that has come again. The new file replaces a bad one."""
+    """Verify the stored blob of a content that was received again; move a damaged one away."""
     with storage.index.reader() as con:
         found = find_content(con, content.root, content.transfer_syntax)
     if found is None:
@@ -420,7 +420,7 @@ def _set_damaged_aside(storage: Storage, content: Content) -> None:
 
 
 def _find_unchanged(storage: Storage, written: WrittenInstance) -> StoreResult | None:
-    """A verdict if the archive has this very instance already, so that nothing is to be written."""
+    """A result if the archive has this very instance already, so that nothing is to be written."""
     content = written.content
     row = storage.index.fetch_one(
         "SELECT own AND NOT EXISTS (SELECT 1 FROM erased WHERE study_uid = ?), offset, fetched"

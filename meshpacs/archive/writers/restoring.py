@@ -32,9 +32,9 @@ class SavedInstance:
     arrived_us: Micros
     active: bool = True
     settled: bool = False
-    """It is inactive, and that was decided."""
+    """Whether the instance is an inactive version whose conflict was decided."""
     number: int = 0
-    """Its content's row. Of two versions the newer has the higher one."""
+    """The content's row. Of two versions the newer has the higher one."""
     came_from: str = ""
 
 

@@ -73,7 +73,7 @@ class ReceivedLeaf:
     entry: InstanceEntry
     data: Buffer
     came_from: str
-    """Name of the member."""
+    """The name of the member that has sent the chunk."""
     index: int = 0
     """Number of the leaf, from 0."""
 
@@ -85,7 +85,7 @@ class AdoptReport:
     stored: int
     unchanged: int
     conflicts: tuple[InstanceEntry, ...]
-    """Kept inactive, because other content has their SOP Instance UID here."""
+    """Instances kept inactive, because other content has their SOP Instance UID here."""
     bytes: int
     """Size of the instances stored."""
     studies: tuple[str, ...]
@@ -115,7 +115,7 @@ class Stage:
         """Protects `_complete`."""
         self._writers = Semaphore(WRITERS)
         self._closing = Lock()
-        """Two threads must not each wait for the rest of `_writers`."""
+        """Serializes `close`: two threads that each took a part of `_writers` would deadlock."""
 
         def register(tx: IndexTransaction) -> None:
             tx.con.execute("INSERT OR IGNORE INTO stages VALUES (?, ?)", (selection, now_us()))

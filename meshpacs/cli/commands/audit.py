@@ -75,7 +75,7 @@ NO_ACCESSES = {
     "unsupported": "cannot answer this: an older version runs there.",
     "no answer": "did not answer.",
 }
-"""Why a clinic has said nothing."""
+"""Explanations of why a clinic has returned no audit entries."""
 
 
 @audit.command()

@@ -12,7 +12,7 @@ from meshpacs.node.core.home import Home
 COMMANDS = {"Mesh": {"away": "Announce that this node will be off for some days."}}
 
 FORMATS = ("%Y-%m-%d", "%d.%m.%Y", "%Y%m%d", "%d %B %Y", "%d %b %Y", "%B %d %Y", "%b %d %Y")
-"""7/1/2027 is missing: it is January in one country and July in another."""
+"""Accepted date formats. 7/1/2027 is missing: January in one country, July in another."""
 
 
 def parse_day(text: str, today: date) -> date | None:

@@ -28,7 +28,7 @@ from meshpacs.node.core.home import Home
 COMMANDS = {"Studies": {"copies": "Show the replication: which clinics hold which studies."}}
 
 SLOW_S = 7 * 86_400
-"""Time for missing copies from which on a portable disk is probably faster."""
+"""Estimated time for the missing copies above which a portable disk is probably faster."""
 
 REASONS = {
     "least": "too little for a further copy",

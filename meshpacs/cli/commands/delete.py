@@ -15,7 +15,7 @@ COMMANDS = {
 }
 
 EXPIRED_AT_ONCE = 500
-"""Studies in one request."""
+"""Maximum expired studies in one request."""
 
 
 @click.command()

@@ -183,7 +183,7 @@ def join(
 
 
 def _warn_of_addresses(home: Home) -> None:
-    """It is no error: the program that has a port, such as the old PACS, may be stopped later."""
+    """Warn of ports in use. That is no error: the old PACS, say, may be stopped later."""
     from meshpacs.node.core.config_file import load_config
     from meshpacs.web.listeners import unusable_addresses
 

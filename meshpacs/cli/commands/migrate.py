@@ -31,7 +31,7 @@ from meshpacs.node.core.home import Home, typable
 COMMANDS = {"Studies": {"migrate": "Copy the whole archive of another PACS, and verify it."}}
 
 LOOK_S = 0.25
-"""Seconds between two looks at the progress."""
+"""Seconds between two polls of the progress."""
 
 LINE_S = 30.0
 """Seconds between two lines of progress, if they do not go to a terminal."""
@@ -198,7 +198,7 @@ def _release(client: Client, studies: tuple[str, ...], *, ask: bool, as_json: bo
 
 
 def _write_report(client: Client, file: Path) -> None:
-    """A file with the final name is complete."""
+    """Write the migration's report; the file gets its final name only when it is complete."""
     partial = file.with_name(f"{file.name}.part")
     with disk_faults(file):
         try:
@@ -233,7 +233,7 @@ def _watch(client: Client, view: Json, *, verify: bool, quiet: bool) -> Json:
 
 
 def _progress(view: Json) -> tuple[int, str]:
-    """The studies that are done, and a line about it."""
+    """The number of studies that are done, and a line of text about the progress."""
     is_verifying = _is_verifying(view)
     done = view["verification"]["studies"] if is_verifying else view["listed"] - view["waiting"]
     text = f"{PHASES[view['phase']]}: {done} of {count_studies(view['listed'])}"

@@ -24,7 +24,7 @@ INCOMPLETE = 1
 """Exit code if some clinic may still show a study, or if one stays restricted after `--off`."""
 
 OPEN = ("waiting", "unsupporting", "other_owners", "former_owners", "still_restricted")
-"""The keys that lead to it."""
+"""Keys of the result whose values lead to the exit code `INCOMPLETE`."""
 
 
 emergency_option = click.option(

@@ -16,7 +16,7 @@ COMMANDS = {"Monitoring and backup": {"s3": "Keep the images in an S3 bucket."}}
 POLL_S = 1.0
 
 PATIENCE_S = 20.0
-"""So long `move` waits while transfers fail."""
+"""Seconds for which `move` keeps waiting while transfers fail."""
 
 
 @click.group()

@@ -30,7 +30,7 @@ STOP_S = 10.0
 """Seconds that `down` waits; a clean stop takes at most 5."""
 
 POLL_S = 0.05
-"""Seconds between two looks whether the node has stopped."""
+"""Seconds between two polls of whether the node has stopped."""
 
 
 def _node_ids(

@@ -242,7 +242,7 @@ class Association:
     """One association, as requestor or acceptor."""
 
     def __init__(self, *, artim_us: Micros = ARTIM_US) -> None:
-        """`request` or `transport_indicated` comes first."""
+        """Begin idle. The first event is `request` or `transport_indicated`."""
         self.state = State.IDLE
         self.deadline: Micros | None = None
         """When the ARTIM timer expires; None while it is stopped."""

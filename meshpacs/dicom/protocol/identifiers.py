@@ -58,7 +58,7 @@ class FindIdentifier:
     terms: tuple[str, ...]
     """Specific Character Set of the request."""
     levels: tuple[Level, ...]
-    """Those of the information model, down to that of the query."""
+    """The levels of the information model, down to that of the query."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,8 +219,8 @@ def write_match(
 
     It has all requested keys, if necessary without a value, and the unique keys of the information
     model. A PatientID always comes with its issuer, if there is one: two clinics may give one
-    Patient ID to two patients, and nobody must take them for one. `charset` is used for text beyond
-    ASCII if the request declares no character set.
+    Patient ID to two patients, and nobody must take them for the same person. `charset` is used for
+    text beyond ASCII if the request declares no character set.
     """
     match: Record = {tag: record.get(tag, ()) for tag in asked.returned}
     for level in asked.levels:

@@ -68,7 +68,7 @@ class Command:
     FIELD: ClassVar[int]
     """Command Field (0000,0100)."""
     REQUIRED: ClassVar[frozenset[str]] = frozenset()
-    """Fields that a peer must send. Others that PS3.7 requires are missing in the field at times,
+    """Fields that a peer must send. Others that PS3.7 requires are sometimes missing in practice,
     and are not needed."""
     REQUIRES_DATA: ClassVar[bool] = False
     """Whether a data set must follow."""
@@ -179,7 +179,7 @@ class RetrieveResponse(Response):
     """A response with the numbers of sub-operations (PS3.7 tables 9.1-3 and 9.1-4)."""
 
     remaining: int | None = None
-    """Only while pending or if cancelled (PS3.7 9.1.4.1.7)."""
+    """Remaining sub-operations; only while pending or if cancelled (PS3.7 9.1.4.1.7)."""
     completed: int | None = None
     failed: int | None = None
     warning: int | None = None
@@ -446,7 +446,7 @@ class DataSetFragment:
     """A fragment of the data set that belongs to the last command set."""
 
     data: memoryview
-    """Valid as long as that of the `PdvFragment`."""
+    """The fragment's bytes; valid as long as the data of the `PdvFragment`."""
     last: bool
 
 

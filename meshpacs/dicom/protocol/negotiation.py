@@ -48,8 +48,8 @@ class Capability:
 def preferred_for_sending(decodable: frozenset[str], prefer: str | None) -> tuple[str, ...]:
     """Return `Capability.sends` for storage: what the receiver prefers, then uncompressed syntaxes.
 
-    The latter only if this node can decompress instances: `decodable` are the syntaxes for which it
-    has a decoder.
+    Uncompressed ones are preferred only if this node can decompress instances: `decodable` are the
+    syntaxes for which it has a decoder.
     """
     return ((prefer,) if prefer else ()) + (UNCOMPRESSED_SYNTAXES if decodable else ())
 

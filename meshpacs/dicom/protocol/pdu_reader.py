@@ -264,7 +264,7 @@ def _title(raw: memoryview) -> str:
     """Decode an AE title without its padding, which should be spaces (PS3.8 9.3.2).
 
     Some programs end it with a null, after which any bytes may follow. An invalid title is no
-    malformed PDU: no state machine has it, so the acceptor rejects it.
+    malformed PDU: no AE has it, so the acceptor rejects it.
     """
     text = bytes(raw).partition(b"\0")[0].decode("latin_1")
     return "".join(c if c.isascii() and c.isprintable() else "\ufffd" for c in text).strip(" ")

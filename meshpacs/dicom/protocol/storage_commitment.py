@@ -122,7 +122,7 @@ def check_action(request: ActionRequest, abstract_syntax: str) -> int | None:
 
 
 def check_event_report(request: EventReportRequest, abstract_syntax: str) -> int | None:
-    """Return the same for an N-EVENT-REPORT (PS3.7 10.1.1.1.8)."""
+    """Return the status with which to refuse an N-EVENT-REPORT (PS3.7 10.1.1.1.8), or None."""
     if request.sop_class != abstract_syntax:
         return NO_SUCH_CLASS
     if request.sop_uid != PUSH_MODEL_INSTANCE:

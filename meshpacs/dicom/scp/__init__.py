@@ -1,1 +1,1 @@
-"""DICOM services for others."""
+"""The DICOM services that this node provides (SCP)."""

@@ -49,7 +49,7 @@ class Operation:
     finishing: bool = False
     """Whether the final response is being sent: from then on the peer may send a new request."""
     begun: trio.Event = field(default_factory=trio.Event)
-    """Set when the operation before, which was cancelled, has ended."""
+    """Set once the previous operation, which was cancelled, has ended."""
     ended: trio.Event = field(default_factory=trio.Event)
     _scope: trio.CancelScope | None = None
 
@@ -59,7 +59,7 @@ class Operation:
         return self.cancel_requested.is_set()
 
     def cancel(self) -> None:
-        """End what runs in `cancellable()`, now and later."""
+        """Cancel the current and all later `cancellable()` scopes."""
         self.cancel_requested.set()
         if self._scope is not None:
             self._scope.cancel()
@@ -94,7 +94,7 @@ class SentRequests:
         return self.message_id
 
     def take(self, response: Response) -> None:
-        """Pass the response to who waits for it."""
+        """Pass a response to the task that waits for it."""
         self.response = response
         self.responded.set()
 
@@ -146,7 +146,7 @@ class AcceptedAssociation:
 
     @property
     def default_codec(self) -> str:
-        """For identifiers that have text and declare no character set."""
+        """The codec for identifiers that have text and declare no character set."""
         return default_codec(self.default_charset)
 
     def context(self, number: int) -> Context:
@@ -185,7 +185,7 @@ class AcceptedAssociation:
     def receive_part_in_thread(
         self, thread: ThreadConnection, wait_s: float
     ) -> ReceivedCommand | DataSetFragment | None:
-        """The same for a worker thread; None when the event loop has to go on with `receive_part`.
+        """`receive_part` for a worker thread; None when the event loop has to take over again.
 
         Raises:
             MalformedMessage: the association is to be aborted.

@@ -317,7 +317,7 @@ class _Dispatcher:
         """The last operation, which was cancelled or is being answered; None if it has ended.
 
         Raises:
-            MalformedMessage: it goes on.
+            MalformedMessage: the last operation is still running.
         """
         operation = self._association.operation
         if operation is not None and not operation.finishing and not operation.cancelled:

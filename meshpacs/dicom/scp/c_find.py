@@ -120,7 +120,7 @@ async def _search(
 
 
 def has_default_issuer(association: AcceptedAssociation) -> bool:
-    """Whether a request without an issuer is also for local patients with an outside one."""
+    """Whether a request without an issuer also finds local patients with an outside one."""
     return is_default_issuer(association.issuer, association.node_service.node)
 
 
@@ -230,7 +230,7 @@ async def _send_matches(
 def with_issuer(match: Match, result: QueryResult, own: NodeId) -> Record:
     """The match's record. Another clinic's Patient ID without an issuer gets that clinic's name.
 
-    Releases before 0.3.0 do not say who has received a study. Then a holder stands in.
+    Releases before 0.3.0 do not name a study's owner. Then a holder's name is used.
     """
     record = match.record
     if universal(record.get(PATIENT_ID, ())) or not universal(record.get(ISSUER_OF_PATIENT_ID, ())):

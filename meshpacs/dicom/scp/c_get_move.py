@@ -132,7 +132,7 @@ class _Retrieval:
         self._operation = operation
         self._tally = SubOperationCounts(0)
         self._may_lack = False
-        """Whether a lost study may be the selected patient's."""
+        """Whether a lost study may belong to the selected patient."""
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
         """Send what is selected.
@@ -300,7 +300,7 @@ class _Get(_Retrieval):
 
 
 class _Move(_Retrieval):
-    """Sends to an entry of the AE registry, or has another member send that shares its own."""
+    """Sends to an entry of the AE registry, or to a destination that another member shares."""
 
     def __init__(
         self,

@@ -131,7 +131,7 @@ class _IncomingInstance:
             self._refused(fault)
 
     def write_in_thread(self, piece: DataSetFragment) -> None:
-        """The same in a worker thread."""
+        """Like `write`, for a worker thread."""
         receiver = self._receiver
         if receiver is None:
             return

@@ -40,7 +40,7 @@ STATUS, DESCRIPTION, ORDERS, REASONS = 0x0040_0252, 0x0040_0254, 0x0040_0270, 0x
 SERIES, IMAGES, OTHER_INSTANCES = 0x0040_0340, 0x0008_1140, 0x0040_0220
 
 VRS = {STATUS: "CS"} | dict.fromkeys((ORDERS, REASONS, SERIES, IMAGES, OTHER_INSTANCES), "SQ")
-"""Those of the attributes above that the index does not have."""
+"""The VRs of the MPPS attributes that the index does not have."""
 
 WRONG_ENTRY = ("110514", "DCM")
 """Incorrect worklist entry selected (PS3.16 CID 9300)."""
@@ -76,7 +76,7 @@ _STATUS_OF_FAULT: dict[type[MeshError], int] = {
 
 
 class _Refusal(PeerFault):
-    """`what` is the Error Comment, so it names tags and never values."""
+    """An MPPS request is refused. `what` is the Error Comment: it names tags, never values."""
 
     def __init__(self, status: int, what: str, error_id: int | None = None) -> None:
         super().__init__(what)
@@ -208,7 +208,7 @@ def _items(record: Record, tag: int) -> Iterator[Record]:
 
 
 def _text(record: Record, tag: int) -> str:
-    """A value, of at most the length of a name with three groups."""
+    """An attribute's text, cut to the length of a name with three groups."""
     return stripped_text(record, tag)[:194]
 
 

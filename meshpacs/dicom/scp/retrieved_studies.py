@@ -83,7 +83,7 @@ async def _studies_of_patient(
 async def _studies_with_patient(
     association: AcceptedAssociation, patient_id: str, issuer: str, studies: Sequence[str]
 ) -> tuple[str, ...]:
-    """Those of the given studies that are this patient's."""
+    """The given studies that belong to this patient."""
     key = STUDY_INSTANCE_UID, tuple(studies)
     found, doubt = await _find_matches(association, key, local_only=False)
     matches: dict[str, set[bool]] = {}

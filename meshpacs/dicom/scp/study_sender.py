@@ -15,7 +15,7 @@ from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 
 PROGRESS_S = 0.3
-"""Seconds between two reports."""
+"""Seconds between two progress reports."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +24,7 @@ class Destination:
 
     title: str
     through: str = ""
-    """The clinic that sends to it; empty: this one."""
+    """The clinic that sends to the AE; empty: this one."""
 
 
 def read_destinations(node: NodeService) -> tuple[Destination, ...]:

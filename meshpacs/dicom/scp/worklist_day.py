@@ -39,7 +39,7 @@ class Examination:
     has_entry: bool = True
 
     def priors(self, node: NodeService, *other_uids: str) -> PriorsView | None:
-        """Its prefetched priors. `other_uids` are those under which its images may be."""
+        """The prefetched priors. `other_uids` are further UIDs under which its images may be."""
         performed = (each.orders[0].study_uid for each in self.progress.steps)
         scheduled = self.step.scheduled
         uids = (scheduled.order.study_uid, *performed, *other_uids)
@@ -49,7 +49,7 @@ class Examination:
 @dataclass(frozen=True, slots=True)
 class Day:
     examinations: list[Examination]
-    """By time. Entries without a date are in all days."""
+    """The examinations, by time. Entries without a date appear on all days."""
     counts: Counter[str]
     """The examinations of this day, and the entries of other days, by date."""
     unusable: int
@@ -99,7 +99,7 @@ async def appointments(worklist: Worklist, node: NodeService) -> list[Appointmen
 
 
 async def day_json(worklist: Worklist, node: NodeService, typed: str) -> dict[str, object]:
-    """The same as the admin API returns it, for a typed date or today."""
+    """A day's examinations as the admin API returns them, for a typed date or today."""
     day = read_moment("DA", typed or f"{datetime.now(UTC).astimezone():%Y%m%d}", "The date")
     performed = node.performed_steps
     found = await read_day(worklist, performed, day.replace(".", ""))

@@ -39,7 +39,7 @@ DICTIONARY_CACHE = 4_096
 """Tags that are remembered from the data dictionary. The entries of a worklist use about 100."""
 
 PERSON_NAME_GROUPS = ("Alphabetic", "Ideographic", "Phonetic")
-"""PS3.18 F.2.2."""
+"""The component groups of a person name in DICOM JSON (PS3.18 F.2.2)."""
 
 ACCESSION_NUMBER, STUDY_UID, PROCEDURE_ID, STEP_ID = (
     0x0008_0050, 0x0020_000D, 0x0040_1001, 0x0040_0009,
@@ -62,7 +62,7 @@ class Step:
 
     file: Path
     record: Record
-    """Its Scheduled Procedure Step Sequence has this step alone."""
+    """The attributes. Their Scheduled Procedure Step Sequence has this step alone."""
     changed_s: float = 0.0
     """When the file was written."""
 
@@ -75,7 +75,7 @@ class Step:
 
     @property
     def scheduled(self) -> ScheduledStep:
-        """What its performed steps are found by."""
+        """The identifiers by which performed steps are matched to this step."""
         record, item = self.record, self.item
         order = first_text(record, STUDY_UID), first_text(record, ACCESSION_NUMBER)
         day, time = first_text(item, START_DATE), first_text(item, START_TIME)

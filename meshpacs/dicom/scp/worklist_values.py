@@ -14,7 +14,7 @@ from meshpacs.dataset.encoding import NUMBERS, UNDIVIDED
 from meshpacs.query.typed_patient import SEXES
 
 LONGEST = {"AE": 16, "SH": 16, "LO": 64, "PN": 64, "UI": 64, "ST": 1024, "LT": 10_240}
-"""Characters of a value, or of each group of a name."""
+"""Maximum characters of a value, or of each group of a name."""
 
 PROSE = re.compile("Description|Comment|Reason|Meaning|History|Alerts|Allergies|Needs|State$")
 """Keywords of attributes whose text may be cut."""
@@ -26,7 +26,7 @@ FORMS = {
 }  # fmt: skip
 
 _MIDNIGHT = r"(?:[T ]00:00(?::00(?:\.0+)?)?)?"
-"""Databases and spreadsheets add it to dates. With a time zone the date could be another one."""
+"""A time that spreadsheets add to dates. With a time zone the date could be another one."""
 
 _DAYS = (
     re.compile(r"(?P<year>\d{4})[-/](?P<month>\d\d?)[-/](?P<day>\d\d?)" + _MIDNIGHT),

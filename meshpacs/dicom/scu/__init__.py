@@ -1,1 +1,1 @@
-"""DICOM requests to others."""
+"""The DICOM requests that this node sends to other AEs (SCU)."""

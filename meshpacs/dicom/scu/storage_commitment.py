@@ -70,7 +70,7 @@ class CommitmentRequests:
 
     def __init__(self) -> None:
         self._requests: OrderedDict[str, Awaited | None] = OrderedDict()
-        """By Transaction UID. None when the report is no longer awaited."""
+        """Requests by Transaction UID. None when the report is no longer awaited."""
 
     @contextmanager
     def begin(self) -> Iterator[Awaited]:
@@ -86,7 +86,7 @@ class CommitmentRequests:
                 self._requests[awaited.uid] = None
 
     def take(self, report: CommitmentReport, calling_title: str) -> bool:
-        """Pass a report to who awaits it. Returns whether this node has sent the request."""
+        """Pass a report to the task that awaits it. Returns whether this node sent the request."""
         known = report.transaction_uid in self._requests
         log.info(
             "commitment_told",

@@ -1,1 +1,1 @@
-"""Studies from several holders at once."""
+"""Fetches studies from several holders at once."""

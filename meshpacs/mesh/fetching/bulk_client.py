@@ -77,7 +77,7 @@ class BulkClient:
     """
 
     def __init__(self, link: MessageChannel, stall_s: float = STALL_S) -> None:
-        """Nobody else may receive from the link."""
+        """The client must be the link's only reader."""
         self._link = link
         self._stall_s = stall_s
         self._request = 0
@@ -211,7 +211,7 @@ RETURN_S = 60.0
 """Seconds that a user's fetch waits for a holder that was lost, or for its busy relay."""
 
 FIRST_PAUSE_S = 0.5
-"""Seconds until such a holder is dialled again. Doubled each time."""
+"""Seconds until a lost holder is dialled again. Doubled each time."""
 
 LONGEST_PAUSE_S = 4.0
 
@@ -225,9 +225,9 @@ class StudyTransfer:
     entries: dict[Digest, InstanceEntry]
     """The wanted entries by root."""
     tasks: trio.Nursery
-    """Runs longer than each link, so that a leaf list is used even if its holder is lost."""
+    """A nursery that outlives each link, so that a leaf list is used even if its holder is lost."""
     starting: defaultdict[Digest, trio.Lock] = field(default_factory=lambda: defaultdict(trio.Lock))
-    """By root, held while an instance of several leaves is started."""
+    """A lock per root, held while an instance of several leaves is started."""
 
 
 class HolderSessions:
@@ -332,7 +332,7 @@ class HolderSessions:
         }
 
     async def _request(self, holder: NodeId) -> tuple[str, bool]:
-        """Dial a holder as long as that brings something. Returns why it ended, and if to wait."""
+        """Redial a holder while that makes progress. Return why it ended, and whether to wait."""
         last_progress = -1
         why, may_return = "", False
         while (progress := self.bytes[holder] + (holder in self.manifests)) > last_progress:
@@ -376,7 +376,7 @@ class HolderSessions:
                     del self._links[holder]
 
     async def _use(self, holder: NodeId, client: BulkClient) -> None:
-        # On each link, because this request names the user for the holder's audit log.
+        # Asked on each link, because this request names the user for the holder's audit log.
         (received,) = await client.manifests([self._study_uid])
         if holder not in self.manifests:
             self.manifests[holder] = received, await self._check(received, holder)

@@ -56,13 +56,13 @@ log = structlog.get_logger()
 Buffer = bytes | bytearray | memoryview
 
 REQUESTS_WAITING = 16
-"""Requests that can wait on one link. Then the link is not read."""
+"""Maximum queued requests on one link. When the queue is full, the link is not read."""
 
 READ_BATCH_CHUNKS = 256
 """Chunks read from the disk at once, if instances are tiny."""
 
 MAX_PACKED_ROWS_BYTES = 2 * LEAF_BYTES
-"""Rows in one message. They fit into a frame with its other fields."""
+"""Maximum bytes of rows in one message, so that they fit into a frame with its other fields."""
 
 MOST_CODECS = 32
 
@@ -71,14 +71,14 @@ STALL_S = 20.0
 less, and a fetch with other holders should not wait longer."""
 
 COPY_STALL_S = 600.0
-"""The same for copies: time for several links to send a chunk each at the lowest speed."""
+"""`STALL_S` for copies: time for several links to send a chunk each at the lowest speed."""
 
 IDLE_S = 120.0
 """Seconds until an idle link is closed. A fetch with faster holders may pause for a while."""
 
 
 class Unreadable(Enum):
-    """Stands for a chunk that is here, and may be readable later."""
+    """Placeholder for a stored chunk that cannot be read now, but may be readable later."""
 
     NOW = "now"
 
@@ -102,7 +102,7 @@ class LeafSource(Protocol):
     """The part of this node's archive that one member may read."""
 
     user: str
-    """For whom the member reads, as its last request has said."""
+    """The user for whom the member reads, as its last request has said."""
 
     async def manifests(self, study: str) -> StudyManifests: ...
 
@@ -116,7 +116,7 @@ class LeafSource(Protocol):
         """The leaf digests of a content; empty if it is not here."""
 
     async def chunks(self, wanted: Sequence[tuple[Digest, int]]) -> Sequence[FoundChunk]:
-        """The first of these chunks, as many as fit into a batch. None: not here, or damaged."""
+        """Read as many of these chunks as fit into a batch. None: not here, or damaged."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +124,7 @@ class PackedPage:
     """Some rows that match a query, packed for messages."""
 
     packed: tuple[bytes, ...]
-    """Each a packed `Rows` that fits into a frame."""
+    """The rows, as packed `Rows` that each fit into a frame."""
     end: Position
     """Where the next page begins; `START` if there is none."""
     truncated: bool
@@ -153,7 +153,7 @@ class BulkServer:
         self._handlers = handlers
         self._codecs = codecs
         self._served: defaultdict[LinkPurpose, Counter[NodeId]] = defaultdict(Counter)
-        """Number of links, counted apart so that copies never keep a user's fetch out."""
+        """Open links by purpose and member, so that copies never keep a user's fetch out."""
 
     async def serve(self, link: BulkLink, *, is_paced: bool = False) -> None:
         """Answer one member until its link ends. Nothing that a member does raises an error."""
@@ -194,7 +194,7 @@ class _Activity:
 
     last_s: float = field(default_factory=trio.current_time)
     open: int = 0
-    """Requests that are not answered completely."""
+    """Number of requests that are not answered completely."""
 
     def note(self) -> None:
         self.last_s = trio.current_time()
@@ -258,7 +258,7 @@ async def _end_when_idle(activity: _Activity, stall_s: float, scope: trio.Cancel
         if end_s <= now_s:
             scope.cancel()
             return
-        # Wake up earlier than that, because a request shortens the time.
+        # Wake up before the deadline, because a new request shortens it.
         await trio.sleep_until(min(end_s, now_s + min(stalled_s, IDLE_S)))
 
 
@@ -338,9 +338,9 @@ class _RequestedChunks:
 
     def __init__(self, ranges: Sequence[tuple[Digest, int, int]]) -> None:
         self._missing: set[int] = set()
-        """Numbers of the ranges with a missing chunk."""
+        """Indexes of the ranges with a missing chunk."""
         self._pending: list[tuple[int, Digest, int]] = []
-        """Number of the range, root, index."""
+        """The chunks yet to be answered: index of the range, root, chunk index."""
         self._rest = self._leaves(ranges)
 
     def _leaves(

@@ -53,7 +53,7 @@ class _Goal:
     others: tuple[InstanceEntry, ...]
     """Contents that lost a conflict, and become inactive versions."""
     wanted: tuple[InstanceEntry, ...]
-    """Those of both that are not in the archive."""
+    """The instances of `entries` and `others` that are not in the archive."""
     stages: dict[bool, tuple[str, Stage]]
     """Name and stage, by whether it is for `others`."""
     size_bytes: int = 0
@@ -75,7 +75,7 @@ class Fetch:
         self.selection = selection
         self.is_copy = is_copy
         self.stored: list[InstanceEntry] = []
-        """Instances that are verified and staged, in the order in which they became so."""
+        """Instances that are verified and staged, in the order of their completion."""
         self.done: FetchDone | None = None
         self.fault: MeshError | None = None
         self.ended = trio.Event()
@@ -84,9 +84,9 @@ class Fetch:
         """Set, and replaced, at every change."""
         self.callers = 0
         self.runs_to_end = False
-        """Whether it continues without callers."""
+        """Whether the fetch continues without callers."""
         self.selected: trio.Event | None = None
-        """With this, the fetch gets the manifests, and then waits until `selection` is final."""
+        """If set, the fetch gets the manifests, then waits for this event: `selection` is final."""
         self._viewing: Viewing | None = None
         self._plan: FetchPlan | None = None
         self.on_size: Callable[[int], Awaitable[None]] | None = None
@@ -169,7 +169,7 @@ class Fetch:
     # ------------------------------------------------------------ the steps
 
     async def run(self) -> None:
-        """Fetch. Afterwards either `done` or `fault` is set."""
+        """Run the fetch. Afterwards either `done` or `fault` is set."""
         began_s = trio.current_time()
         try:
             with ungrouped(), self.scope:
@@ -226,7 +226,7 @@ class Fetch:
             study = union((*self._services.manifest_store.kept(uid), *received))
             self._services.correct(uid, study.origins.keys())
             stored, listed = archive.study_entries(uid), {e.sop_uid for e in study.entries}
-            # After the index was built anew, manifests are missing, but what is here can be given.
+            # After an index rebuild, manifests are missing, but the stored instances can be served.
             unlisted = (entry for entry in stored if entry.sop_uid not in listed)
             entries = self.selection.of((*study.entries, *unlisted))
             others = self.selection.of(e for c in study.conflicts for e in c.others)
@@ -265,7 +265,7 @@ class Fetch:
             nursery,
             sessions.on_leaf,
             self._on_instance,
-            cache(self._services.name),  # it is asked for each leaf
+            cache(self._services.name),  # called for each chunk
             lambda: (
                 plan.coming and not (self._viewing and self._viewing.awaited)
             ),  # no batches then
@@ -353,8 +353,9 @@ class Fetch:
         partial = bool(missing) or not self.selection.whole
 
         def work() -> tuple[int, int]:
-            # Manifests first. After a crash in between they list instances that are not here, which
-            # is allowed, while other nodes could not count instances that no manifest lists.
+            # Store the manifests before the instances become visible. After a crash in between they
+            # list instances that are not here, which is allowed, while other nodes could not count
+            # instances that no manifest lists.
             for fork in self._services.manifest_store.keep(uid, received):
                 log.warning("manifest_forked", origin=short(fork.origin), version=fork.version)
                 trio.from_thread.run_sync(self._services.report_fault, fork.origin, fork.what)
@@ -470,7 +471,7 @@ class Fetch:
         )
 
     def _names(self, holders: Mapping[NodeId, str]) -> str:
-        """Names and reasons, for messages."""
+        """The holders' names, each with the reason for its failure, for error messages."""
         return ", ".join(
             f"{self._services.name(node)} ({why.rstrip('.')})" for node, why in holders.items()
         )

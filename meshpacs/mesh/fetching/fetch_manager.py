@@ -41,20 +41,19 @@ PREPARED_S = 5.0
 MOST_PREPARED = 4
 
 HOLDINGS_AT_ONCE = 16
-"""Holders asked at the same time."""
+"""Maximum number of holders that are asked for their holdings at the same time."""
 
 HOLDINGS_STUDIES = 32
-"""Studies in one request, so that few answers are lost at the end of the time."""
+"""Maximum studies in one request, so that few answers are lost when the time is up."""
 
 
 class FetchHandle:
     """A fetch as one caller sees it."""
 
     def __init__(self, fetch: Fetch) -> None:
-        """The caller keeps the fetch running."""
         self.fetch = fetch
         self.finish: Callable[[FetchDone], Awaitable[FetchDone]] | None = None
-        """Does more with a complete study, before the result is given."""
+        """Post-processes a complete study before the result is returned."""
 
     def __aiter__(self) -> AsyncIterator[FetchEvent]:
         """Yield progress events and then the result, or raise the fetch's error."""
@@ -69,7 +68,7 @@ class FetchHandle:
         return done if self.finish is None else await self.finish(done)
 
 
-# This is no generator, because a caller can stop in the middle and then has nothing to close.
+# Not a generator, so that a caller that stops early has nothing to close.
 
 
 class _Events:
@@ -110,7 +109,7 @@ class FetchManager:
         """The signed manifests of all studies."""
         self._fetches: dict[Selection, Fetch] = {}
         self._prepared: dict[tuple[str, ActingUser], Fetch] = {}
-        """By study and user, whom the holders' audit logs will name."""
+        """Prepared fetches, by study and user; the holders' audit logs will name that user."""
         self._blocked: Counter[str] = Counter()
         """Studies that are being deleted."""
         self._nursery: trio.Nursery | None = None
@@ -177,11 +176,11 @@ class FetchManager:
         on_size: Callable[[int], Awaitable[None]] | None = None,
         window_bytes: int = COPY_WINDOW_BYTES,
     ) -> FetchDone:
-        """Fetch a study for which nobody waits, below everything else (PROTOCOL 9.4).
+        """Fetch a study for which nobody waits, at the lowest priority (PROTOCOL 9.4).
 
-        `links` dials those for copies. If a user fetches the study meanwhile, that fetch takes
-        over what has come, and this one waits. It also waits for a copy over other links, which
-        has other limits and audit entries. `on_size` and `window_bytes` are those of `Fetch`.
+        `links` dials the links for copies. If a user fetches the study meanwhile, that fetch takes
+        over what has come, and this one waits. It also waits for a copy over other links, which has
+        other limits and audit entries. `on_size` and `window_bytes` are those of `Fetch`.
 
         Raises:
             MeshError: it cannot be fetched now. What has come stays staged for the next call.
@@ -201,7 +200,7 @@ class FetchManager:
         return any(selection.study_uid == study_uid for selection in self._fetches)
 
     async def wait_for_copy(self, study_uid: str) -> None:
-        """Wait a moment for a copy of this study. If it is here, that only compares manifests."""
+        """Wait briefly for a running copy. If the study is here, that only compares manifests."""
         with trio.move_on_after(COPY_END_S):
             while (fetch := self._fetches.get(Selection(study_uid))) and fetch.is_copy:
                 await fetch.ended.wait()

@@ -28,37 +28,37 @@ RUN_LEAVES = 4
 """Leaves of one content requested from one holder in a row. Others get the next ones."""
 
 SPREAD_LEAVES = 64
-"""Leaves after the first missing one that can be requested. A resumed fetch keeps only the leaves
-before the first missing one, so a crash can lose so many."""
+"""Maximum distance of a requested leaf from the first missing one. A resumed fetch keeps only the
+leaves before the first missing one, so a crash can lose this many."""
 
 WINDOW_BYTES = 8 * 1024 * 1024
-"""Bytes requested from one holder: at a round trip of 100 ms these are 80 MB/s."""
+"""Maximum bytes in flight from one holder: 80 MB/s at a round trip of 100 ms."""
 
 WINDOW_CHUNKS = 2_048
-"""Leaves requested from one holder, if instances are tiny."""
+"""Maximum chunks in flight from one holder, which matters if instances are tiny."""
 
 COPY_WINDOW_BYTES = 1024 * 1024
-"""The same for copies: what can still come after a user's fetch has begun. At 20 Mbit/s this
-takes 0.4 s."""
+"""The window for copies: the bytes that can still arrive after a user's fetch has begun. At 20
+Mbit/s this takes 0.4 s."""
 
 BATCH_BYTES = 4 * 1024 * 1024
 """Free bytes in a window before the next request: what a holder reads from its disk at once. A
 small window is filled up sooner, or the link would be idle for a round trip each time."""
 
 MOST_WINDOW_FACTOR = 4
-"""Windows count bytes on the wire. For compressed leaves they grow up to so many times."""
+"""Maximum growth factor of a window for compressed chunks, as windows count bytes on the wire."""
 
 WINDOW_STEP = 0.5
-"""They grow slowly, because what is requested cannot use a codec that is ready a moment later."""
+"""Windows grow slowly, because chunks in flight cannot use a codec that is ready a moment later."""
 
 LISTS = 64
-"""Leaf lists requested from one holder."""
+"""Maximum leaf lists in flight from one holder."""
 
 LIST_BYTES = 4 * 1024 * 1024
-"""Bytes of leaf lists requested from one holder: two of the largest, for 64 GiB each."""
+"""Maximum bytes of leaf lists in flight from one holder: two of the largest, for 64 GiB each."""
 
 LOOK_AHEAD = 128
-"""Contents that are skipped in one search for leaves to request, because they wait for a list."""
+"""Maximum contents skipped in one search for leaves to request, because they wait for a list."""
 
 MAX_WRONG = 3
 """Wrong leaves and lists after which a holder is dropped. A bad disk can cause a single one."""
@@ -84,7 +84,7 @@ class PartialContent:
     asked: dict[int, NodeId] = field(default_factory=dict)
     """Leaves that are requested or not verified yet, and their holders."""
     holders: set[NodeId] = field(default_factory=set)
-    """Never iterated, because its order differs between processes."""
+    """The content's holders. Never iterated, because a set's order differs between processes."""
 
     def __post_init__(self) -> None:
         self.count = leaf_count(self.size_bytes)
@@ -141,10 +141,10 @@ class _Holder:
     """Requested leaf lists and their sizes."""
     wrong: int = 0
     factor: float = 1.0
-    """How many times smaller its last leaves were on the wire."""
+    """The compression ratio of this holder's last chunks."""
     came_bytes: int = 0
     wire_bytes: int = 0
-    """Both since `factor` was set."""
+    """Plain bytes and bytes on the wire since `factor` was set."""
 
     def may_list(self, size_bytes: int) -> bool:
         """Whether another leaf list can be requested."""
@@ -199,7 +199,7 @@ class FetchPlan:
         self.entries = tuple(entries)
         self.window_bytes = window_bytes
         self.wire_bytes: Counter[NodeId] = Counter()
-        """What has come from each holder, as large as it was on the wire."""
+        """Bytes received from each holder, as they were on the wire."""
         self._preferred: list[PartialContent] = []
         self._contents: list[PartialContent] = []
         self._by_root: dict[Digest, PartialContent] = {}
@@ -214,7 +214,7 @@ class FetchPlan:
         self._holders: dict[NodeId, _Holder] = {}
         self._open = sum(not content.whole for content in self._contents)
         self._reachable = 0
-        """Number of incomplete contents that a holder has."""
+        """Number of incomplete contents that at least one holder has."""
 
     # ------------------------------------------------------------ progress
 
@@ -235,7 +235,7 @@ class FetchPlan:
 
     @property
     def coming(self) -> bool:
-        """Whether a leaf is requested that has not come."""
+        """Whether any requested leaf is still in flight."""
         return any(holder.flight for holder in self._holders.values())
 
     def _has(self, entry: InstanceEntry) -> bool:
@@ -324,7 +324,7 @@ class FetchPlan:
         free: int,
         ranges: list[tuple[Digest, int, int]],
     ) -> int:
-        """Request runs of one content while the window has free bytes. Return those left."""
+        """Request runs of one content while the window has free bytes. Return the free bytes."""
         while free > 0 and (run := content.free_run()):
             taken = []
             for index in run:
@@ -460,7 +460,7 @@ class FetchPlan:
             self._offer(content)
 
     def _offer(self, content: PartialContent) -> None:
-        """Let every holder of this content find its leaves, because some can be requested."""
+        """Queue a content at each of its holders, because some of its leaves can be requested."""
         for holder in self._holders.values():
             if holder.node in content.holders:
                 heappush(holder.queue, content.position)

@@ -16,7 +16,7 @@ class Located:
     """The holders of a study, as a query has found them."""
 
     holders: tuple[NodeId, ...]
-    """Without this node."""
+    """The holders, except this node."""
     unheard: tuple[NodeId, ...]
     """Members without a complete answer."""
     report: CompletenessReport | None = None
@@ -34,12 +34,11 @@ class FetchServices:
     report_fault: Callable[[NodeId, str], None]
     names: Callable[[], Mapping[NodeId, str]]
     correct: Callable[[str, Collection[NodeId]], None] = lambda _study, _origins: None
-    """Uses the correction of a study, whose instances these members own. Called in
-    worker threads, before instances are passed on."""
+    """Applies the correction of a study whose instances these members own. Called in worker
+    threads, before instances are passed on."""
     return_s: float = 0.0
     """Seconds that a user's fetch waits for a holder that was lost, or whose relay is busy."""
     codecs: Codecs = field(default_factory=Codecs)
 
     def name(self, node: NodeId) -> str:
-        """A member's name."""
         return self.names().get(node, f"node {short(node)}")

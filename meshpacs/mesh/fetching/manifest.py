@@ -28,13 +28,13 @@ class Manifest:
     origin: NodeId
     study_uid: str
     version: int
-    """Counts from 1."""
+    """The version number, from 1."""
     previous: Digest
     """`digest` of the previous version's body; zeros in the first."""
     roster_head: Digest
     """Digest of the origin's roster at that time."""
     entries: tuple[InstanceEntry, ...]
-    """Sorted by SOP Instance UID, each once."""
+    """The instances, sorted by SOP Instance UID, each once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,7 +172,7 @@ class MergedManifest:
     """The union of all manifests of a study."""
 
     entries: tuple[InstanceEntry, ...]
-    """Sorted by SOP Instance UID, each once; of a conflict the winner."""
+    """The instances, sorted by SOP Instance UID, each once; of a conflict the winner."""
     conflicts: tuple[ManifestConflict, ...]
     origins: dict[NodeId, int]
     """The origins and the versions used, sorted by node id."""
@@ -187,7 +187,7 @@ def union(manifests: Iterable[Manifest]) -> MergedManifest:
     """
     latest: dict[NodeId, Manifest] = {}
     for manifest in manifests:
-        # Of two versions with one number the larger one, so that their order does not matter.
+        # Of two versions with one number take the larger, so that their order does not matter.
         former = latest.get(manifest.origin, manifest)
         latest[manifest.origin] = max(former, manifest, key=lambda m: (m.version, m.entries))
     instances: dict[str, dict[Content, list[InstanceEntry]]] = {}

@@ -75,7 +75,7 @@ class VerifiedManifests:
     """A holder's manifests of a study, verified."""
 
     manifests: tuple[Manifest, ...]
-    """Those of members and former members."""
+    """The manifests whose origins are members or former members."""
     held: tuple[InstanceEntry, ...]
     """The instances in the holder's archive."""
     strangers: int = 0
@@ -116,7 +116,7 @@ class ManifestStore:
         return StudyManifests(signed, _bits([(e.sop_uid, e.content) in here for e in entries]))
 
     def signed(self, study_uid: str) -> tuple[bytes, ...]:
-        """The same manifests, without what is here of them."""
+        """The manifests of `known`, without the bits that say which instances are held here."""
         with self._lock:
             stored = dict(self._archive.manifests(study_uid))
             own = self._update_own(study_uid, stored.get(self._node))
@@ -129,7 +129,7 @@ class ManifestStore:
         )
 
     def kept(self, study_uid: str) -> tuple[Manifest, ...]:
-        """The same manifests, decoded, without erased instances."""
+        """The manifests of `known`, decoded, without erased instances."""
         return tuple(self._unerased(self._read(signed)[1]) for signed in self.signed(study_uid))
 
     def _unerased(self, manifest: Manifest) -> Manifest:
@@ -287,9 +287,9 @@ class ManifestStore:
         return tuple(forks.values())
 
     def recover_own(self, study_uid: str, received: Iterable[Sequence[bytes]]) -> None:
-        """List again what this node has forgotten, because its home was restored from a backup.
+        """Relist instances that this node's manifest lacks because its home was restored.
 
-        Others have manifests that it has signed since: newer ones, or others with the same number.
+        Other nodes have manifests that it signed after the backup: newer, or with the same number.
         """
         with self._lock:
             former = self._archive.manifests(study_uid).get(self._node)
@@ -425,7 +425,6 @@ class Cache(Generic[V]):
             return None if found is None else found.value
 
     def add(self, key: bytes, value: V, weight: int) -> None:
-        """Add a value."""
         with self._lock:
             now = self._clock()
             if key not in self._values:

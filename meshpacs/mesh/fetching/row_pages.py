@@ -31,7 +31,7 @@ class RowPages:
     def __init__(
         self, dial: Callable[[], Awaitable[MessageChannel]], query: Query, stall_s: float = STALL_S
     ) -> None:
-        """`dial` makes a link that nobody else uses."""
+        """`dial` opens a link for this object's exclusive use."""
         self._dial = dial
         self._query = query
         self._stall_s = stall_s

@@ -19,11 +19,11 @@ from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import InstanceEntry
 
 WAITING_BYTES = 16 * 1024 * 1024
-"""Bytes received but not written: what three threads write, and the next batch. More would need new
-memory for each leaf, which takes longer than to use it again."""
+"""Maximum bytes received but not written: what three threads write, and the next batch. More would
+need new memory for each leaf, which takes longer than reusing it."""
 
 BEGIN_THREADS = 4
-"""Threads that look for leaves of an earlier fetch."""
+"""Threads that search the stage for leaves of an earlier fetch."""
 
 BATCH_LEAVES = 16
 BATCH_BYTES = 4 * 1024 * 1024
@@ -32,7 +32,7 @@ BATCH_BYTES = 4 * 1024 * 1024
 
 COMMIT_INSTANCES = 64
 COMMIT_BYTES = 16 * 1024 * 1024
-"""Complete instances that are made durable in one commit. A crash can lose so many."""
+"""Maximum bytes of complete instances that one commit makes durable. A crash can lose this much."""
 
 BATCH_WAIT_S = 0.05
 """Seconds that a leaf waits for others while more are requested. At 80 MB/s this fills a batch."""
@@ -69,7 +69,7 @@ class StageWriter:
         self._expecting = expecting
         self._begin_limiter = trio.CapacityLimiter(BEGIN_THREADS)
         self._limiter = trio.CapacityLimiter(WRITERS + 1)
-        """For the threads that write, and the one that commits."""
+        """Limits the threads that write, and the one that commits."""
         self._bytes = 0
         """Bytes received but not written."""
         self._freed = trio.Event()
@@ -79,7 +79,7 @@ class StageWriter:
         self._workers = 0
         self._closed = False
         self._refused: dict[Digest, Refused] = {}
-        """By root. The thread that completes an instance may return before others that wrote it."""
+        """Refusals by root. The thread that completes an instance may return before others."""
         self._complete: list[tuple[InstanceEntry, NodeId]] = []
         """Instances that are written but not durable."""
         self._complete_bytes = 0

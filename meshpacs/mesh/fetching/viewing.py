@@ -1,4 +1,4 @@
-"""The order and the window of a fetch whose images somebody looks at (PROTOCOL 9.3.2).
+"""The order and the window of a fetch whose images a user is viewing (PROTOCOL 9.3.2).
 
 A holder answers in the order of the requests, so an image waits for all that is requested already.
 Therefore such a fetch requests only what arrives in a short time.
@@ -12,25 +12,24 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.mesh.fetching.fetch_plan import WINDOW_BYTES
 
 AHEAD_S, EXTRA_BYTES = 0.2, 256 * 1024
-"""The window is what has arrived in this time, and some more, so that it grows until it fills the
-link. At 20 Mbit/s that delays a jump to another image by 0.3 s."""
+"""The window is the bytes received within `AHEAD_S`, plus `EXTRA_BYTES`, so that it grows until it
+fills the link. At 20 Mbit/s that delays a jump to another image by 0.3 s."""
 
 NEIGHBOURS = 32
 """Images on each side of the last requested one that come before the rest."""
 
 
 class Viewing:
-    """What the viewers of one fetch wait for, and will want next."""
+    """The images that the viewers of one fetch wait for, and will want next."""
 
     def __init__(self) -> None:
-        """Nobody waits yet."""
         self.awaited: list[str] = []
         """SOP Instance UIDs, once for each open request."""
         self._last = ""
         self._order: Sequence[str] = ()
         self._roots: dict[str, Digest] = {}
         self._arrivals: deque[tuple[float, int]] = deque()
-        """Times, and all bytes until then."""
+        """Samples of (time, total bytes received until then)."""
 
     def note_request(self, sop_uid: str, order: Sequence[str]) -> None:
         """Note that a viewer waits for an image. `order` is that of scrolling, if it is known."""
@@ -52,7 +51,7 @@ class Viewing:
         return (self._roots[uid] for uid in dict.fromkeys(uids) if uid in self._roots)
 
     def window_bytes(self, now_s: float, received_bytes: int) -> int:
-        """The bytes to request ahead, now that so many have arrived in all."""
+        """The bytes to request ahead, given the total received so far."""
         self._arrivals.append((now_s, received_bytes))
         while len(self._arrivals) > 1 and self._arrivals[1][0] < now_s - AHEAD_S:
             self._arrivals.popleft()

@@ -52,7 +52,7 @@ OPENING_BYTES = 5
 INVITE_KEY_BYTES = 32
 
 EPHEMERAL_KEYS = 16_384
-"""Ephemeral keys remembered: 2 MB, and the dials of 500 members in half an hour."""
+"""Maximum ephemeral keys remembered: 2 MB, and the dials of 500 members in half an hour."""
 
 
 class HandshakeRefused(PeerFault):
@@ -115,7 +115,7 @@ class Proof:
 
 
 def signed_claim(ephemeral: bytes, target: NodeId, boot: int, dial: int) -> bytes:
-    """The bytes that a dialer signs; its signature is of no use for any other dial."""
+    """The bytes that a dialer signs; they bind the signature to this one dial."""
     return ephemeral + target + boot.to_bytes(8, "big") + dial.to_bytes(8, "big")
 
 
@@ -130,10 +130,10 @@ def join_tag(invite: bytes, node: NodeId) -> Digest:
 class ReplayCache(ReplayFilter):
     """Recognises recorded first messages.
 
-    While the node runs, by their ephemeral key. After a restart, messages of members also by a boot
-    number below the highest one stored, or by a dial that was completed. A recorded message that
-    was never answered can be replayed once after a restart; only the owner of the key can read the
-    answer (docs/security.md).
+    While the node runs, they are recognised by their ephemeral key. After a restart, those of
+    members are also recognised by a boot number below the highest one stored, or by a dial that was
+    completed. A recorded message that was never answered can be replayed once after a restart; only
+    the owner of the key can read the answer (docs/security.md).
     """
 
     def __init__(self, boots: Mapping[NodeId, int] | None = None) -> None:
@@ -186,7 +186,6 @@ class Authenticator:
 
     @property
     def mesh(self) -> MeshId:
-        """This node's mesh."""
         return self.roster.mesh
 
     @property
@@ -300,7 +299,7 @@ class Authenticator:
 
     def completed(self, claim: Claim) -> None:
         """Note that the dialer has proven its claim."""
-        # A handshake of a later boot may have ended meanwhile.
+        # A handshake of a later boot may have completed meanwhile.
         if self._replays.fresh(claim.node, claim.boot, claim.dial, self._wall_s()):
             self._replays.add(claim.node, claim.boot, claim.dial)
 

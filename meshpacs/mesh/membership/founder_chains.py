@@ -106,7 +106,7 @@ class Assign:
 
 @dataclass(frozen=True, slots=True)
 class Revoke:
-    """REVOKE: removes a member for ever."""
+    """REVOKE: removes a member permanently."""
 
     node: NodeId
 
@@ -296,7 +296,7 @@ class FounderChain:
 
     @property
     def full(self) -> bool:
-        """Whether the chain has as many entries as it can have."""
+        """Whether the chain has reached its maximum number of entries."""
         return self.count >= MAX_ENTRIES_PER_FOUNDER
 
     @property
@@ -329,7 +329,6 @@ class FounderChains:
         self._chains.setdefault(founder, FounderChain(founder)).add(entry)
 
     def get(self, founder: bytes) -> FounderChain | None:
-        """The chain of this founder."""
         return self._chains.get(founder)
 
     def limit_reached(self, founder: bytes, genesis: Genesis | None) -> str:

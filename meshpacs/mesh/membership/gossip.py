@@ -31,13 +31,13 @@ RosterMessage = Heads | Digests | RosterNews
 @dataclass(slots=True)
 class _Neighbour:
     heads: Heads | None = None
-    """The last heads that it sent."""
+    """The last heads that the neighbour sent."""
     answers_due: int = 0
     settled: bool = False
     """Whether both rosters were equal once. Later changes are sent at once."""
 
     def settle(self) -> None:
-        """Note whether heads and all answers have come."""
+        """Mark the link as settled if the neighbour's heads and all its answers have arrived."""
         self.settled = self.settled or (self.heads is not None and not self.answers_due)
 
 
@@ -64,11 +64,10 @@ class RosterGossip:
         self._head = roster.head()
 
     def members(self) -> Mapping[NodeId, Member]:
-        """The present members."""
         return self.roster.members()
 
     def head(self) -> Digest:
-        """The digest of who is a member."""
+        """The digest of the set of members."""
         return self.roster.head()
 
     def linked(self, peer: NodeId) -> list[Effect]:

@@ -143,7 +143,7 @@ def read_admission(packed: bytes, mesh: MeshId) -> Admission:
 
 
 NODES_OF_ONE_GRANT = 2
-"""Nodes whose admissions by one grant are stored: enough to prove that it was redeemed twice."""
+"""Maximum stored admissions per grant: two nodes prove that it was redeemed twice."""
 
 
 @dataclass(slots=True)
@@ -152,9 +152,9 @@ class Admissions:
 
     _nodes: dict[Digest, dict[NodeId, Admission]] = field(default_factory=dict)
     _marks: dict[Digest, Digest] = field(default_factory=dict)
-    """Digest of a grant to its mark, a digest of who redeemed it that nodes compare."""
+    """By grant digest, its *mark*: a digest of the grant's redeemers, which nodes compare."""
     _redeemed: dict[bytes, int] = field(default_factory=dict)
-    """A founder's fingerprint to the number of its redeemed grants."""
+    """The number of redeemed grants, by founder's fingerprint."""
 
     def __iter__(self) -> Iterator[Admission]:
         return (admission for nodes in self._nodes.values() for admission in nodes.values())
@@ -192,7 +192,7 @@ class Admissions:
             yield self._marks[grant], tuple(nodes.values())
 
     def sole_redeemers(self) -> Iterator[NodeId]:
-        """Nodes that alone redeemed a grant."""
+        """The nodes that are the only redeemer of their grant."""
         for nodes in self._nodes.values():
             if len(nodes) == 1:
                 yield from nodes

@@ -43,7 +43,7 @@ ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 LENGTH_CHARACTERS = 2
 SECRET_BYTES = 16
 SEED_BYTES = 16
-"""128 bits cannot be guessed within 72 hours. 16 bytes more would leave no space for an address."""
+"""128 bits cannot be guessed within 72 hours. A longer seed would leave no space for an address."""
 CHECKSUM_BYTES = 4
 
 ROLE_CODES = (Role.MEMBER, Role.CUSTODIAN, Role.RELAY, Role.RESEARCHER, Role.OBSERVER)
@@ -104,7 +104,7 @@ class Invite:
         return sign(self.key, REDEEM_CONTEXT, self.mesh, statement)
 
     def __repr__(self) -> str:
-        """Without seed and secret."""
+        """Omit seed and secret, so that they never reach a log."""
         return f"Invite({self.public.hex()[:8]})"
 
 
@@ -308,7 +308,7 @@ def _read_address(reader: "_Reader") -> str:
 
 @dataclass(slots=True)
 class _Reader:
-    """Takes an invite's bytes from the front."""
+    """Reads an invite's bytes sequentially."""
 
     data: bytes
     """The remaining bytes."""

@@ -42,7 +42,7 @@ FOUNDER_MAGIC = b"meshpacs founder 1\n"
 RECOVERY_PREFIX = "MPFK"
 REQUEST_PREFIX = "MPFR"
 RECOVERY_GROUP = 4
-"""Characters between two hyphens."""
+"""Characters per hyphen-separated group of a recovery key."""
 
 T = TypeVar("T")
 
@@ -107,7 +107,7 @@ class KeyPair:
         return cls(private, bindings.crypto_scalarmult_base(private))
 
     def __repr__(self) -> str:
-        """Without the private key."""
+        """Omit the private key, so that it never reaches a log."""
         return f"KeyPair(public={self.public.hex()})"
 
 
@@ -116,11 +116,11 @@ class KeyStatement:
     """A node's public keys."""
 
     number: int
-    """Counts from 1."""
+    """The statement's position in the node's chain, from 1."""
     signing: bytes
-    """Ed25519."""
+    """The Ed25519 signing key."""
     link: bytes
-    """X25519, the static key in handshakes."""
+    """The X25519 static key for handshakes."""
     previous: Digest
     """SHA-256 of the previous statement's body; zeros in the first."""
 
@@ -131,9 +131,9 @@ class Statement:
 
     body: bytes
     signature: bytes
-    """By the signing key in the statement, which proves that the node has it."""
+    """Signature by the statement's own signing key, which proves that the node has it."""
     vouched: bytes = b""
-    """By the previous signing key; empty in the first statement."""
+    """Signature by the previous signing key; empty in the first statement."""
 
 
 StatementChain = tuple[bytes, ...]
@@ -242,7 +242,6 @@ class Identity:
 
     @property
     def node(self) -> NodeId:
-        """This node's id."""
         return self.keys.node
 
     def sign(self, context: bytes, mesh: MeshId, body: bytes) -> bytes:
@@ -275,7 +274,7 @@ class Identity:
             raise _damaged("identity") from error
 
     def __repr__(self) -> str:
-        """Without the private halves."""
+        """Omit the private keys, so that they never reach a log."""
         return f"Identity({self.node.hex()[:8]})"
 
 
@@ -301,7 +300,6 @@ class FounderKey:
         return cls(entropy or random_bytes(KEY_BYTES))
 
     def sign(self, context: bytes, mesh: MeshId, body: bytes) -> bytes:
-        """Sign as this founder."""
         return sign(self._signing, context, mesh, body)
 
     def pack(self) -> bytes:
@@ -344,7 +342,7 @@ class FounderKey:
         return cls(seed)
 
     def __repr__(self) -> str:
-        """Without the private key."""
+        """Omit the private key, so that it never reaches a log."""
         return f"FounderKey({fingerprint(self.public).hex()[:8]})"
 
 

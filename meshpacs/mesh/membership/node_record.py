@@ -1,4 +1,4 @@
-"""Node records: what a node publishes about itself, signed (PROTOCOL 1.1).
+"""Node records: a node's signed addresses and capabilities (PROTOCOL 1.1).
 
 Of several records of one node the one with the highest rank is valid.
 """
@@ -35,7 +35,7 @@ HOURS_BYTES = 21
 """A bit for each hour of the week."""
 
 LARGEST_NUMBER = 2**48 - 1
-"""48 bits, so that a rank fits into 63. Unix seconds need 31."""
+"""Maximum record number: 48 bits, so that a rank fits into 63. Unix seconds need 31."""
 
 
 class BadRecord(PeerFault):
@@ -62,11 +62,11 @@ class NodeRecord:
     """When the node is usually online: 168 bits from Monday, 00:00 UTC, lowest last. Empty: it
     neither takes nor gives copies (PROTOCOL 10.1)."""
     away_until_s: int = 0
-    """Unix time until which it is away, as announced."""
+    """Unix time until which the node has announced that it is away."""
     relays: tuple[NodeId, ...] = ()
-    """Members through which it can be called, because nobody can dial it, best first (14)."""
+    """Relays through which the node can be called if it cannot be dialled, best first (14)."""
     relaying: bool = False
-    """Whether it is a relay for others."""
+    """Whether the node is a relay for others."""
     issuer: str = ""
     """Issuer of Patient ID for instances that were received there without one (5.6)."""
     meeting_place: str = ""
@@ -84,8 +84,8 @@ class KnownRecord:
     record: NodeRecord
     keys: Keys
     addresses: tuple[str, ...]
-    """Those of the record that are `host:port`. The record is valid with others, too, because older
-    versions forward them."""
+    """The record's addresses that have the form `host:port`. The record is valid with others, too,
+    because older versions forward them."""
 
     @property
     def rank(self) -> int:

@@ -61,7 +61,7 @@ class Roster:
         self._items = StoredItems()
         self._chains = FounderChains()
         self._founders: dict[bytes, None] = {}
-        """Everybody who ever was a founder. Their items are stored even if they have no effect."""
+        """All present and former founders. Their items are stored even if they have no effect."""
         self._added: dict[NodeId, None] = {}
         """Nodes that a founder has ever added."""
         self.issuers: Mapping[NodeId, str] = {}
@@ -158,8 +158,8 @@ class Roster:
     def heads(self) -> Heads:
         """Digests of all items, which a neighbour compares with its own."""
         if self._heads is None:
-            # If more than two nodes redeemed one grant, other nodes may have stored other two. So
-            # the records of those nodes are sent, but not compared.
+            # If more than two nodes redeemed one grant, other nodes may have stored a different
+            # pair. So the records of those nodes are sent, but not compared.
             compared = self._added | dict.fromkeys(self._items.admissions.sole_redeemers())
             ranks = b"".join(node + rank.to_bytes(8, "big") for node, rank in self._ranks(compared))
             self._heads = Heads(
@@ -170,7 +170,7 @@ class Roster:
         return self._heads
 
     def head(self) -> Digest:
-        """One digest of who is a member. It does not depend on names and addresses."""
+        """A digest of the set of members. It does not depend on names and addresses."""
         heads = self.heads()
         return heads_digest(replace(heads, records=heads.admissions))
 
@@ -417,7 +417,7 @@ class _NewItem:
     packed: bytes
     add: Callable[[], str | None]
     added: list[bytes]
-    """Gets the packed item once it is added."""
+    """The list to which the packed item is appended once it is added."""
 
 
 def heads_digest(heads: Heads) -> Digest:

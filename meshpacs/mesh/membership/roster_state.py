@@ -32,7 +32,7 @@ from meshpacs.mesh.membership.node_record import KnownRecord
 K = TypeVar("K", bound=Terms)
 
 ROLES = (Role.OBSERVER, Role.RESEARCHER, Role.RELAY, Role.CUSTODIAN, Role.MEMBER)
-"""From the least to the greatest."""
+"""The roles, from the least privileged to the most."""
 
 
 @dataclass(slots=True)
@@ -70,7 +70,7 @@ class RosterState:
     suspended: Mapping[NodeId, bytes] = field(default_factory=dict)
     """Nodes whose invite was redeemed by several, and that invite's public key."""
     redeemers: Mapping[bytes, tuple[NodeId, ...]] = field(default_factory=dict)
-    """An invite's public key to the nodes that were admitted by it."""
+    """The nodes that each invite has admitted, by the invite's public key."""
     closed: Mapping[bytes, None] = field(default_factory=dict)
     """Public keys of withdrawn invites."""
 
@@ -142,7 +142,7 @@ class RosterEvaluation:
         self._retired = {terms.node: None for terms in _approved(items, Retire, ever, {})}
         self._closed = {terms.invite: None for terms in _approved(items, Close, ever, {})}
         self._signers = founders_of(items, self._removed)
-        """Founders and removed founders, whose valid entries count."""
+        """Present and removed founders, whose valid entries count."""
         self._founders = {
             fingerprint(key): key for key in sorted(self._signers) if key not in self._removed
         }

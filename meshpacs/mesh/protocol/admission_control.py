@@ -17,13 +17,13 @@ from meshpacs.mesh.protocol.timers import WallClock
 from meshpacs.query.query import Status
 
 MESSAGES_PER_SECOND = 5_000
-"""Asks that the queries of one origin may cause in the whole mesh each second. PROTOCOL 4.6."""
+"""Maximum Asks per second that one origin's queries may cause in the whole mesh. PROTOCOL 4.6."""
 
 SLOWEST_US: Micros = 10 * SECOND
-"""In a mesh of any size one query in this time is allowed. PROTOCOL 4.6."""
+"""Maximum enforced interval between an origin's queries, in a mesh of any size. PROTOCOL 4.6."""
 
 MEAN_NEIGHBOURS = 12
-"""Most neighbours that members have on average: each dials at most 6. PROTOCOL 7."""
+"""Upper bound of the mean number of neighbours: each member dials at most 6. PROTOCOL 7."""
 
 BURST = 20
 """Queries at once before the rate limit applies: a workstation's worklist and its priors."""
@@ -33,7 +33,7 @@ TOLERANCE = 4
 differ."""
 
 NOT_FORWARDED = frozenset({Status.BUSY, Status.SKEWED})
-"""A node that answers with one of these has not forwarded the query. PROTOCOL 4.5, 4.6."""
+"""Statuses that imply that the node has not forwarded the query. PROTOCOL 4.5, 4.6."""
 
 
 def query_interval_us(members: int, neighbours: int) -> Micros:
@@ -63,14 +63,13 @@ class RateLimiter:
         return max(0, due - now - interval * (BURST * self._tolerance - 1))
 
     def count(self, origin: NodeId, now: Micros, interval: Micros) -> None:
-        """Count one query of this origin."""
         due = max(self._due.get(origin, now), now)
         self._due[origin] = due + interval // self._tolerance
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The decision about a query."""
+    """The result of admission control for one query."""
 
     status: Status
     """ANSWERED: search the archive. Any other status is the answer to the origin."""
@@ -78,12 +77,11 @@ class Decision:
 
     @property
     def forward(self) -> bool:
-        """Whether the query is forwarded."""
         return self.status not in NOT_FORWARDED
 
 
 class AdmissionControl:
-    """Decides about queries of others."""
+    """Decides whether other members' queries are answered and forwarded."""
 
     def __init__(
         self,
@@ -102,7 +100,7 @@ class AdmissionControl:
         self._rate_limiter = RateLimiter(TOLERANCE)
         self._settings = settings
         self.replay = ReplayFilter(boots)
-        """To be updated with each query that was decided about and is remembered."""
+        """The replay filter. The caller adds each decided query that it remembers."""
 
     def signed_by_member(self, origin: NodeId, packed: bytes, signature: bytes) -> bool:
         """Whether a member signed this query; False if the origin is not in the roster.

@@ -32,7 +32,7 @@ OVERHEAD = 64
 58)."""
 
 PIECE_BYTES = SIZES[-1] - OVERHEAD
-"""Most bytes of an answer in one part."""
+"""Maximum bytes of an answer in one part."""
 
 ANSWER_BYTES = PIECE_BYTES * MAX_PARTS_PER_ANSWER
 """Size of the largest answer."""
@@ -41,10 +41,10 @@ DONE_BYTES = 1024
 """Part of `ANSWER_BYTES` that rows may not use: `Done` and its signature take about 300 bytes."""
 
 MOST_INCOMPLETE = 4096
-"""Most incomplete answers to one query: two thousand members, by two paths each."""
+"""Maximum incomplete answers to one query: two thousand members, by two paths each."""
 
 MOST_INCOMPLETE_BYTES = 64 * 1024 * 1024
-"""Most bytes of incomplete answers to one query: 16 answers of the largest size."""
+"""Maximum bytes of incomplete answers to one query: 16 answers of the largest size."""
 
 
 class MessageCrypto(Protocol):
@@ -88,7 +88,7 @@ class AskBody:
     pruned: bool = False
     """The flood leaves out pruned links, and brings back receipts (PROTOCOL 4.8, 5.8)."""
     compressed: bool | None = field(default=None, metadata=OMITTED_IF_NONE)
-    """The rows of answers may be compressed."""
+    """Whether the rows of answers may be compressed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +120,7 @@ class Answer:
     rows: bytes
     """A packed `Rows`."""
     compression: tuple[int, int] | None = field(default=None, metadata=OMITTED_IF_NONE)
-    """The codec of `rows`, and their size without it."""
+    """The codec of `rows`, and their uncompressed size."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,7 +240,7 @@ class AnswerReader:
     """
 
     def __init__(self, query_id: QueryId, keys: tuple[bytes, bytes], crypto: MessageCrypto) -> None:
-        """`keys`: the query's reply keys, public and private."""
+        """`keys`: the query's reply key pair, as (public, private)."""
         self._query_id = query_id
         self.keys = keys
         self._crypto = crypto

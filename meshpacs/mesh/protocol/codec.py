@@ -42,7 +42,7 @@ MOST_BYTES: Mapping[str, int] = {
     "again": 64,
     "data": limits.LEAF_BYTES,
 }
-"""Most bytes of a field, by its name. Other fields are limited by the frame."""
+"""Maximum size in bytes of a field, by its name. Other fields are limited by the frame."""
 
 SIGNED_FIELDS = frozenset({"skew_us"})
 """The only integer fields that can be negative: differences between clocks."""
@@ -57,7 +57,7 @@ deeper."""
 LARGEST_TAG = 0xFFFF_FFFF
 
 UNIONS = (types.UnionType, Union)
-"""`X | None` is the second if X is a `NewType`."""
+"""Both union types: `X | None` is a `typing.Union` if X is a `NewType`."""
 
 
 class Malformed(PeerFault):
@@ -68,7 +68,7 @@ class UnknownType(PeerFault):
     """This version does not know the message type."""
 
     def __init__(self, number: int) -> None:
-        """`number`: the type."""
+        """`number`: the unknown message type."""
         super().__init__(
             f"Message type {number} is unknown.", "Compare the versions of both nodes."
         )
@@ -121,7 +121,7 @@ def encode(message: Message) -> bytes:
 
 
 def encode_in_place(message: Message) -> Payload:
-    """Return the same payload without copying the data of a Chunk."""
+    """Return the payload of `encode` in pieces, without copying the data of a Chunk."""
     if type(message) is not Chunk:
         return (encode(message),)
     empty = encode(Chunk(message.request, message.root, message.index, b""))
@@ -156,7 +156,7 @@ def decode(payload: Buffer) -> Message:
 
 
 CHUNK_HEADER_BYTES = 1 + 1 + 9 + 2 + 32 + 9 + 5
-"""Most bytes before the data of a Chunk: type, array, two integers, a digest, a length."""
+"""Maximum bytes before the data of a Chunk: type, array, two integers, a digest, a length."""
 
 
 def _chunk_in_place(view: memoryview) -> Chunk | None:
@@ -371,7 +371,7 @@ def _read_record(raw: object, depth: int = RECORD_DEPTH) -> object:
     record: dict[int, object] = {}
     last = -1
     for tag, value in raw:
-        # Each record has one encoding only, because digests are compared.
+        # Each record has exactly one encoding, because digests are compared.
         if type(tag) is not int or not last < tag <= LARGEST_TAG:
             raise _Invalid("has a tag that is invalid, repeated or out of order")
         record[tag] = _read_value(value, depth + 1)

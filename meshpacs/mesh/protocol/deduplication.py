@@ -27,7 +27,7 @@ class SeenQueries:
         return self._best.get(query_id)
 
     def add(self, query_id: QueryId, ttl: int) -> None:
-        """Remember a copy that was accepted. Its TTL is larger than that of all before."""
+        """Remember an accepted copy. Its TTL is larger than that of all earlier copies."""
         self._best[query_id] = ttl
         if len(self._best) > self._limit:
             self._best.popitem(last=False)
@@ -63,7 +63,7 @@ class ReplayFilter:
         return age < 0 or (age < REPLAY_WINDOW and not window.bits >> age & 1)
 
     def add(self, node: NodeId, boot: int, counter: int) -> bool:
-        """Remember a fresh boot number and counter; True if the boot number is another one."""
+        """Remember a fresh boot number and counter; True if the boot number has changed."""
         window = self._windows.get(node)
         if window is None or boot != window.boot:
             self._windows[node] = _Window(boot, counter, 1)

@@ -74,7 +74,7 @@ class Disconnect:
     peer: NodeId
     reason: str
     everything: bool = False
-    """Close its bulk and direct links too and accept no new ones: it is not a member any more."""
+    """Also close the peer's bulk and direct links and refuse new ones: it has left the mesh."""
 
 
 @dataclass(slots=True)

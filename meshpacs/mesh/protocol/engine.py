@@ -213,7 +213,7 @@ class Engine:
     # ------------------------------------------------------------ own queries
 
     def default_scope(self) -> Scope:
-        """Everyone, at every size: a TTL that reaches all costs more, and proves less."""
+        """The default scope, everyone: a TTL that reaches all costs more, and proves less."""
         return Everyone()
 
     def ask(
@@ -262,14 +262,14 @@ class Engine:
         lost: int = 0,
         unindexed: int = 0,
     ) -> list[Effect]:
-        """The archive was searched, as `SearchLocal` asked."""
+        """Handle the rows that a `SearchLocal` has found in the archive."""
         status = Status.TRUNCATED if truncated else Status.ANSWERED
         return self._search_ended(query_id, status, rows, now, lost, unindexed)
 
     def local_failed(
         self, query_id: QueryId, now: Micros, status: Status = Status.FAILED
     ) -> list[Effect]:
-        """The archive could not be searched."""
+        """Handle the failure of a `SearchLocal`."""
         return self._search_ended(query_id, status, (), now)
 
     def _search_ended(
@@ -398,7 +398,7 @@ class Engine:
             answer = own.reader.add_part(part.token, part.sealed)
         except PeerFault as fault:
             # This is not raised, so that the neighbour keeps its link: it could not read the part
-            # that it forwarded, and a node behind it may have forged it.
+            # that it forwarded, and a node further downstream may have forged it.
             own.reader.spoiled = True
             return [ReportFault(peer, fault.what)]
         return [] if answer is None else self._own_queries.add_remote(own, answer, now)
@@ -553,9 +553,9 @@ class Engine:
         return self._handle_ended(effects, now)
 
     def _extend_timeouts(self, now: Micros) -> None:
-        """Give other nodes more time because this one was stopped itself.
+        """Extend the time-outs of other nodes, because this process was suspended.
 
-        What they sent meanwhile has arrived, but was not read yet.
+        Their messages have arrived meanwhile, but were not read yet.
         """
         self.peers.was_late()
         for peer in list(_due(self._flood.checks, now)):

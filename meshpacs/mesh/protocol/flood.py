@@ -34,7 +34,7 @@ RELAY_CREDIT_BYTES = 16 * 1024 * 1024
 """Bytes of answers that one wave returns; the origin recalls the others directly."""
 
 MOST_RECEIPTS = 1024
-"""Receipts in one message."""
+"""Maximum number of receipts in one message."""
 
 
 @dataclass(slots=True)
@@ -54,9 +54,9 @@ class Wave:
     """Members whose branches failed here or further on, at most as many as Closed can list."""
     credit_bytes: int = RELAY_CREDIT_BYTES
     receipts: list[bytes] = field(default_factory=list)
-    """Those that were not sent to the parent yet."""
+    """Collected receipts that were not sent to the parent yet."""
     again: bool = False
-    """Whether it belongs to a second flood, which takes all links and prunes none."""
+    """Whether the wave belongs to a second flood, which takes all links and prunes none."""
 
 
 @dataclass(slots=True)
@@ -185,7 +185,7 @@ class Flood:
         return None if number is None else self._waves[number]
 
     def acknowledged(self, peer: NodeId, got: Got, now: Micros) -> bool:
-        """A copy has arrived at this neighbour; False if none with this token was under way."""
+        """Handle a neighbour's Got; False if no copy with this token was in flight."""
         branches = self._branches.get(peer)
         sent = branches.unacknowledged.pop(got.token, None) if branches else None
         neighbour = self._neighbours.get(peer)
@@ -202,8 +202,8 @@ class Flood:
         assert wave.parent is not None
         wave.credit_bytes -= len(part.sealed)
         if wave.credit_bytes < 0:
-            # The holder's name is sealed, so `peer` is listed instead. If nobody was, the origin
-            # of a flood with a TTL would take the holder to be outside.
+            # The holder's name is sealed, so `peer` is listed instead. Otherwise the origin of a
+            # flood with a TTL would take the holder to be beyond the TTL.
             self._add_unreached(wave, peer)
             return []
         return [Send(wave.parent, Part(wave.parent_token, part.sealed))]
@@ -254,7 +254,7 @@ class Flood:
         return self._close_branch(peer, message.token)
 
     def answered(self, number: int, receipts: Sequence[bytes], now: Micros) -> list[Effect]:
-        """This node's own answer was sent by this wave, or is a receipt."""
+        """Note that this node has answered by this wave, with parts or with `receipts`."""
         wave = self._waves.get(number)
         if wave is None:
             return []
@@ -333,7 +333,7 @@ class Flood:
         return self._fail(peer)
 
     def expire(self, number: int) -> list[Effect]:
-        """Close a wave at its deadline, and list what has not answered."""
+        """Close a wave at its deadline, and list the members that have not answered."""
         wave = self._waves[number]
         if wave.answering:
             self._add_unreached(wave, self._node)

@@ -34,7 +34,7 @@ class LinkPurpose(IntEnum):
     DELIVERY = 5
     """One order to send studies to an AE that the other side shares (PROTOCOL 12)."""
     COPIES = 6
-    """Offers, leases and transfers of copies, below everything that a user waits for (10)."""
+    """Offers, leases and transfers of copies, at a lower priority than users' traffic (10)."""
     RELAY = 7
     """Calls to members that nobody can dial, and the connections that answer them (14)."""
     VIEWER = 8
@@ -77,7 +77,7 @@ class Ask:
 
     @property
     def reach(self) -> int:
-        """A copy is a duplicate unless this is larger than that of all before."""
+        """The copy's range. It is a duplicate unless this exceeds that of all earlier copies."""
         return self.ttl or int(bool(self.again))
 
 
@@ -117,9 +117,9 @@ class Closed:
     TYPE: ClassVar[int] = 129
     token: int
     unreached: tuple[NodeId, ...] = ()
-    """Members that the query did not reach from here on: a hint, not a proof."""
+    """Members downstream of the sender that the query did not reach: a hint, not a proof."""
     receipts: tuple[bytes, ...] = ()
-    """Sealed receipts of the members from here on (PROTOCOL 5.8)."""
+    """Sealed receipts of the sender and the members downstream of it (PROTOCOL 5.8)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +155,7 @@ class Graft:
 
     TYPE: ClassVar[int] = 139
     origins: bytes
-    """The first 4 bytes of each one's id."""
+    """The first 4 bytes of each origin's id, concatenated."""
 
 
 @dataclass(slots=True)
@@ -234,8 +234,8 @@ class Digests:
     records: tuple[tuple[NodeId, int], ...]
     part: int = 0
     parts: int = 1
-    """Large rosters are compared in parts. This one has the names whose first byte, times `parts`
-    and divided by 256, is `part`."""
+    """Large rosters are compared in parts. This message has the names whose first byte, times
+    `parts` and divided by 256, is `part`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -301,7 +301,7 @@ class Knock:
 
 @dataclass(frozen=True, slots=True)
 class Welcome:
-    """The node is admitted."""
+    """Tells a joiner that it is admitted."""
 
     TYPE: ClassVar[int] = 135
     mesh_secret: bytes = field(repr=False)
@@ -310,7 +310,7 @@ class Welcome:
 
 @dataclass(frozen=True, slots=True)
 class Sorry:
-    """The node is not admitted; only a node that has an invite is told why."""
+    """Tells a joiner that it is not admitted; only a node that has an invite learns why."""
 
     TYPE: ClassVar[int] = 136
     reason: str
@@ -382,7 +382,7 @@ class WantChunks:
     ranges: tuple[tuple[Digest, int, int], ...]
     """Root, first leaf and number of leaves."""
     codecs: tuple[int, ...] = ()
-    """Those with which the leaves may be compressed (9.8)."""
+    """The codecs with which the leaves may be compressed (9.8)."""
     link_bytes_s: int = 0
     """How fast the sender has received from this member; 0 if it does not know."""
 
@@ -396,12 +396,12 @@ class Chunk:
     root: Digest
     index: int
     data: bytes | bytearray | memoryview
-    """A view of the buffer that it was read or received into, so that it is not copied."""
+    """A view of the buffer into which the chunk was read or received, to avoid a copy."""
 
 
 @dataclass(frozen=True, slots=True)
 class CompressedChunk:
-    """Stands for a `Chunk`. It names no size, because the manifest has it (9.8)."""
+    """A compressed `Chunk`. It has no size field, because the manifest has the size (9.8)."""
 
     TYPE: ClassVar[int] = 174
     request: int
@@ -419,7 +419,7 @@ class Missing:
     request: int
     root: Digest
     unreadable: bool = False
-    """It has it, but cannot read it now: its S3 store fails."""
+    """The holder has the content, but cannot read it now: its S3 store fails."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -451,14 +451,14 @@ class FoundRows:
 
 @dataclass(frozen=True, slots=True)
 class WantMetadata:
-    """Asks what the data sets of a series say, without its images (9.5)."""
+    """Asks for the metadata of a series, without pixel data (9.5)."""
 
     TYPE: ClassVar[int] = 32
     request: int
     study: str
     series: str
     user: str = ""
-    """The user who will read them."""
+    """The user who will read the metadata."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -468,7 +468,7 @@ class FoundMetadata:
     TYPE: ClassVar[int] = 164
     request: int
     data: bytes = field(repr=False)
-    """Compressed, as `archive/metadata.py` keeps it."""
+    """The metadata, compressed as `archive/metadata.py` stores it."""
     more: bool
     """Whether further pieces follow."""
 
@@ -481,7 +481,7 @@ class WantAccesses:
     request: int
     studies: tuple[str, ...]
     patient: str = ""
-    """Number and issuer of their patient, such as `4711^^^CLINIC-NORTH`, if known."""
+    """Patient ID and issuer of the studies' patient, such as `4711^^^CLINIC-NORTH`, if known."""
     user: str = ""
     """The user who asks."""
 
@@ -513,7 +513,7 @@ class DeclareEmergency:
 
 @dataclass(frozen=True, slots=True)
 class EmergencyAccess:
-    """The restricted studies that the sender of `DeclareEmergency` can have for a day."""
+    """The restricted studies that the sender of `DeclareEmergency` may access for a day."""
 
     TYPE: ClassVar[int] = 166
     studies: tuple[str, ...]
@@ -544,7 +544,7 @@ class ReadHidden:
 
     TYPE: ClassVar[int] = 37
     study: Digest
-    """As in notes: after a restore the owner may not know the UID."""
+    """The study's digest as in notes: after a restore the owner may not know the UID."""
     root: bytes = b""
     """The content whose file is wanted. Empty: the manifests."""
     offset: int = 0
@@ -568,7 +568,7 @@ class AskUnreleased:
 
 @dataclass(frozen=True, slots=True)
 class Unreleased:
-    """Their number. Their UIDs stay inside that clinic."""
+    """The number of unreleased studies. Their UIDs stay inside the sender's clinic."""
 
     TYPE: ClassVar[int] = 176
     studies: int
@@ -587,11 +587,11 @@ class Deliver:
 
 @dataclass(frozen=True, slots=True)
 class Delivering:
-    """Progress of the order. It is repeated without changes to show that the sender is alive."""
+    """Progress of a `Deliver`. It is repeated unchanged to show that the sender is alive."""
 
     TYPE: ClassVar[int] = 148
     total: int
-    """0 until it is known, then fixed."""
+    """Number of instances to send: 0 until it is known, then fixed."""
     completed: int
     warning: int
     failed: tuple[str, ...] = ()
@@ -600,7 +600,7 @@ class Delivering:
 
 @dataclass(frozen=True, slots=True)
 class Delivered:
-    """The result of the order."""
+    """The result of a `Deliver`."""
 
     TYPE: ClassVar[int] = 149
     ending: DeliveryResult
@@ -618,7 +618,7 @@ class StopDelivering:
 
 @dataclass(frozen=True, slots=True)
 class LeasedStudy:
-    """A study in one state, of which copies are made."""
+    """One version of a study, as it is replicated and leased."""
 
     study_uid: str
     origin: NodeId
@@ -638,25 +638,25 @@ class AskSpace:
 
 @dataclass(frozen=True, slots=True)
 class Space:
-    """Space for the studies of others."""
+    """The disk space that the sender offers for other members' studies."""
 
     TYPE: ClassVar[int] = 151
     offered_bytes: int
     used_bytes: int
     failing: bool = False
-    """Whether it offers none because its archive's disk is missing."""
+    """Whether the sender offers no space because its archive's disk is missing."""
 
 
 class OfferAnswer(IntEnum):
     """A member's answer to an offered study."""
 
     ACCEPTED = 0
-    """It is being copied, or waits for that."""
+    """The study is being copied, or queued for copying."""
     HELD = 1
     """The copy is complete and has a lease."""
     NO_SPACE = 2
     REFUSED = 3
-    """It takes no copies, or none from this member."""
+    """The member takes no copies, or none from the sender."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -711,7 +711,7 @@ class Promises:
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """The message before has been stored durably."""
+    """Acknowledges that the previous message has been stored durably."""
 
     TYPE: ClassVar[int] = 154
     holders: tuple[tuple[NodeId, ...], ...] = ()
@@ -725,7 +725,7 @@ class ReleaseCopies:
     TYPE: ClassVar[int] = 24
     studies: tuple[LeasedStudy, ...]
     cached: bool = False
-    """They have no leases, and nothing that these states lack."""
+    """The copies are cached: they have no leases, and nothing that these versions lack."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -769,16 +769,16 @@ class CopyReason(IntEnum):
     """Why a study has its number of copies."""
 
     LEAST = 0
-    """Its demand is too low for more than `least`."""
+    """The study's demand is too low for more than `least` copies."""
     DEMAND = 1
     MOST = 2
-    """Its demand would give more than `most`."""
+    """The study's demand would give more than `most` copies."""
     COPYING = 3
     """Further copies are being made."""
     NO_PLACE = 4
-    """It lacks copies, and no allowed member that is online can take one."""
+    """The study lacks copies, and no allowed member that is online can take one."""
     SURPLUS = 5
-    """It has more than it needs."""
+    """The study has more copies than it needs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -787,13 +787,13 @@ class PopularStudy:
 
     study_uid: str
     demand: int
-    """In hundredths."""
+    """The demand, in hundredths."""
     clinics: int
     days_ago: int
-    """Of its last use."""
+    """Days since the study's last use."""
     wanted: int
     copies: int
-    """Those that count: the owner's, and leased ones."""
+    """The copies that count: the owner's, and leased ones."""
     cached: int
     reason: CopyReason
 
@@ -804,12 +804,12 @@ class AskPopular:
 
     TYPE: ClassVar[int] = 38
     study_uid: str = ""
-    """If not empty, only for this one."""
+    """If not empty, asks only for this study."""
 
 
 @dataclass(frozen=True, slots=True)
 class Popular:
-    """The most used studies, first the one with the highest demand."""
+    """The most used studies, by descending demand."""
 
     TYPE: ClassVar[int] = 170
     studies: tuple[PopularStudy, ...]
@@ -824,7 +824,7 @@ class CompareNotes:
 
     TYPE: ClassVar[int] = 27
     digests: tuple[bytes, ...]
-    """One for each group of notes; as many as a power of 2."""
+    """One digest for each group of notes; their number is a power of 2."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -847,7 +847,7 @@ class ExchangeNotes:
 
 @dataclass(frozen=True, slots=True)
 class MissingNotes:
-    """The notes that were asked for."""
+    """The notes that `ExchangeNotes` has asked for."""
 
     TYPE: ClassVar[int] = 158
     notes: tuple[bytes, ...]
@@ -875,7 +875,7 @@ class Reachability:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """Asks a relay to let a member connect that nobody can dial."""
+    """Asks a relay to call a member that cannot be dialled, so that it connects."""
 
     TYPE: ClassVar[int] = 31
     target: NodeId
@@ -959,7 +959,7 @@ class Count:
     TYPE: ClassVar[int] = 172
     patients: int = 0
     left: int = 0
-    """The asker's further counts in this month."""
+    """The number of counts that the asker has left in this month."""
     is_partial: bool = False
     """The text index is still being filled."""
     refusal: str = ""
@@ -983,7 +983,7 @@ class OpenCollection:
 
 
 class CollectionStatus(IntEnum):
-    """A member's part in a collection."""
+    """A member's status in a collection."""
 
     OPEN = 0
     WAITING = 1
@@ -992,7 +992,7 @@ class CollectionStatus(IntEnum):
     """The definition is not accepted, whatever an administrator would say."""
     ENDED = 4
     BEHIND = 5
-    """It does not know the release that was applied: it has been restored from a backup."""
+    """The member does not know the applied release: it has been restored from a backup."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -1003,9 +1003,9 @@ class CollectionState:
     status: CollectionStatus
     reason: str = ""
     release: bytes = b""
-    """For a reader, unless it has applied it."""
+    """The current release, for a reader that has not applied it."""
     key: bytes = field(default=b"", repr=False)
-    """For another source of a project."""
+    """The project's key, for another source of the project."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -1015,11 +1015,11 @@ class FindCases:
     TYPE: ClassVar[int] = 43
     text: str = ""
     like: bytes = b""
-    """The descriptor of an image, by which they are ranked."""
+    """The descriptor of an image; cases are ranked by their similarity to it."""
     after: tuple[int, str] | None = None
     """Rank and study UID of the last case that the asker has."""
     study_uid: str = ""
-    """Only this case, with its key image in full."""
+    """If not empty, asks only for this case, with its full key image."""
     user: str = ""
 
 
@@ -1037,7 +1037,7 @@ class CaseRow:
     sex: str
     jpeg: bytes
     descriptor: bytes = b""
-    """Only if this one case was asked for."""
+    """The key image's descriptor; only if this single case was asked for."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,6 @@ class FailureDetector:
     """
 
     def __init__(self) -> None:
-        """Begin with nobody heard and nobody silent."""
         self._heard: dict[NodeId, Micros] = {}
         self._silent: dict[NodeId, None] = {}
         self._pinged: dict[NodeId, Micros] = {}
@@ -72,9 +71,9 @@ class Neighbour:
     pinged_us: Micros | None = None
     """When the Ping was sent that is not answered yet."""
     nonce: int = 0
-    """The nonce of that Ping."""
+    """The nonce of the open Ping."""
     misses: int = 0
-    """How often that Ping was not answered in time."""
+    """How often the open Ping was not answered in time."""
     carries: bool = True
     """Whether Asks may be sent over this link (PROTOCOL 1.3)."""
     awaits_roster: bool = False
@@ -106,11 +105,9 @@ class Neighbours:
         return len(self._neighbours)
 
     def get(self, node: NodeId) -> Neighbour | None:
-        """Return this neighbour, or None."""
         return self._neighbours.get(node)
 
     def all(self) -> list[Neighbour]:
-        """Return every neighbour."""
         return list(self._neighbours.values())
 
     def add(self, node: NodeId, now: Micros, *, outbound: bool) -> list[Effect]:
@@ -148,7 +145,7 @@ class Neighbours:
         self.keepalives.set(node, now + self._pause_us(neighbour))
 
     def was_late(self) -> None:
-        """This node itself was late, so that missing answers say less about its neighbours."""
+        """Note that this node itself was late, so missing answers say less about its neighbours."""
         self.own_delay = min(WORST_DELAY, self.own_delay + 1)
 
     def ping(self, node: NodeId, now: Micros) -> list[Effect]:
@@ -186,7 +183,7 @@ class Neighbours:
         return self._settings.keepalive_us * (12 + neighbour.nonce % 9) // 16
 
     def _ping_others(self, now: Micros) -> list[Effect]:
-        """Ping all that were not heard lately: after a power cut many are dead at the same time."""
+        """Ping all neighbours not heard lately: after a power cut many are dead at once."""
         effects: list[Effect] = []
         for neighbour in self._neighbours.values():
             if neighbour.pinged_us is None and now - neighbour.heard_us > self._settings.pong_us:

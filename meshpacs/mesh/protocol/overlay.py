@@ -26,7 +26,7 @@ class Overlay:
         settings: Settings,
         newest: Callable[[], Mapping[NodeId, Member]],
     ) -> None:
-        """Dial nobody before `fill`.
+        """Dial nobody until `fill` is called.
 
         `newest` returns the members by their newest records, for which `member_list` is not
         replaced.
@@ -40,7 +40,7 @@ class Overlay:
         self._failures = 0
         """Dials that failed or took long since this node last had enough neighbours."""
         self._refusals = 0
-        """The same for links that the other side has refused."""
+        """Links that peers have refused since this node last had enough neighbours."""
         self._pauses: dict[NodeId, Micros] = {}
         """The last pause before dialling a member again."""
         self._lost: dict[NodeId, None] = {}
@@ -55,7 +55,7 @@ class Overlay:
         return len(self._member_list) <= self._settings.full_mesh
 
     def fill(self, now: Micros) -> list[Effect]:
-        """Dial as many members as are missing."""
+        """Dial members to make up the missing number of neighbours."""
         if self._settings.frozen_overlay:
             chosen = self._candidates(self._settings.frozen_neighbours)
         elif self._fully_connected:
@@ -111,7 +111,7 @@ class Overlay:
             while group and len(chosen) < wanted:
                 chosen.append(self._pick(group))
         if relayed and not (chosen or neighbours or self.slow_dials):
-            # Only who shares its router can dial such a member, so one is tried after another.
+            # Only nodes behind the same router can dial such a member, so try one at a time.
             chosen.append(self._pick(relayed))
         return chosen
 
@@ -129,7 +129,7 @@ class Overlay:
         return [Dial(node) for node in lost]
 
     def surplus(self, peer: NodeId) -> NodeId | None:
-        """The neighbour to part from now that a lost one is linked again, if there are too many."""
+        """The neighbour to disconnect, if a lost one is linked again and there are too many."""
         if peer not in self._lost:
             return None
         del self._lost[peer]
@@ -165,7 +165,7 @@ class Overlay:
         """The link with a neighbour has ended.
 
         If it ended before the first Pong, the other side probably has enough neighbours. Then the
-        next member is dialled after a pause, which grows, since perhaps all have enough.
+        next member is dialled after a pause, which grows, since all members may have enough.
         """
         self.failed(peer, now)
         neighbour = self._neighbours.get(peer)

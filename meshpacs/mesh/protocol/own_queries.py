@@ -5,8 +5,8 @@ closed, or the deadline is near, the members without an answer are asked directl
 that one crashed or uncooperative forwarder does not hide the clinics behind it. Then the query ends
 with a report that names every member. Members that were silent before are not waited for.
 
-A pruned flood brings back receipts, and who has rows is recalled at once. If that fails, or the
-flood did, the query is flooded again over all links, which then carry the rows too.
+A pruned flood brings back receipts, and holders are recalled at once. If that fails, or the flood
+did, the query is flooded again over all links, which then carry the rows too.
 """
 
 import hashlib
@@ -59,7 +59,7 @@ CACHED_QUERIES = 16
 member's can take 0.6 MB each once they are decoded."""
 
 MOST_HOLDERS = 2 * MAX_RECALLS
-"""If more members have rows, a second flood gets them sooner than a direct link to each."""
+"""Number of members with rows above which a second flood is faster than a direct link to each."""
 
 
 @lru_cache(CACHED_QUERIES)
@@ -110,7 +110,7 @@ class OwnQuery:
     again: bool = False
     """Whether the second flood has begun."""
     flooding_again: bool = False
-    """Whether it is open."""
+    """Whether the second flood is still open."""
 
 
 class OwnQueries:
@@ -157,7 +157,7 @@ class OwnQueries:
         self.finished: deque[QueryId] = deque()
         """Ended queries whose waves can be forgotten, until the engine takes them out."""
         self.second_floods: deque[Ask] = deque()
-        """Their first copies, until the engine takes them out."""
+        """The first Ask of each second flood, until the engine takes it out."""
 
     def __len__(self) -> int:
         return len(self._open)
@@ -295,13 +295,13 @@ class OwnQueries:
     def add_receipts(
         self, query: OwnQuery, peer: NodeId, receipts: Iterable[bytes], now: Micros
     ) -> list[Effect]:
-        """Add the receipts that came from a peer, and recall those who have rows."""
+        """Add the receipts that came from a peer, and recall the members that have rows."""
         effects: list[Effect] = []
         fault = ""
         for sealed in receipts:
             try:
                 receipt = read_receipt(self._crypto, query.query_id, query.reader.keys, sealed)
-            except PeerFault as error:  # a node behind the peer may have forged it
+            except PeerFault as error:  # a node downstream may have forged it
                 fault = error.what
                 continue
             node = receipt.responder
@@ -373,7 +373,7 @@ class OwnQueries:
             self.second_floods.append(copy)
 
     def second_flood_closed(self, query: OwnQuery, now: Micros) -> list[Effect]:
-        """No more answers come by the second flood."""
+        """Handle the end of the second flood: it brings no more answers."""
         query.flooding_again = False
         return self._finish_if_over(query, now)
 
@@ -472,7 +472,7 @@ class OwnQueries:
     # ------------------------------------------------------------ the end
 
     def expire(self, query_id: QueryId, now: Micros) -> list[Effect]:
-        """End a query at its deadline. A very short one says nothing about the members."""
+        """End a query at its deadline. A very short budget does not mark members as silent."""
         query = self._open[query_id]
         if query.deadline - query.asked_us >= self._settings.recall_ack_us:
             for peer in query.recalls.values():

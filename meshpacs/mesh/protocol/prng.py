@@ -33,7 +33,6 @@ class Draws:
     """The random numbers of one node, with a counter for each purpose."""
 
     def __init__(self, seed: int, node: bytes) -> None:
-        """Begin at counter 0 for every purpose."""
         self._seed = seed
         self._node = word(node)
         self._purposes: dict[str, int] = {}

@@ -1,9 +1,14 @@
 """Prunes the links over which an origin's queries arrive twice (PROTOCOL 4.8).
 
 For each origin a node has one *parent*: the origin if it is a neighbour, else the neighbour that
-first brought its newest query. Each `Got` tells the sender whether it is that parent. Since only
-the newest query counts, queries that overtake each other neither prune a node's last link nor make
-a cycle of parents. No result depends on the tree: who is missed is recalled.
+first brought its newest query. Each `Got` tells the sender whether it is that parent; if not, the
+sender skips the link for this origin's later queries. Invariants:
+
+- Only the newest query sets the parent, so queries that overtake each other neither prune a node's
+  last link nor make a cycle of parents.
+- `accepted` runs before the `Got` is built; otherwise a new parent would be told to prune.
+- A node without a parent prunes nothing, and one that loses its parent grafts all links.
+- No result depends on the tree: the origin recalls the members that a flood missed.
 """
 
 from collections.abc import Collection
@@ -16,10 +21,10 @@ from meshpacs.mesh.protocol.messages import Graft
 from meshpacs.mesh.protocol.neighbours import Neighbours
 
 FULL_EVERY = 32
-"""One of so many queries of an origin takes all links, which makes the tree's paths short again."""
+"""Every 32nd query of an origin takes all links, which makes the tree's paths short again."""
 
 PREFIX_BYTES = 4
-"""Of an origin's id in `Graft`. Two origins with one prefix only cost some duplicates."""
+"""Length of an origin's id prefix in `Graft`. A collision only costs some duplicates."""
 
 
 @dataclass(slots=True)
@@ -36,7 +41,7 @@ class _Tree:
 
 
 class Pruning:
-    """The trees of all origins."""
+    """The broadcast trees of all origins, as this node sees them."""
 
     def __init__(self, neighbours: Neighbours) -> None:
         self._neighbours = neighbours
@@ -48,7 +53,7 @@ class Pruning:
     # ------------------------------------------------------------ as a receiver
 
     def accepted(self, body: AskBody, peer: NodeId) -> None:
-        """A neighbour has brought the first copy of a query."""
+        """Choose the origin's parent after the first copy of its newest query has arrived."""
         tree = self._tree(body.origin)
         if body.boot != tree.boot or body.counter > tree.counter or tree.parent is None:
             tree.missed &= peer != body.origin
@@ -62,7 +67,7 @@ class Pruning:
         return peer == origin or tree is None or tree.parent in (peer, None)
 
     def missed(self, origin: NodeId) -> list[Effect]:
-        """A query has come by a recall or a second flood, and not by its tree."""
+        """Repair an origin's tree after a query came only by a recall or a second flood."""
         self._tree(origin).missed = True
         return self._graft([origin])
 
@@ -74,7 +79,7 @@ class Pruning:
         return [Send(each.node, message) for each in self._neighbours.all() if origins]
 
     def unlinked(self, peer: NodeId) -> list[Effect]:
-        """A link has ended. A new one with this member carries everything."""
+        """Graft the trees whose parent was this peer. A new link with it starts unpruned."""
         orphaned = []
         for origin, tree in self._trees.items():
             if peer in tree.pruned:
@@ -86,14 +91,14 @@ class Pruning:
     # ------------------------------------------------------------ as a sender
 
     def pruned(self, body: AskBody) -> Collection[NodeId]:
-        """The neighbours that do not get this query."""
+        """The neighbours to which this query is not forwarded."""
         tree = self._trees.get(body.origin)
         if tree is None or not body.pruned or body.counter % FULL_EVERY == 0:
             return ()
         return set(tree.pruned)
 
     def acknowledged(self, origin: NodeId, peer: NodeId, *, prune: bool) -> None:
-        """A neighbour has said whether it needs this link for an origin's queries."""
+        """Prune or restore a link for an origin's queries, as the neighbour's `Got` asks."""
         pruned = self._tree(origin).pruned
         if prune and peer not in pruned:
             pruned.append(peer)
@@ -101,7 +106,7 @@ class Pruning:
             pruned.remove(peer)
 
     def grafted(self, peer: NodeId, message: Graft) -> None:
-        """A neighbour wants the queries of some origins again."""
+        """Restore a neighbour's link for the origins that its `Graft` names."""
         names = message.origins
         wanted = {names[at : at + PREFIX_BYTES] for at in range(0, len(names), PREFIX_BYTES)}
         for origin, tree in self._trees.items():

@@ -23,8 +23,8 @@ class Pass:
     children: tuple[NodeId, ...]
     """The neighbours that the query was sent on to, in this order."""
     unreached: dict[NodeId, None] = field(default_factory=dict)
-    """The wave's own dict, so that it grows as long as the wave is open. A member is listed if it
-    did not acknowledge in time, for which a busy host is enough."""
+    """Members not reached. This is the wave's own dict, so it grows while the wave is open. A
+    member is listed if it did not acknowledge in time, for which a busy host is enough."""
     pruned: int = 0
     """Neighbours that were left out, because they get this origin's queries elsewhere."""
 
@@ -39,8 +39,8 @@ class Trail:
     heard_us: Micros
     """When the first copy arrived."""
     passes: list[Pass] = field(default_factory=list)
-    """In order of arrival. Each copy of a flood has a larger TTL than the one before, so there are
-    at most `HOPS` + 1."""
+    """The accepted copies, in order of arrival. Each copy of a flood has a larger TTL than the one
+    before, so there are at most `HOPS` + 1."""
     duplicates: dict[NodeId, None] = field(default_factory=dict)
     """The neighbours whose copies were dropped as duplicates."""
 

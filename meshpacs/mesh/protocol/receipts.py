@@ -17,17 +17,17 @@ STATUSES = (
     Status.ANSWERED, Status.TRUNCATED, Status.REFUSED, Status.BUSY, Status.UNSUPPORTED,
     Status.SKEWED, Status.FAILED, Status.TEXT_OFF,
 )  # fmt: skip
-"""By their numbers on the wire."""
+"""The statuses, indexed by their number on the wire."""
 
 _FIELDS = struct.Struct(">32sB?HqqI")
 
 RECEIPT_BYTES = _FIELDS.size + 64 + 48
-"""With the signature and the sealed box."""
+"""Size of a sealed receipt, including the signature and the sealed box."""
 
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """The fields of `Done`, but only whether there are rows."""
+    """The fields of `Done`, with a flag for whether there are rows instead of their digest."""
 
     responder: NodeId
     status: Status

@@ -58,9 +58,9 @@ class SealedAnswer:
     """An answer in the forms that its receivers get."""
 
     parts: tuple[bytes, ...]
-    """Empty if the receipt says all."""
+    """The sealed parts; empty if the receipt is the whole answer."""
     receipts: tuple[bytes, ...] = ()
-    """One for a pruned flood."""
+    """One receipt if the flood is pruned, else none."""
 
     @property
     def size(self) -> int:
@@ -95,7 +95,6 @@ class AnswerStore:
         return len(self._kept)
 
     def begin(self, query_id: QueryId, evaluation: Evaluation) -> None:
-        """Open an evaluation."""
         self._open[query_id] = evaluation
         self.deadlines.set(query_id, evaluation.deadline)
 
@@ -132,7 +131,6 @@ class AnswerStore:
             self._kept_bytes -= oldest.size
 
     def kept(self, query_id: QueryId) -> SealedAnswer | None:
-        """Return a kept answer."""
         return self._kept.get(query_id)
 
     def __contains__(self, query_id: QueryId) -> bool:
@@ -348,7 +346,7 @@ class ReceivedQueries:
         lost: int = 0,
         unindexed: int = 0,
     ) -> list[Effect]:
-        """Answer with what the archive found."""
+        """Answer a query with the result of the local search."""
         evaluation = self._answer_store.end(query_id)
         if evaluation is None:
             return []
@@ -368,7 +366,7 @@ class ReceivedQueries:
         status, hops, skew_us = decision.status, evaluation.hops, decision.skew_us
         parts: tuple[bytes, ...] = ()
         receipts: tuple[bytes, ...] = ()
-        has_more = bool(rows or unindexed)  # than a receipt can say
+        has_more = bool(rows or unindexed)  # more than a receipt can carry
         if has_more or not body.pruned:
             parts = seal_answer(
                 self._crypto, node, query_id, body.reply_key, status, rows,

@@ -7,13 +7,13 @@ from meshpacs.common.ids import MILLISECOND, SECOND, Micros, NodeId
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """Names that end in `_us` are times in microseconds."""
+    """The engine's times and sizes. Names that end in `_us` are times in microseconds."""
 
     budget_us: Micros = 10 * SECOND
     """Default time for a query of this node. Viewers give up after about 15 s."""
 
     budget_most_us: Micros = 30 * SECOND
-    """Most time for any query. PROTOCOL 4.4."""
+    """Maximum time for any query. PROTOCOL 4.4."""
 
     hop_us: Micros = 100 * MILLISECOND
     """Time that each hop subtracts from the remaining time, besides one round trip. PROTOCOL
@@ -55,7 +55,7 @@ class Settings:
     """Number of neighbours in a larger mesh: HyParView's active view + 1. PROTOCOL 7."""
 
     self_dialled: int = 2
-    """How many of these this node dials itself, so that others cannot surround it. PROTOCOL 7."""
+    """Of the neighbours, how many a node dials itself, against eclipse attacks. PROTOCOL 7."""
 
     neighbours_most: int = 512
     """Number of neighbours above which a larger mesh's node refuses links: half of
@@ -67,13 +67,13 @@ class Settings:
     7."""
 
     dials_most: int = 16
-    """Number of dials at the same time, without those that take longer. PROTOCOL 7."""
+    """Maximum number of concurrent dials, not counting those slower than `dial_us`. PROTOCOL 7."""
 
     redial_us: Micros = 2 * SECOND
     """First pause before dialling a member again; it doubles up to `redial_most_us`. PROTOCOL 7."""
 
     redial_most_us: Micros = 60 * SECOND
-    """Half as long for a node without neighbours."""
+    """Maximum pause before dialling a member again; halved for a node without neighbours."""
 
     frozen_overlay: bool = False
     """Keep the links that the driver makes, and dial nobody: for simulations and counts."""

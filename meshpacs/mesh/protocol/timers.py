@@ -22,7 +22,6 @@ class Timers(Generic[K]):
         """The group that is notified when `earliest` changes."""
 
     def __len__(self) -> int:
-        """Return how many keys have a deadline."""
         return len(self._entries)
 
     def __contains__(self, key: K) -> bool:

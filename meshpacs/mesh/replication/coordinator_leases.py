@@ -1,6 +1,6 @@
 """`CoordinatorLeases`: the coordinator's side of the `LeaseTable`.
 
-It records the holders' leases, says which studies lack copies, and agrees to removals.
+It records the holders' leases, lists the studies that lack copies, and agrees to removals.
 """
 
 from collections.abc import Iterable, Sequence
@@ -25,18 +25,18 @@ class OwedStudy:
     study: LeasedStudy
     lacking: int
     holders: tuple[NodeId, ...]
-    """The holders of any state of it that are not gone, this node included."""
+    """The members that hold any version of the study and are not gone, this node included."""
     settled: tuple[NodeId, ...]
     """Members that get no offer: their copy counts, their proof was wrong, or a user deleted the
     study there. Other holders are asked first, because they lack only a part of it or its lease."""
     allowed: tuple[NodeId, ...] = ()
-    """The members that may hold it; empty: all."""
+    """The members that may hold the study; empty: all."""
     fetch_back: bool = False
-    """It has enough copies, but this node owns it and has lost its own."""
+    """The study has enough copies, but this node owns it and has lost its own."""
     users: tuple[NodeId, ...] = ()
-    """The members that have used it."""
+    """The members that have used the study."""
     cached: tuple[NodeId, ...] = ()
-    """Those of them that have all of it."""
+    """The members of `users` that have all of the study in their cache."""
 
     def can_get(self, node: NodeId) -> bool:
         """Whether a member can get an offer."""
@@ -97,7 +97,7 @@ class CoordinatorLeases(LeaseRows):
     def set_proved(self, holder: NodeId, study_uid: str, *, proved: bool) -> None:
         """Note whether a holder has proved that it has its copy.
 
-        If it does not renew the lease, it can be given another one at once.
+        A holder that has stopped renewing is not marked, so it can get a new lease at once.
         """
         number = self._number(study_uid)
         if number is not None:
@@ -108,9 +108,9 @@ class CoordinatorLeases(LeaseRows):
             self._update([number])
 
     def note_undelivered(self, study_uid: str, now_s: int) -> None:
-        """Note that this node could not get the newest state from its holders for a day.
+        """Note that for a day the holders have not delivered a study's newest version.
 
-        Those that were online meanwhile must prove first that they have it.
+        The copies of holders that were online meanwhile stop counting until they are proved.
         """
         number = self._number(study_uid)
         if number is not None:
@@ -126,7 +126,9 @@ class CoordinatorLeases(LeaseRows):
     ) -> tuple[str, ...]:
         """The studies of which this holder may remove its copy; they are no longer counted.
 
-        `studies` are the states that it holds. They may be newer than what is known here.
+        `studies` are the versions that it holds. They are recorded first, because one may be newer
+        than any known here: then no other lease covers it, and the removal is refused. A released
+        copy is forgotten in the same transaction, so two holders never rely on each other.
         """
         still_s = now_s + STILL_KEPT_S
         released = []
@@ -136,7 +138,7 @@ class CoordinatorLeases(LeaseRows):
             self._save_copy(number, holder, study, now_s, leaving=True)
             self._update([number])
             if self._leased_others(number, holder, now_s) >= self.least:
-                self._con.execute(  # this node keeps its own copy as long, even if another decides
+                self._con.execute(  # keep the own copy that long, even under another coordinator
                     "UPDATE copies SET until_s = max(until_s, ?) WHERE study = ? AND holder = ?",
                     (still_s, number, self._node),
                 )
@@ -146,7 +148,7 @@ class CoordinatorLeases(LeaseRows):
         return tuple(released)
 
     def confirm(self, asker: NodeId, studies: Iterable[LeasedStudy], now_s: int) -> tuple[str, ...]:
-        """The studies of which a member may drop its cached copy: enough others keep this state.
+        """The studies of which a member may drop its cached copy: enough others lease this version.
 
         A member that has lost its records may take a leased copy for a cached one, and is refused.
         """
@@ -163,7 +165,7 @@ class CoordinatorLeases(LeaseRows):
         return tuple(confirmed)
 
     def _leased_others(self, number: int, holder: NodeId, now_s: int) -> int:
-        """How many members but this one keep a study's newest state for another day."""
+        """How many members except `holder` keep a study's newest version for another day."""
         # A lease for more than `LEASE_S` from now was noted while this clock was wrong.
         (kept,) = self._con.execute(
             "SELECT count(*) FROM copies JOIN studies USING (study) WHERE study = ?"  # noqa: S608
@@ -211,17 +213,17 @@ class CoordinatorLeases(LeaseRows):
 
         With `group` (its number and the number of groups) these are all its leases in that group;
         those recorded before and not among them are not renewed. No holders are returned for a
-        study that this node neither holds nor decides about, or that is beyond the limit for
-        unknown ones.
+        study that this node neither holds nor coordinates, or that is beyond the limit for unknown
+        ones.
         """
-        until_s = min(until_s, now_s + LEASE_S)  # its clock may be wrong
+        until_s = min(until_s, now_s + LEASE_S)  # the holder's clock may be wrong
         touched: dict[int, None] = {}
         known = self._known(holder, [study for study, _ in studies], now_s)
         for study, others in studies:
             if study.study_uid not in known:
                 continue
             number, is_new = known[study.study_uid]
-            # The owner of a study knows its holders, unless that was lost.
+            # The owner of a study knows its holders, unless it has lost its records.
             named = others if is_new or study.origin != self._node else ()
             self._add_holders(number, named)
             self._save_copy(number, holder, study, until_s)

@@ -23,23 +23,23 @@ KEPT_DAYS = 8 * HALF_LIFE_DAYS
 """Days after which a use is forgotten; it would count less than 0.4 %."""
 
 PER_ROOT = 1.4
-"""Copies for a demand of 1, rounded up. Two clinics never give a third copy (1.98), three within a
-week always do (at least 2.17), and five within a day or two give a fourth."""
+"""Copies per square root of the demand, rounded up. Two clinics never give a third copy (1.98),
+three within a week always do (at least 2.17), and five within a day or two give a fourth."""
 
 LOWER_BELOW = 0.7
-"""The number of copies falls only when this share of the lower number would do, so that it does not
-change with every use. Three clinics keep the third copy for two to three weeks."""
+"""Hysteresis: the number of copies falls only when this share of the lower number would do. Three
+clinics keep the third copy for two to three weeks."""
 
 
 class DailyLimit:
-    """Counts uses by member, so that none can fill the store of another one."""
+    """Limits the uses that each member reports per day, so that none can fill another's table."""
 
     def __init__(self) -> None:
         self._day = 0
         self._counts: Counter[NodeId] = Counter()
 
     def take(self, member: NodeId, day: int, count: int = 1) -> int:
-        """Count up to so many more on this day; return how many are within the limit."""
+        """Count up to `count` more uses on this day; return how many are within the limit."""
         if day != self._day:
             self._day = day
             self._counts.clear()
@@ -50,7 +50,7 @@ class DailyLimit:
 
 @dataclass(frozen=True, slots=True)
 class CopyPolicy:
-    """How many clinics hold a study, its owner included."""
+    """Minimum and maximum number of clinics that hold a study, its owner included."""
 
     least: int = 2
     most: int = 4
@@ -62,7 +62,7 @@ def demand(days_ago: Iterable[float]) -> float:
 
 
 def wanted_copies(policy: CopyPolicy, demand: float, present: int) -> int:
-    """How many clinics shall hold a study that `present` were wanted for until now."""
+    """How many clinics shall hold a study; `present` is the number wanted until now."""
     exact = PER_ROOT * math.sqrt(demand)
     wanted = math.ceil(min(exact, demand))  # a study that one clinic uses needs no second copy
     if wanted < present and exact > LOWER_BELOW * (present - 1):

@@ -36,7 +36,7 @@ class StudyDemand:
     study_uid: str
     demand: float
     clinics: int
-    """Clinics that have used it in the last `KEPT_DAYS`."""
+    """Number of clinics that have used the study in the last `KEPT_DAYS`."""
     last_day: int
 
 
@@ -60,8 +60,8 @@ class DemandTable:
     ) -> bool:
         """Note uses, up to the reporter's daily limit; returns whether copies are needed now.
 
-        `cached` says how many instances of these studies the reporter has. `most` is that of the
-        `CopyPolicy`. Uses of unknown and restricted studies never count.
+        `cached` says how many instances of these studies the reporter has. `most` is the maximum
+        number of copies. Uses of unknown and restricted studies never count.
         """
         if reporter != self._node:
             uses = uses[: self._reported.take(reporter, today, len(uses))]
@@ -82,7 +82,7 @@ class DemandTable:
         return any([self._decide(study_uid, most, today) for study_uid in noted])  # noqa: C419
 
     def resume(self, study_uid: str, most: int, today: int) -> None:
-        """Decide anew after a restriction or erasure has ended.
+        """Recompute the wanted number of copies after a restriction or erasure has ended.
 
         Each clinic that had hidden its copy gives it a lease, also if it was only cached.
         """
@@ -97,7 +97,7 @@ class DemandTable:
         )
 
     def update_wanted(self, most: int, today: int) -> None:
-        """Decide anew for all studies, as their uses have aged; once a day."""
+        """Recompute the wanted copies of all studies, as their uses have aged; once a day."""
         self._con.execute(  # a later day than tomorrow comes from a wrong clock
             "DELETE FROM retrievals WHERE day NOT BETWEEN ? AND ?"
             " OR study_uid NOT IN (SELECT study_uid FROM studies)",
@@ -126,7 +126,7 @@ class DemandTable:
         return None if found is None else (found[0], NodeId(found[1]))
 
     def _decide(self, study_uid: str, most: int, today: int) -> bool:
-        """Set how many clinics shall hold a study; returns whether they are more than before."""
+        """Set how many clinics shall hold a study; returns whether the number has risen."""
         found, least = self._wanted(study_uid), self._table.least
         if found is None or found[1] != self._node:
             return False

@@ -24,7 +24,7 @@ class DiskPlan:
         return self._members[self._receiver].free_bytes > size
 
     def gives(self, owed: OwedStudy) -> bool:
-        """Whether the receiver gets the next study. Pass all studies in the order of `owed`."""
+        """Whether the receiver gets the next study. Pass all studies, the most urgent first."""
         study = owed.study
         if owed.fetch_back:
             return False

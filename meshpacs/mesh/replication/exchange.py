@@ -27,17 +27,17 @@ Conversation = Generator[Message, Message, None]
 def renew_leases(table: LeaseTable, to: NodeId, now_s: int) -> Conversation:
     """Renew for two days the leases of the copies that a member coordinates.
 
-    Once a day this is said to every member that takes part, also without any lease: so others
-    notice what this node has lost.
+    Run daily with every member that takes part, even without any lease, so that coordinators notice
+    the copies that this node has lost.
     """
     if table.end_surplus(to, (yield from _renew(table, to, now_s))):
-        yield from _renew(table, to, now_s)  # so that it does not count them any more
+        yield from _renew(table, to, now_s)  # so that the coordinator stops counting them
 
 
 def _renew(
     table: LeaseTable, to: NodeId, now_s: int
 ) -> Generator[Message, Message, tuple[str, ...]]:
-    """Returns the studies whose leases are surplus."""
+    """Renew and synchronize the leases once; returns the studies whose leases are surplus."""
     until_s, digests = table.renew(to, now_s)
     differing = yield RenewPromises(until_s, digests)
     if not isinstance(differing, DifferingGroups):
@@ -73,7 +73,7 @@ def _send_leases(table: LeaseTable, to: NodeId, leases: Promises) -> Conversatio
 def ask_release(
     table: LeaseTable, study_uids: Sequence[str], released: list[str], now_s: int
 ) -> Conversation:
-    """Ask which copies may be removed, and add them to `released`. The others are needed."""
+    """Ask which copies may be removed, and add them to `released`. The others must stay."""
     for at in range(0, len(study_uids), MAX_COPIES_PER_MESSAGE):
         asked = study_uids[at : at + MAX_COPIES_PER_MESSAGE]
         answer = yield ReleaseCopies(table.held(asked))

@@ -12,7 +12,7 @@ from meshpacs.mesh.replication.lease_rows import (
 )
 
 GROUP_STUDIES = 32
-"""About how many studies are compared by one digest."""
+"""Approximate number of studies per group; each group is compared by one digest."""
 
 MOST_GROUPS = 4096
 
@@ -28,10 +28,10 @@ class HolderLeases(LeaseRows):
     def make_space(
         self, excess_bytes: int, is_kept: Callable[[str], bool] = lambda _: False
     ) -> None:
-        """Begin to remove copies for others until so much will be free.
+        """Stop renewing leases of copies for others, until `excess_bytes` will become free.
 
-        Those that most others hold come first, then the oldest. `is_kept` says whether a study must
-        stay here, so that no space can be expected from it.
+        Studies with the most holders come first, then the oldest. `is_kept` says whether a study
+        must stay here, so that no space can be expected from it.
         """
         if excess_bytes <= 0:
             return
@@ -67,7 +67,7 @@ class HolderLeases(LeaseRows):
     def renew(self, to: NodeId, now_s: int) -> tuple[int, tuple[bytes, ...]]:
         """Renew this node's leases with a coordinator; return the new end and the digests.
 
-        The lease must be durable before it is sent.
+        Commit before sending: the coordinator releases other copies in reliance on this lease.
         """
         until_s = now_s + LEASE_S
         count = self._con.execute(
@@ -108,9 +108,9 @@ class HolderLeases(LeaseRows):
         return tuple(LeasedStudy(*copy[1:]) for copy in found if copy is not None)
 
     def set_holders(self, by: NodeId, study_uid: str, holders: Collection[NodeId]) -> None:
-        """Note who holds a study, as a member has answered to a lease.
+        """Store a study's holders, as the member `by` has listed them in reply to a lease.
 
-        If it named nobody, it neither holds the study nor decides about it.
+        If it named nobody, it neither holds nor coordinates the study.
         """
         number = self._number(study_uid)
         if number is None:
@@ -125,7 +125,7 @@ class HolderLeases(LeaseRows):
         self._update([number])
 
     def stop_renewing(self, study_uids: Iterable[str]) -> None:
-        """Begin to remove this node's copies of studies for which others decide."""
+        """Stop renewing this node's leases, the first step of a removal; not if it coordinates."""
         for study_uid in study_uids:
             for (number,) in self._con.execute(
                 "SELECT study FROM studies WHERE study_uid = ? AND decider != ?",
@@ -138,7 +138,7 @@ class HolderLeases(LeaseRows):
                 self._update([number])
 
     def end_surplus(self, coordinator: NodeId, study_uids: Iterable[str]) -> bool:
-        """Stop renewing leases that their coordinator needs no more; whether there were any."""
+        """Stop renewing leases that their coordinator calls surplus; True if there were any."""
         leased = (
             "SELECT 1 FROM copies JOIN studies USING (study)"
             " WHERE study_uid = ? AND holder = ? AND decider = ? AND NOT leaving"
@@ -152,7 +152,7 @@ class HolderLeases(LeaseRows):
         return bool(ending)
 
     def releasable(self, now_s: int) -> dict[NodeId, tuple[str, ...]]:
-        """By coordinator, the studies whose removal can be asked for: the leases have ended."""
+        """By coordinator, the studies whose leases have ended, so that removal can be requested."""
         found: dict[NodeId, list[str]] = {}
         for to, study_uid in self._con.execute(
             "SELECT decider, study_uid FROM copies JOIN studies USING (study)"

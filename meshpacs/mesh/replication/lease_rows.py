@@ -1,7 +1,7 @@
 """`LeaseRows`: the rows of the `LeaseTable`, and what follows from them for each study.
 
-That is its newest state, its coordinator and the copies that count. These change with its copies,
-its owner, and the members that are gone.
+Derived are its newest version, its coordinator and the copies that count. These change with its
+copies, its owner, and the members that are gone.
 """
 
 import hashlib
@@ -19,28 +19,28 @@ LEASE_S = 48 * 3600
 """The duration of a lease. It is renewed daily."""
 
 STILL_KEPT_S = 24 * 3600
-"""How much longer the leases of other copies must last when one is removed."""
+"""Minimum remaining time of the other copies' leases when one copy is removed."""
 
 FOREVER_S = 1 << 40
-"""The lease of a study's owner, for its own copy."""
+"""The end of an owner's lease on its own copy: never."""
 
 ALL_STUDIES = 1 << 40
-"""More studies than there are."""
+"""A limit that exceeds any number of studies."""
 
 StudyHolders = tuple[LeasedStudy, tuple[NodeId, ...]]
 """A study and the members that hold it."""
 
 
 class LeaseRows:
-    """What the coordinator's and the holder's side of the book share."""
+    """The rows and queries that the coordinator's and the holder's side share."""
 
     def __init__(
         self, con: sqlite3.Connection, node: NodeId, least: int, started_s: int = 0
     ) -> None:
-        """`least` is how many clinics shall hold each study for which this node decides.
+        """`least` is the minimum number of holders of each study that this node coordinates.
 
-        No copy is removed because of leases from before `started_s`, when this node started:
-        its home may have been restored from a backup, and what it had agreed to since is unknown.
+        Leases from before `started_s`, this node's start, justify no removal: its home may have
+        been restored from a backup, which lacks the removals that it has agreed to since.
         """
         con.executescript(SCHEMA)
         self._con = con
@@ -66,7 +66,7 @@ class LeaseRows:
     ) -> bool:
         """Set, by origin, its successor and the members that may hold its studies.
 
-        Returns whether that is a change. Then `set_gone` counts the copies anew.
+        Returns whether anything changed. If so, `set_gone` counts the copies anew.
         """
         changed = False
         for table, rows in (
@@ -137,7 +137,7 @@ class LeaseRows:
     def forget_lost(self, now_s: int) -> None:
         """Forget copies of others that were neither renewed nor released for two days.
 
-        Leases longer than any, which a wrong clock has noted, are shortened.
+        Leases beyond the maximum duration, which come from a wrong clock, are shortened.
         """
         self._con.execute(
             "UPDATE copies SET until_s = ?1 WHERE leaving AND until_s > ?1", (now_s + LEASE_S,)
@@ -162,7 +162,7 @@ class LeaseRows:
         return tuple(one.digest()[:8] for one in hashes)
 
     def _leases_of(self, holder: NodeId) -> str:
-        """The join with the smaller table first: of this node's copies most are its own studies."""
+        """The SQL join, smaller table first: most of this node's copies are its own studies."""
         tables = ["copies", "studies"]
         if holder == self._node:
             tables.reverse()
@@ -243,9 +243,9 @@ class LeaseRows:
             self._con.execute(f"DELETE FROM {table} WHERE study = ?", (number,))  # noqa: S608
 
     def _update(self, numbers: Iterable[int]) -> None:
-        """Compute newest state, coordinator and lacking copies of these studies anew.
+        """Recompute the newest version, coordinator and lacking copies of these studies.
 
-        Studies that this node neither holds nor decides about are removed.
+        Studies that this node neither holds nor coordinates are removed.
         """
         gone = {NodeId(node) for (node,) in self._con.execute("SELECT node FROM gone")}
         owners: dict[NodeId, tuple[NodeId, tuple[NodeId, ...]]] = {}
@@ -278,12 +278,12 @@ class LeaseRows:
             if not copies or not (here or decides == self._node):
                 self._remove_study(number)
                 continue
-            if decides == self._node:  # it does not remove its own copy any more
+            if decides == self._node:  # a coordinator keeps its own copy
                 self._con.execute(
                     "UPDATE copies SET leaving = 0 WHERE study = ? AND holder = ?",
                     (number, self._node),
                 )
-            # A newer state that was lost, or that nobody could deliver, does not matter any more.
+            # A newer version that was lost, or that nobody could deliver, does not matter any more.
             newest = max([copy for copy in present if not copy.failed] or copies)
             if shrunk := own and here and declined:  # larger copies have not been erased yet
                 newest = copies[holders.index(self._node)]
@@ -308,7 +308,7 @@ class LeaseRows:
 
 
 class _Copy(NamedTuple):
-    """A row of `copies`. The largest one has the newest state."""
+    """A row of `copies`. In tuple order the largest has the newest version."""
 
     instances: int
     of_owner: bool

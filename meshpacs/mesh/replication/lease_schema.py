@@ -91,11 +91,11 @@ EXCLUDED = (
     "(origin IN (SELECT origin FROM allowed) AND NOT EXISTS (SELECT 1 FROM allowed"
     " WHERE allowed.origin = studies.origin AND allowed.holder = copies.holder))"
 )
-"""The condition that a study's owner does not allow this copy."""
+"""SQL condition: the study's owner does not allow this copy."""
 
 
 def owned_by(node: NodeId) -> str:
-    """The condition that a member owns a study."""
+    """An SQL condition: this member owns the study."""
     member = f"x'{node.hex()}'"
     return (
         f"(origin = {member} OR origin IN (SELECT origin FROM successors WHERE owner = {member}))"  # noqa: S608

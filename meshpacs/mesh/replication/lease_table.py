@@ -1,21 +1,23 @@
 """`LeaseTable`: which members hold which studies, and their leases.
 
-It has two sides. For each study one member is the *coordinator* (`placement.coordinator_of`): it
-records who holds a copy and its *lease*: until when the holder keeps it. A *holder* records its own
-leases, and renews them daily. The rules:
+For each study one member is the *coordinator* (placement.py). It records who holds a copy, and its
+*lease*: until when the holder keeps it. A *holder* records its own leases, and renews them daily.
+The invariant: replication removes no copy unless `least` others stay for another day.
 
-- A copy counts if its holder has the study's newest state, is not gone, has proved it, and is
-  allowed by the study's owner.
-- Who wants to remove a copy stops renewing its lease, waits until that has ended, and asks the
-  coordinator. The coordinator agrees only if enough others have leases for another day.
-- A cached copy has no lease and never counts; it goes on the same condition.
-- The copy of the study's owner is never removed by itself. If it is lost, it is fetched back; the
-  owner remembers a study also if nobody holds it any more.
+- A copy counts if its holder has the study's newest version, is not gone, has not failed a proof,
+  and is allowed by the study's owner.
+- To remove a copy, a holder stops renewing its lease, waits until that has ended, and only then
+  asks the coordinator, which may have relied on the lease for another removal. The coordinator
+  agrees only if enough others have leases for another day.
+- A cached copy has no lease and never counts; it is dropped on the same condition.
+- The owner's copy is never removed automatically. If it is lost, it is fetched back; the owner
+  remembers a study even if nobody holds it any more.
 - Coordinator and holders compare daily who holds a study, so that the holders agree on the next
-  coordinator if the present one is gone. Everybody knows best what it holds itself.
+  coordinator if the present one is gone. Each node is the authority on its own copies.
 
 The tables are in the SQLite database of an open connection: a file of the node, or memory in the
-simulation. The caller makes the transactions, and replies to others only after the commit.
+simulation. The caller manages the transactions, and replies only after the commit, so that no crash
+makes a node forget a lease or a release on which others rely.
 """
 
 from collections.abc import Iterable
@@ -31,12 +33,12 @@ __all__ = ["FOREVER_S", "LEASE_S", "STILL_KEPT_S", "LeaseTable", "OwedStudy", "S
 
 
 class LeaseTable(CoordinatorLeases, HolderLeases):
-    """The copies that one node knows of. The methods here follow its own archive."""
+    """The copies that one node knows of. The methods here record changes of its own archive."""
 
     def hold_own(self, study: LeasedStudy, now_s: int, *, erased: bool = False) -> None:
-        """Note a study that this node owns, or its new state.
+        """Note a study that this node owns, or its new version.
 
-        `erased`: instances of it were erased, so that a smaller state than before is the newest.
+        `erased`: instances were erased, so the newest version is smaller than the one before.
         """
         number = self._save_study(study, now_s)
         if self._con.execute(  # each of several owners coordinates, as any may erase its part
@@ -57,7 +59,7 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
     def hold_copy(self, study: LeasedStudy, holders: Iterable[NodeId], now_s: int) -> None:
         """Note a copy that this node has made, and give it a lease.
 
-        `holders` are the others that have it, as the member said that offered it.
+        `holders` are the others that have it, according to the offer.
         """
         number = self._save_study(study, now_s)
         self._add_holders(number, holders)

@@ -1,4 +1,4 @@
-"""Which cached copies go when the cache is full: the least recently used.
+"""Chooses the cached copies to drop when the cache is full: the least recently used.
 
 A *cached copy* is another clinic's study that a user here has fetched, and that has no lease. It is
 dropped only after its coordinator has confirmed enough leased copies at other members. Cached
@@ -14,7 +14,7 @@ IN_USE_S = 60
 
 @dataclass(frozen=True, slots=True, order=True)
 class CachedCopy:
-    """A study in the cache. They sort by their last use."""
+    """A study in the cache, ordered by its last use."""
 
     used_s: int
     study_uid: str

@@ -19,11 +19,11 @@ from meshpacs.mesh.replication.lease_table import LeaseTable, OwedStudy, StudyHo
 from meshpacs.mesh.replication.placement import Candidate, choose_holder, place_copy
 
 ROUND_STUDIES = 256
-"""Studies for which holders are chosen in one round."""
+"""Maximum studies for which holders are chosen in one round."""
 
 OPEN_OFFERS = 64
-"""Studies that one member may have accepted and not copied yet. Few, so that a new study does not
-wait behind many old ones, and a slow member does not get all of them."""
+"""Maximum studies that one member has accepted and not copied yet. Few, so that a new study does
+not wait behind many old ones, and a slow member does not get all of them."""
 
 ASK_AGAIN_S = 600
 """Seconds after which an offer is repeated, to see whether the member still copies the study."""
@@ -38,7 +38,7 @@ REFUSED_S = 6 * 3600
 """Seconds for which a member is not asked again for a study that it refused or did not copy."""
 
 RETRY_S = 15
-"""Seconds after the first failure of a copy. Doubles with each, up to `ASK_AGAIN_S`."""
+"""Seconds until a failed copy is retried. Doubles with each failure, up to `ASK_AGAIN_S`."""
 
 ID_BYTES = 32
 
@@ -115,7 +115,7 @@ class OfferTable:
         self.count_kept()
 
     def count_kept(self) -> None:
-        """Add up the copies kept for others anew, because studies have other owners."""
+        """Recompute the size of the copies kept for others, because studies have changed owners."""
         self._con.execute("DELETE FROM kept_for_others")
         self._con.execute(
             "INSERT INTO kept_for_others SELECT coalesce(sum(size), 0) FROM studies"  # noqa: S608
@@ -295,7 +295,7 @@ class OfferTable:
     def reserve(self, study_uid: str, size: int, offered_bytes: int) -> bool:
         """Note the size of an accepted study before it is copied; returns whether there is space.
 
-        It may have grown since it was offered, or its offerer was wrong.
+        The study may have grown since it was offered, or its offerer was wrong.
         """
         accepted = self.accepted(study_uid)
         if accepted is None or accepted.offerer == self._node:  # it repairs its own copy
@@ -355,7 +355,7 @@ class OfferTable:
         return tuple(answers)
 
     def accept(self, offer: StudyHolders, offerer: NodeId, place: int, now_s: int) -> None:
-        """Accept a study, or the newer state of one that is accepted."""
+        """Accept a study, or the newer version of one that is accepted."""
         study, holders = offer
         self._con.execute(
             "INSERT INTO accepted VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 0, 0)"
@@ -366,9 +366,9 @@ class OfferTable:
         )  # fmt: skip
 
     def next_accepted(self, most: int, now_s: int) -> tuple[AcceptedStudy, ...]:
-        """Accepted studies to be copied now: those that exist once, then the newest offers."""
+        """Accepted studies to be copied now: those with fewest holders, then the newest offers."""
         rows = self._con.execute(
-            f"{_ACCEPTED} WHERE due_s NOT BETWEEN ? AND ?"  # it is later if the clock was wrong
+            f"{_ACCEPTED} WHERE due_s NOT BETWEEN ? AND ?"  # later only if the clock was wrong
             " ORDER BY length(holders), offered_s DESC, place LIMIT ?",
             (now_s + 1, now_s + ASK_AGAIN_S, most),
         )
@@ -380,7 +380,7 @@ class OfferTable:
         return None if row is None else _accepted(row)
 
     def copy_made(self, done: AcceptedStudy, held: LeasedStudy, now_s: int) -> None:
-        """Give a complete copy a lease. A newer state stays accepted.
+        """Give a complete copy a lease. A newer version of the study stays accepted.
 
         `held` is what the archive has of the study, which may be more than was accepted.
         """

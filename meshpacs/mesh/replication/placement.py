@@ -32,9 +32,9 @@ class Candidate:
 
     node: NodeId
     hours: int
-    """Its usual hours."""
+    """The member's usual online hours, as a bit mask (presence.py)."""
     offered_bytes: int
-    """Space that it offers for the studies of others."""
+    """Space that the member offers for the studies of others."""
     used_bytes: int
 
     @property
@@ -97,7 +97,7 @@ def place_copy(
 def choose_surplus(
     holders: Mapping[NodeId, int], staying_hours: int, users: Collection[NodeId], count: int
 ) -> list[NodeId]:
-    """Choose the holders whose leases end, because a study is wanted `count` times less.
+    """Choose the holders whose leases end, because a study needs `count` fewer copies.
 
     `holders` has their usual hours, `staying_hours` are those of the owner. The fewest online hours
     are lost. Of equal holders a user goes first, as it keeps a cached copy.
@@ -126,7 +126,7 @@ def coordinator_of(
 ) -> NodeId:
     """The coordinator of a study's copies: its owner.
 
-    If that one is gone, the other holders agree on one of them by rendezvous hashing (Thaler and
+    If the owner is gone, the other holders agree on one of them by rendezvous hashing (Thaler and
     Ravishankar 1998). If all are gone, it stays the origin.
     """
     present = [node for node in holders if node not in gone]

@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from meshpacs.common.ids import NodeId
 
 WEEK = 168
-"""Hours of a week."""
 
 ALWAYS = (1 << WEEK) - 1
 """The usual hours of a member that is always online."""
@@ -40,12 +39,12 @@ def is_usual(hours: int, hour: int) -> bool:
 
 
 def pack_hours(hours: int) -> bytes:
-    """Usual hours as a node record has them."""
+    """Encode usual hours for a node record."""
     return hours.to_bytes(WEEK // 8, "big")
 
 
 def unpack_hours(packed: bytes) -> int:
-    """The opposite of `pack_hours`."""
+    """Decode the usual hours of a node record."""
     return int.from_bytes(packed, "big")
 
 
@@ -53,14 +52,14 @@ class OwnHours:
     """Learns the usual hours of this node from the hours in which it ran."""
 
     def __init__(self, shares: Iterable[float] = (), last_hour: int = 0) -> None:
-        """Continue with what `shares` and `last_hour` had."""
+        """Continue from the stored `shares` and `last_hour` of an earlier run."""
         self.shares = list(shares) or [-1.0] * WEEK
         """By hour of the week, how often this node was online; negative if never observed."""
         self.last_hour = last_hour
         """The last hour that was noted."""
 
     def note(self, hour: int) -> None:
-        """This node is online in this hour. It was offline in all hours since the last one.
+        """Record that this node is online in this hour, and was offline since `last_hour`.
 
         However long it was, an absence counts as one week, so that a vacation changes little.
         """
@@ -95,19 +94,19 @@ class Attendance:
     """One member's presence, as this node knows it."""
 
     hours: int = ALWAYS
-    """Its usual hours."""
+    """The member's usual online hours, as a bit mask."""
     away_until_hour: int = 0
-    """It has announced that it is away until this hour."""
+    """The hour until which the member has announced that it is away."""
     absent_hours: int = 0
-    """Expected hours since it was last online."""
+    """Hours in which the member was expected and absent, since it was last online."""
 
     @property
     def gone(self) -> bool:
-        """Whether its copies count as lost."""
+        """Whether the member's copies count as lost."""
         return self.absent_hours >= GONE_HOURS
 
     def expected(self, hour: int) -> bool:
-        """Whether it should be online in this hour."""
+        """Whether the member should be online in this hour."""
         return hour >= self.away_until_hour and is_usual(self.hours, hour)
 
 

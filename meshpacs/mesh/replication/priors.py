@@ -9,7 +9,7 @@ from meshpacs.dataset.words import split_words
 T = TypeVar("T")
 
 AT_ONCE = 4
-"""Prefetches of one node at a time."""
+"""Maximum concurrent prefetches of one node."""
 
 _REGIONS = {
     "head": "head brain* skull* crani* cerebr* sinus* orbit* cct cmrt kopf* schadel* schaedel* "
@@ -57,7 +57,7 @@ class Prior:
 def choose_priors(regions: frozenset[str], priors: Iterable[Prior], count: int) -> list[Prior]:
     """The most relevant priors of an examination: those of its regions first, then the newest.
 
-    Those that are here take part. Otherwise each choice would fetch the next older ones.
+    Pass local priors too, or each choice would fetch the next older ones.
     """
 
     def relevance(prior: Prior) -> tuple[bool, str, str]:

@@ -25,7 +25,7 @@ def minutes_of(hours: re.Match[str]) -> tuple[int, int]:
     """Begin and end of hours in minutes after midnight; the end is later by at most a day.
 
     Raises:
-        ValueError: one is no time of day, or the hours could be others; the message names them.
+        ValueError: one is no time of day, or the hours are ambiguous; the message names them.
     """
     hour, minute, half, *last = hours.groups()
     begin, end, end_half = _minutes(hour, minute, half), _minutes(*last), last[2].lower()

@@ -1,9 +1,8 @@
-"""The steps of a node for erased and restricted studies, and the receipts that it signs.
+"""Decides a node's next step for erased and restricted studies (PROTOCOL 11.3, 11.6, 11.8).
 
-See PROTOCOL 11.3, 11.6 and 11.8.
-
-All follows from the notes and from what is in the archive, so that a crash between two steps only
-delays them. The node and the simulator carry out the same decisions.
+Instances are first hidden, which can be undone, and deleted only after the week in which an erasure
+can be stopped. Each step and receipt follows from the notes and the archive's content alone, so a
+crash between two steps only delays them. The node and the simulator share this code.
 """
 
 import math
@@ -28,9 +27,9 @@ NOTES_VALID_S = 2 * HOUR_S
 """Seconds after which a node may have missed an erasure. It compares notes every hour."""
 
 ERASE_OFFSET_S = 300
-"""Difference to the neighbours' clocks beyond which nothing can be erased, as in PROTOCOL 4.5. What
-is received after an erasure is known by its time: if the clock was ahead and is corrected, new
-images would count as erased."""
+"""Clock offset to the neighbours beyond which nothing can be erased, as in PROTOCOL 4.5. Instances
+received after an erasure are recognized by their time: if the clock was ahead and is corrected, new
+instances would count as erased."""
 
 DELETE_OFFSET_S = 24 * 3600
 """Difference to the neighbours' clocks beyond which nothing is deleted: after a jump of this node's
@@ -44,8 +43,8 @@ by a clock which no neighbour confirms."""
 def notes_needed_since(now_s: float, links_since_s: Iterable[float]) -> float:
     """The time since which a node must have compared notes before it answers others.
 
-    `links_since_s` are the times at which its present control links were made. Before the oldest
-    one it was perhaps cut off.
+    `links_since_s`: when each present control link was established. Before the oldest one the node
+    may have been partitioned from the mesh.
     """
     return max(min(links_since_s, default=-math.inf), now_s - NOTES_VALID_S)
 
@@ -64,10 +63,11 @@ class HiddenStep(StrEnum):
 
 
 def hidden_step(table: NoteTable, study: Digest, now_s: int, *, is_current: bool) -> HiddenStep:
-    """Decide about hidden instances.
+    """Decide whether to keep, restore or delete the hidden instances of a study.
 
-    `is_current`: this node has recently had all notes of another member. If not, an erasure may
-    have been stopped or approved without its knowledge.
+    Deletion is final, so it needs all of: no erasure awaits a founder, no legal hold, `delete_s`
+    has passed, and `is_current`: this node has recently synchronized all notes with another member.
+    Otherwise an erasure may have been stopped or approved without its knowledge.
     """
     notes = table.notes
     erasures = notes.erasures(study)
@@ -79,14 +79,14 @@ def hidden_step(table: NoteTable, study: Digest, now_s: int, *, is_current: bool
         return HiddenStep.DELETE if due and not waits else HiddenStep.KEEP
     states = {notes.state(erasure) for erasure in notes.about(study, *WITHDRAWALS)}
     if states <= {ErasureState.WAITING} and not is_current:
-        return HiddenStep.KEEP  # this node has lost notes, and gets them again
+        return HiddenStep.KEEP  # this node has lost notes; they will be synchronized again
     return HiddenStep.RESTORE
 
 
 def delete_s(table: NoteTable, erasures: Collection[SignedNote], now_s: int) -> int:
     """When hidden instances are deleted: a week after this node got the last note needed.
 
-    That may be the end of a legal hold. A retention period in an erasure counts, too.
+    That note may be an approval or the end of a legal hold. A later retention period wins.
     """
     notes = table.notes
     needed = [*erasures, *(a for e in erasures for a in notes.about(e.digest, Act.APPROVE))]
@@ -111,10 +111,10 @@ class DueReceipt:
 def due_receipts(
     notes: StudyNotes, node: NodeId, postponed: Collection[Digest], hidden: Mapping[Digest, int]
 ) -> list[DueReceipt]:
-    """The receipts by which a node says what has become of its copies of erased studies.
+    """The receipts that a node has yet to sign for its copies of erased studies.
 
     `postponed` are the studies that could not be hidden yet, `hidden` those that are, with the
-    number of instances. Who never had a copy signs nothing.
+    number of instances. A node that never had a copy signs nothing.
     """
     due = []
     for erasure in chain.from_iterable(map(notes.all, WITHDRAWALS)):

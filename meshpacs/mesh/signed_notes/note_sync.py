@@ -1,10 +1,10 @@
-"""`NoteTable`: stores the notes about studies, and makes them equal at all members (PROTOCOL 11.5).
+"""`NoteTable`: stores the notes about studies, and synchronizes them with peers (PROTOCOL 11.5).
 
-Two members compare digests of groups of notes, and send each other what one of them lacks. As in
+Two members compare digests of groups of notes, and send each other the missing notes. As in
 `exchange.py`, a conversation is a generator that yields requests, and `answer` is the other side.
 
-The tables are in the SQLite database of an open connection. The caller makes the transactions, and
-replies to others only after the commit.
+The tables are in the SQLite database of an open connection. The caller manages the transactions,
+and replies only after the commit: a reply tells the peer that the notes are durable here.
 """
 
 import hashlib
@@ -40,10 +40,10 @@ from meshpacs.mesh.signed_notes.study_notes import (
 )
 
 NAME_BYTES = 16
-"""Notes are named by so many first bytes of their digests."""
+"""Length of the digest prefix that names a note in comparisons."""
 
 GROUP_NOTES = 64
-"""About how many notes are compared by one digest."""
+"""Approximate number of notes per group; each group is compared by one digest."""
 
 MOST_GROUPS = 4096
 
@@ -78,7 +78,7 @@ ReadNote = Callable[[bytes], SignedNote | None]
 """Verifies a received note; see `study_notes.read_note`."""
 
 NoteConversation = Generator[Message, Message, tuple[SignedNote, ...]]
-"""Returns the notes that were new to this node."""
+"""A comparison with one member. It returns the notes that were new to this node."""
 
 
 class NoteTable:
@@ -90,7 +90,7 @@ class NoteTable:
         spares: Spares = spare_nothing,
         has_left: HasLeft = nobody_left,
     ) -> None:
-        """Read what is stored. `spares` and `has_left` are as in `StudyNotes`."""
+        """Load the stored notes. `spares` and `has_left` are as in `StudyNotes`."""
         con.executescript(SCHEMA)
         self._con = con
         self._rules = spares, has_left
@@ -98,15 +98,15 @@ class NoteTable:
         self._learnt: dict[Digest, int] = {}
         self.last_learnt_s = 0
         self._counted: dict[bytes, list[int]] = {}
-        """By member, when its withdrawals were made that needed no founder, sorted."""
+        """By member, the sorted times of its withdrawals that needed no founder's approval."""
         self._signed: dict[bytes, int] = {}
         """Number of notes of each signer."""
         self._refused: dict[Digest, None] = {}
         """Notes beyond the limit of their signers. They count as known in comparisons, so that
         other members do not send them again and again."""
         self._compared_digests: list[list[Digest]] = [[] for _ in range(256)]
-        """The digests of all these notes, by their first byte, sorted: to sort 400,000 at once
-        would hold up all threads for 0.2 s."""
+        """The digests of stored and refused notes, sorted, by first byte: sorting 400,000 at once
+        would block all threads for 0.2 s."""
         rows = con.execute(
             "SELECT signed, by_founder, learnt_s, counted_s, over FROM notes ORDER BY number"
         )
@@ -116,7 +116,7 @@ class NoteTable:
         self._compared: dict[bytes, int] = dict(con.execute("SELECT node, at_s FROM compared"))
 
     def reload(self) -> None:
-        """Read again what is stored, after a failed transaction.
+        """Reload the notes from the database after a failed transaction.
 
         Other threads see either the former notes or all that are stored.
         """
@@ -146,8 +146,9 @@ class NoteTable:
     def add(self, notes: Iterable[SignedNote], now_s: int) -> tuple[SignedNote, ...]:
         """Store notes; return those that are new.
 
-        For the hourly limit an erasure or restriction counts at the time in it, but not before this
-        node last compared notes with its signer: whoever steals a key cannot date it back.
+        Notes are added in the order of their times, so the latest are those beyond the hourly
+        limit. For that limit a withdrawal counts at its signed time, but not before this node's
+        last comparison with its signer: a thief of the key cannot backdate it.
         """
         added = []
         for signed in sorted(notes, key=lambda signed: signed.note.at_s):
@@ -172,16 +173,16 @@ class NoteTable:
         return tuple(added)
 
     def can_sign(self, by: bytes, act: Act) -> bool:
-        """Whether a signer has not reached the limit. A tenth is left for interactive traffic."""
+        """Whether a signer is below its limit of notes. A tenth is reserved for users' actions."""
         most = MAX_NOTES_PER_MEMBER
         return self._signed.get(by, 0) < (most - most // 10 if act in AUTOMATIC else most)
 
     def learnt_s(self, signed: SignedNote) -> int:
-        """When this node got a note that it knows."""
+        """Unix time at which this node received a stored note."""
         return self._learnt[signed.digest]
 
     def correct_times(self, now_s: int) -> None:
-        """Let notes count as learnt now that came while this node's clock was ahead."""
+        """Reset reception times that are in the future, because this node's clock was ahead."""
         query = "UPDATE notes SET learnt_s = ?1 WHERE learnt_s > ?1 RETURNING digest"
         self._learnt |= {digest: now_s for (digest,) in self._con.execute(query, (now_s,))}
         self.last_learnt_s = min(self.last_learnt_s, now_s)
@@ -191,7 +192,7 @@ class NoteTable:
         return self._compared.get(node, 0)
 
     def compare_again(self, now_s: int) -> None:
-        """Let no earlier comparison in this second count for a note that is written now."""
+        """Backdate this second's comparisons, so that none seems to cover a note written now."""
         for node in [node for node, at_s in self._compared.items() if at_s >= now_s]:
             self.set_compared(NodeId(node), now_s - 1)
 
@@ -208,20 +209,20 @@ class NoteTable:
         )
 
     def hidden_hours(self, study: Digest) -> int:
-        """The hours that were counted for a study."""
+        """For how many hours this node has run since it hid instances of a study."""
         query = "SELECT coalesce(max(hours), 0) FROM hidden_hours WHERE study = ?"
         return int(self._con.execute(query, (study,)).fetchone()[0])
 
     def reset_hours(self, study: Digest) -> None:
-        """Count from the beginning, as further instances were hidden."""
+        """Restart a study's count of hidden hours, because further instances were hidden."""
         self._con.execute("DELETE FROM hidden_hours WHERE study = ?", (study,))
 
     def name_study(self, digest: Digest, study_uid: str) -> None:
-        """Store which study notes are about, so that users can be told."""
+        """Store the Study Instance UID for a digest, so that users can see what a note is about."""
         self._con.execute("INSERT OR IGNORE INTO studies VALUES (?, ?)", (digest, study_uid))
 
     def study_uids(self) -> dict[Digest, str]:
-        """The studies behind the digests, as far as this node knows them."""
+        """The Study Instance UIDs that this node knows, by digest."""
         rows = self._con.execute("SELECT digest, study_uid FROM studies").fetchall()
         return {Digest(digest): study_uid for digest, study_uid in rows}
 
@@ -242,7 +243,7 @@ class NoteTable:
         return tuple(_group_digest(names) for names in self._groups(count))
 
     def differences(self, digests: Sequence[bytes]) -> tuple[tuple[int, bytes], ...]:
-        """The groups in which this node has other notes: number and joined names."""
+        """The groups whose digests differ from the peer's: index and concatenated note names."""
         return tuple(
             (number, b"".join(names))
             for number, names in enumerate(self._groups(len(digests)))
@@ -252,7 +253,7 @@ class NoteTable:
     def lacking(
         self, count: int, theirs: Iterable[tuple[int, bytes]]
     ) -> tuple[list[bytes], list[bytes]]:
-        """Compare the other side's names; return the notes it lacks, and the names wanted of it."""
+        """Compare the peer's note names; return the notes that it lacks, and the names to fetch."""
         groups = self._groups(count)
         lacked: list[bytes] = []
         wanted: list[bytes] = []
@@ -295,8 +296,8 @@ def compare_notes(table: NoteTable, read: ReadNote, now_s: int) -> NoteConversat
             added += table.add(_verified(missing.notes, read), now_s)
             del lacked[:most], wanted[:most]
         if not sent and len(added) == known:
-            break  # the other side only knows their names
-    yield CompareNotes(table.digests())  # so that the other side knows that it has all
+            break  # the peer has refused these notes and knows only their names
+    yield CompareNotes(table.digests())  # lets the peer see that both are in sync
     return added
 
 

@@ -1,8 +1,9 @@
 """Signed notes about studies: erasures, restrictions, holds and receipts (PROTOCOL 11).
 
 A note names its study by a keyed digest: only members can test whether it is about a study whose
-UID they know, and it has no data of a patient. Notes are only ever added, and what applies to a
-study follows from all notes about it, in whatever order they came.
+UID they know, and it has no data of a patient. Notes are only ever added, and a study's state
+depends only on the set of its notes, not on their order of arrival, so nodes converge without
+coordination.
 
 An erasure withdraws one origin's manifests of the study up to one version, or some of their
 entries; an instance that no other manifest lists is erased. So a corrected study, which newer
@@ -30,8 +31,8 @@ NOTE_CONTEXT = b"meshpacs/note/1"
 SIGNER_BYTES = 32
 
 MOST_NOTE_BYTES = 2000
-"""A packed note with its signature, so that `MAX_NOTES_PER_MESSAGE` fit into a frame. Most have
-about 200, corrections 500."""
+"""Maximum size of a signed note, so that `MAX_NOTES_PER_MESSAGE` fit into a frame. Most have about
+200 bytes, corrections 500."""
 
 END_OF_TIME_S = 2**32
 """Times in notes are before the year 2106, so that every node can show and store them."""
@@ -39,11 +40,11 @@ END_OF_TIME_S = 2**32
 HOUR_S = 3600
 
 ERASURES_AN_HOUR = 20
-"""Erasures and restrictions of one member within an hour that need no founder, so that one stolen
-key does not destroy a clinic's studies everywhere."""
+"""Maximum erasures and restrictions per member and hour without a founder's approval, so that one
+stolen key does not destroy a clinic's studies everywhere."""
 
 ALL_VERSIONS = 2**63 - 1
-"""The number of a restriction: it withdraws all manifests of its signer, also later ones."""
+"""`number` of a restriction: it withdraws all manifests of its signer, also later ones."""
 
 STOPPABLE_S = 7 * 24 * HOUR_S
 """How long erased copies are only hidden, and an erasure or handover can be stopped."""
@@ -51,10 +52,10 @@ STOPPABLE_S = 7 * 24 * HOUR_S
 PART_BYTES = 8
 
 MOST_PARTS = 200
-"""Instances that one note withdraws."""
+"""Maximum number of instances that one note withdraws."""
 
 KEEPS_HIDDEN = 1
-"""The number of a legal hold that leaves erased instances hidden. Release 0.2.0 signs 0."""
+"""`number` of a legal hold that leaves erased instances hidden. Release 0.2.0 signs 0."""
 
 
 class Act(StrEnum):
@@ -66,14 +67,13 @@ class Act(StrEnum):
     """Erases what `sealed` names: some instances, or all of another origin; see `erasure_scope`.
     They are only hidden until the Unix time `number`."""
     HOLD = "hold"
-    """Keeps a study: nobody may erase it, or delete a copy, also a hidden one."""
+    """A legal hold: nobody may erase the study or delete a copy, not even a hidden one."""
     END = "end"
-    """Ends the note that this one is about. Only its signer, that one's successors and founders
-    can do so."""
+    """Ends the note in `about`. Valid only from its signer, a successor of it, or a founder."""
     HANDOVER = "handover"
     """A founder offers the studies of the node in `about` to the member in `sealed`."""
     ACCEPT = "accept"
-    """That member accepts the handover."""
+    """The designated successor accepts the handover in `about`."""
     PATIENT = "patient"
     """The signer has restricted a patient, whom only it can read in `sealed`."""
     APPROVE = "approve"
@@ -83,7 +83,7 @@ class Act(StrEnum):
     HIDDEN = "hidden"
     """The signer has hidden `number` instances for an erasure."""
     DELETED = "deleted"
-    """The signer has deleted them."""
+    """The signer has deleted the instances that it had hidden for an erasure."""
     CORRECT = "correct"
     """Corrects the metadata of a study; `sealed` has the old and the new values."""
     RESTRICT = "restrict"
@@ -103,7 +103,7 @@ WITHDRAWALS = (*ERASURES, Act.RESTRICT)
 """The acts that remove copies."""
 
 AUTOMATIC = (*RECEIPTS, Act.RECORDED)
-"""The acts that nodes sign without a user. It changes nothing in the archives of others."""
+"""The acts that nodes sign without a user. They change nothing in other nodes' archives."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +119,7 @@ class StudyNote:
     """Unix time."""
     number: int = 0
     reason: str = ""
-    """One of a few words. It is no free text, which could have data of a patient."""
+    """One of a few fixed words. Free text is not allowed, as it could contain patient data."""
     sealed: bytes = b""
     """For a correction or restriction: see `seal`."""
 
@@ -136,12 +136,12 @@ class SignedNote:
 
 @dataclass(frozen=True, slots=True)
 class Erasure:
-    """What is withdrawn of one origin's manifests of a study."""
+    """The withdrawn part of one origin's manifests of a study."""
 
     version: int = 0
     """The origin has erased its manifests up to this version."""
     at_s: int = 0
-    """When it did so."""
+    """Unix time of the erasure that withdrew `version`."""
     whole: bool = False
     """All versions are withdrawn: by a restriction, or by whoever decides for the origin."""
     parts: frozenset[bytes] = frozenset()
@@ -152,7 +152,7 @@ class Erasure:
         return self.whole or version <= self.version
 
     def covers(self, sop_uid: str, root: Digest) -> bool:
-        """Whether an instance is among the parts."""
+        """Whether an instance is among the individually erased ones in `parts`."""
         return bool(self.parts) and not self.parts.isdisjoint(
             (part_name(sop_uid), part_name(sop_uid, root))
         )
@@ -163,10 +163,10 @@ class ErasureState(StrEnum):
 
     APPLIES = "applies"
     WAITING = "waiting"
-    """A founder has to approve it, because there were too many within an hour."""
+    """The erasure exceeds the hourly limit, and awaits a founder's approval."""
     STOPPED = "stopped"
     HELD = "held"
-    """A legal hold has made it void, as release 0.2.0 did."""
+    """A legal hold has made the erasure void, as holds did in release 0.2.0."""
 
 
 def notes_key(mesh_secret: bytes, mesh: MeshId) -> bytes:
@@ -175,17 +175,17 @@ def notes_key(mesh_secret: bytes, mesh: MeshId) -> bytes:
 
 
 def study_digest(key: bytes, study_uid: str) -> Digest:
-    """The name of a study in notes."""
+    """The keyed digest that identifies a study in notes."""
     return Digest(hmac.digest(key, study_uid.encode(), "sha256"))
 
 
 def part_name(sop_uid: str, root: bytes = b"") -> bytes:
-    """The name of an instance in a note: with this content, or with any."""
+    """The name of an instance in a note. Without `root` it matches any content."""
     return hashlib.sha256(sop_uid.encode() + b"\0" + root).digest()[:PART_BYTES]
 
 
 def erasure_scope(origin: NodeId, parts: Iterable[bytes] = ()) -> bytes:
-    """The `sealed` of an erasure: whose manifests it withdraws, and which instances; none: all."""
+    """The `sealed` field of an erasure: the origin, and the instances (none means all)."""
     return origin + b"".join(parts)
 
 
@@ -201,9 +201,9 @@ def parts_of(erasure: StudyNote) -> tuple[bytes, ...]:
 
 
 def seal(key: bytes, study_uid: str, content: bytes) -> bytes:
-    """Encrypt what a note says of a study, so that only members who know its UID can read it.
+    """Encrypt a note's content, so that only members who know the study's UID can read it.
 
-    The nonce follows from the content, so that equal ones stay equal.
+    The nonce is derived from the content, so equal contents give equal ciphertexts.
     """
     secret = hmac.digest(key, b"sealed\0" + study_uid.encode(), "sha256")
     nonce = hmac.digest(secret, content, "sha256")[: SecretBox.NONCE_SIZE]
@@ -264,7 +264,7 @@ def read_note(
 
 
 def stored_note(packed: bytes, *, by_founder: bool) -> SignedNote:
-    """A note that was verified before it was stored."""
+    """Decode a stored note without verifying it again."""
     signed = unpack(SignedBody, packed)
     return SignedNote(packed, signed.digest, unpack(StudyNote, signed.body), by_founder)
 
@@ -274,7 +274,7 @@ Spares = Callable[[StudyNote], bool]
 
 
 def spare_nothing(_restriction: StudyNote) -> bool:
-    """All restrictions have an effect."""
+    """The default `Spares`: every restriction applies at this node."""
     return False
 
 
@@ -287,7 +287,7 @@ def nobody_left(_node: NodeId) -> bool:
 
 
 class StudyNotes:
-    """All notes that a node knows, and what follows from them.
+    """All notes that a node knows, and the state of studies that follows from them.
 
     One thread may add notes while others read.
     """
@@ -335,7 +335,7 @@ class StudyNotes:
         return self._notes.get(digest)
 
     def about(self, digest: Digest, *acts: Act) -> tuple[SignedNote, ...]:
-        """The notes about a study or another note with one of these acts."""
+        """The notes with one of these acts that are about a study or another note."""
         return tuple(signed for signed in self._about.get(digest, ()) if signed.note.act in acts)
 
     # ------------------------------------------------------------ succession
@@ -353,7 +353,7 @@ class StudyNotes:
     def handovers(self, origin: bytes) -> Iterator[SignedNote]:
         """The accepted handovers that lead from a node to the present owner of its studies.
 
-        Of several handovers of one node the first counts.
+        If a node has several, the earliest counts, so that all members choose the same successor.
         """
         seen = [origin]
         while self._has_left(NodeId(seen[-1])) and (
@@ -391,7 +391,7 @@ class StudyNotes:
         return tuple(hold for hold in self.about(study, Act.HOLD) if self.ended_s(hold) is None)
 
     def state(self, erasure: SignedNote) -> ErasureState:
-        """Whether an erasure or restriction applies. That of a stopped handover is stopped, too."""
+        """The state of an erasure or restriction. A stopped handover stops the successor's, too."""
         if self.ends(erasure) or not self._is_entitled(erasure):
             return ErasureState.STOPPED
         if self._is_void(erasure.note):
@@ -409,7 +409,7 @@ class StudyNotes:
         return erasure.note.by in self.line_of(origin)
 
     def _is_void(self, erasure: StudyNote) -> bool:
-        """Whether release 0.2.0 has signed an erasure, and a legal hold that made it void there.
+        """Whether an erasure was signed by release 0.2.0, and made void there by a legal hold.
 
         Such studies are in use again, so they must not be erased by an update.
         """
@@ -425,8 +425,8 @@ class StudyNotes:
     def hides(self, erasure: SignedNote) -> bool:
         """Whether copies at this node are hidden for an erasure or restriction.
 
-        For a restriction, and for some instances, also while it waits for a founder: then they are
-        not deleted.
+        A restriction, or an erasure of single instances, hides them even while it awaits a
+        founder's approval; deletion waits for that approval.
         """
         state, note = self.state(erasure), erasure.note
         if note.act == Act.RESTRICT:
@@ -444,7 +444,7 @@ class StudyNotes:
         return tuple(each for each in self.about(study, Act.RESTRICT) if not self.ends(each))
 
     def erased(self, study: Digest, origin: NodeId, *, restricted: bool = True) -> Erasure | None:
-        """What is withdrawn of an origin's manifests; unless `restricted`, only by erasures."""
+        """The withdrawn part of an origin's manifests. Restrictions count only if `restricted`."""
         found = None
         for note in (each.note for each in self.erasures(study)):
             was = found or Erasure()
@@ -464,7 +464,7 @@ class StudyNotes:
 
 
 def is_over_limit(counted_s: int, others_s: Sequence[int]) -> bool:
-    """Whether an erasure is one too many.
+    """Whether an erasure at this time exceeds `ERASURES_AN_HOUR`.
 
     `others_s` are the times of the same member's other erasures that needed no founder, sorted.
     """

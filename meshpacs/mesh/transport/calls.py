@@ -33,7 +33,7 @@ DIAL_BACK_S = 4.0
 """Seconds to dial a caller before the relay is used instead: less than half of `ANSWER_S`."""
 
 MAX_CALLS = 32
-"""Calls that are accepted at the same time. A relay could otherwise keep a member busy."""
+"""Maximum calls accepted at the same time. A relay could otherwise keep a member busy."""
 
 DIALLED_ONLY = frozenset({LinkPurpose.CONTROL, LinkPurpose.RELAY})
 """Links of the overlay and with relays are never relayed: that would only add load."""
@@ -132,7 +132,7 @@ class Connector:
     async def _call_through(
         self, relay: Member, member: Member, call: ExpectedCall, token: bytes
     ) -> trio.SocketStream | None:
-        """Call through another node. What is ready first counts: its answer, or the member's."""
+        """Call through another node; use the relay's or the member's answer, whichever is first."""
         link = await self._dialer(relay, LinkPurpose.RELAY)
         refusals: list[MeshError] = []
 

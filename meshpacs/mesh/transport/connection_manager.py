@@ -42,7 +42,7 @@ query. The other side closes it after twice that, so that the dialer never sends
 being closed."""
 
 DIRECT_MARGIN_S = 5.0
-"""The other side stops using a direct link so long before the dialer may close it. This covers a
+"""The other side stops using a direct link this long before the dialer may close it. This covers a
 round trip and clocks of different speed."""
 
 REPLACED = "replaced by a newer link"
@@ -64,7 +64,7 @@ class DialFunction(Protocol):
 
 
 class Driver(Protocol):
-    """The engine driver."""
+    """The part of the engine driver that the connection manager calls."""
 
     async def tell(self, turn: Callable[[Engine, Micros], list[Effect]]) -> None:
         """Call the engine."""
@@ -116,7 +116,7 @@ class ConnectionManager:
         self._waiting: dict[NodeId, list[Message]] = {}
         """Messages for direct links that are being dialled."""
         self._lines: dict[tuple[NodeId, LinkPurpose], Speed] = {}
-        """How fast each member's contents have come. Copies are apart, as they have limits."""
+        """The measured bandwidth from each member, by purpose, because copies have speed limits."""
         self._count = 0
 
     async def run(self, driver: Driver, *, task_status: trio.TaskStatus[None]) -> None:
@@ -132,15 +132,12 @@ class ConnectionManager:
         return peer in self._dialling
 
     def links_with(self, peer: NodeId) -> tuple[Link, ...]:
-        """All links with this peer."""
         return tuple(managed.link for managed in self._links.get(peer, ()))
 
     def links(self) -> tuple[Link, ...]:
-        """All links of this node."""
         return tuple(managed.link for links in self._links.values() for managed in links)
 
     def control(self, peer: NodeId) -> Link | None:
-        """The control link with this peer."""
         managed = self._control.get(peer)
         return None if managed is None else managed.link
 
@@ -277,19 +274,19 @@ class ConnectionManager:
         return self._dialled(peer, LinkPurpose.BULK)
 
     def delivery(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
-        """The same for one order that this member shall carry out (PROTOCOL 12)."""
+        """Like `bulk`, a link for one delivery that this member carries out (PROTOCOL 12)."""
         return self._dialled(peer, LinkPurpose.DELIVERY)
 
     def copies(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
-        """The same for offers, leases and transfers of copies (PROTOCOL 10)."""
+        """Like `bulk`, a link for offers, leases and transfers of copies (PROTOCOL 10)."""
         return self._dialled(peer, LinkPurpose.COPIES)
 
     def relay(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
-        """The same to wait for calls through this member, or to accept one (PROTOCOL 14)."""
+        """Like `bulk`, a link to wait for calls at this relay, or to accept one (PROTOCOL 14)."""
         return self._dialled(peer, LinkPurpose.RELAY)
 
     def viewer(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
-        """The same for a browser that has opened a link of this member (PROTOCOL 15)."""
+        """Like `bulk`, a link for a browser that opens this member's share link (PROTOCOL 15)."""
         return self._dialled(peer, LinkPurpose.VIEWER)
 
     @asynccontextmanager

@@ -1,4 +1,4 @@
-"""Dials members: tries their addresses in order, each before the last has failed.
+"""Dials members: tries their addresses in order, without waiting for the previous one to fail.
 
 This is "Happy Eyeballs" (RFC 8305), for all ways to a member instead of the addresses of one name.
 """
@@ -29,7 +29,7 @@ Handshake = Callable[[trio.SocketStream, str], Awaitable[Link]]
 """Performs a handshake over a connection to this address."""
 
 Ways = Sequence[Callable[[], Awaitable[Link]]]
-"""Functions that each connect in their own way, best first."""
+"""Alternative functions that each connect to the same member, best first."""
 
 
 class Dialer:

@@ -46,7 +46,7 @@ class Duplicate:
 
     seen_us: Micros
     hosts: tuple[str, ...]
-    """Where it runs; of this node only where the other process runs."""
+    """The hosts on which the home runs; for this node, only the host of the other process."""
     boot: int = 0
     """The boot number of the later process."""
 
@@ -67,7 +67,7 @@ class DuplicateNodes:
             del self.found[peer]
 
     async def check(self, old: PeerLink, new: PeerLink) -> None:
-        """Ask over the old link of a member that seems to have started again."""
+        """Ping over the old link of a member that seems to have restarted."""
         peer = old.peer
         answered = self._asked.setdefault(peer, trio.Event())
         try:
@@ -86,7 +86,7 @@ class DuplicateNodes:
                 new.post(RunsTwice(old_host))
 
     def receive(self, peer: NodeId, message: Message) -> bool:
-        """Take a message that belongs to this check; False if it does not."""
+        """Handle a message that belongs to the duplicate check; False for any other."""
         if isinstance(message, Pong) and message.nonce == NONCE:
             if peer in self._asked:
                 self._asked[peer].set()

@@ -24,9 +24,9 @@ Buffer = bytes | bytearray | memoryview
 
 PLAIN_BYTES = MAX_NOISE_RECORD_BYTES - TAG_BYTES
 READ_BYTES = 256 * 1024
-"""Read from the socket at a time. Measured: with 64 KiB a fifth slower, with 1 MiB no faster."""
+"""Bytes per socket read. Measured: with 64 KiB a fifth slower, with 1 MiB no faster."""
 BULK_READ_BYTES = 1024 * 1024
-"""The same on a bulk link, which always reads into the same buffer."""
+"""Bytes per socket read on a bulk link, which always reads into the same buffer."""
 BULK_UNSENT_BYTES = 2 * 1024 * 1024
 """Bytes of a bulk link that the system accepts before the sender waits. trio's value is 16 KiB, so
 that a program can still choose what it sends next. Leaves have a fixed order, so larger writes cost
@@ -35,7 +35,7 @@ POOL_BYTES = 20 * 1024 * 1024
 """Reused memory of a bulk link: the leaves of a fetch that wait for the disk, and the frame that is
 being read."""
 WRITE_BYTES = 1088 * 1024
-"""Encrypted before a write: a leaf and its tags. Measured: with 256 KiB a tenth slower."""
+"""Bytes encrypted per write: a chunk and its tags. Measured: with 256 KiB a tenth slower."""
 STEP_BYTES = MAX_NOISE_RECORD_BYTES + 2
 """Copies are sent and read in steps of one record."""
 RECEIVE_BUFFER_S = 0.1
@@ -43,7 +43,7 @@ RECEIVE_BUFFER_S = 0.1
 a round trip of this time. The buffer is filled at the full bandwidth, so a larger one would exceed
 the limit."""
 RECEIVE_BUFFER_BYTES = range(16 * 1024, 1024 * 1024)
-"""Smallest and largest such buffer. After a limit has ended the largest is used."""
+"""Smallest and largest receive buffer for a copy. After a limit has ended the largest is used."""
 ROUNDED_BYTES = 64 * 1024
 """Reused buffers have a multiple of this size, so that leaves of nearly one size can share them."""
 
@@ -79,14 +79,14 @@ class EncryptedStream:
         self._socket: trio.socket.SocketType | None = None
         """The socket of a bulk link; None for others, and for streams in memory."""
         self._read_buffer = memoryview(b"")
-        """Grows once the socket has filled it."""
+        """The buffer for socket reads. It grows once the socket has filled it."""
         self._write_buffer = memoryview(b"")
         self._write_bytes = WRITE_BYTES
         self._pacer: CopyPacer | None = None
         self._unpaid_bytes = 0
         """Bytes of a copy that were read and not yet taken from the pacer."""
         self._receive_buffer_bytes = RECEIVE_BUFFER_BYTES.stop
-        """As set; by default the system chooses it."""
+        """The size of the socket's receive buffer as set here; by default the system chooses it."""
 
     def limit(self, limit_bytes: int) -> None:
         """Accept frames of up to `limit_bytes` from now on."""
@@ -230,7 +230,7 @@ class EncryptedStream:
     def _take_record(self) -> bool:
         """Decrypt the next record. Return whether it was complete.
 
-        Those behind it wait, because after a `Hello` they can have another cipher.
+        Later records stay encrypted, because after a `Hello` they can have another cipher.
         """
         unread = self._unread
         if len(unread) < 2:
@@ -306,7 +306,7 @@ def _lost() -> Unavailable:
 
 
 class BufferPool:
-    """Large buffers that are used again once nobody views them. It can be used by several threads.
+    """Large buffers that are reused once no memoryview refers to them. Thread-safe.
 
     New memory costs a page fault for every 4 KiB and is written twice, first with zeros. That took
     a tenth of the time in which a node receives a leaf (measured).

@@ -56,7 +56,6 @@ class _HandshakeStream:
     buffer: bytes = b""
 
     async def read_exactly(self, count: int) -> bytes:
-        """Read so many bytes."""
         while len(self.buffer) < count:
             try:
                 data = bytes(await self.stream.receive_some(READ_BYTES))

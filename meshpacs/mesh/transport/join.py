@@ -21,7 +21,7 @@ from meshpacs.mesh.protocol.messages import Knock, RosterItems, RosterNews, Sorr
 from meshpacs.mesh.transport.link import Link, unexpected_message
 
 NEWS_MESSAGES = 1_000
-"""Most `RosterNews` that a joiner reads: 250 MB, more than the largest roster has."""
+"""Maximum `RosterNews` that a joiner reads: 250 MB, more than the largest roster has."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class JoinResult:
     roster: Roster
 
     def __repr__(self) -> str:
-        """Without the secret."""
+        """Omit the mesh's secret, so that it never reaches a log."""
         return f"Joined({short(self.roster.mesh)})"
 
 

@@ -44,7 +44,7 @@ CLOSE_S = 2.0
 """Seconds to send the rest of the outbox when a link is closed. The whole node stops within 5."""
 
 BATCH_MESSAGES = 128
-"""Most messages in one write."""
+"""Maximum number of messages in one write."""
 
 BATCH_BYTES = 64 * KIB
 """A write with several messages ends at this size, so that a `Ping` waits for little before it."""
@@ -79,7 +79,7 @@ class Count:
 
 @dataclass(slots=True)
 class LinkMeter:
-    """Counts of one link."""
+    """Traffic counters of one link."""
 
     by_type_in: dict[int, Count] = field(default_factory=dict)
     by_type_out: dict[int, Count] = field(default_factory=dict)
@@ -91,7 +91,7 @@ class LinkMeter:
     messages_dropped: int = 0
     """Messages for which the outbox was full."""
     last_heard_s: float = 0.0
-    """trio's clock."""
+    """When the last message arrived, in trio's clock."""
 
 
 class Link:
@@ -137,16 +137,16 @@ class Link:
         self._close_reason: str | None = None
         self._writing = trio.CancelScope()
         self._scopes: dict[trio.CancelScope, None] = {}
-        """Around all calls of `send` and `receive`."""
+        """The cancel scopes around all running calls of `send` and `receive`."""
         self._peeked: Message | None = None
         self._pacer: CopyPacer | None = None
-        """For a link that shall be slowed down later."""
+        """The pacer that slows this link down once contents are requested over it."""
         self._sending = trio.Lock()
         """Held by `send`, and by `receive` while it answers unknown messages."""
 
     @property
     def meter(self) -> LinkMeter:
-        """The present counts."""
+        """A snapshot of the link's counters."""
         self._meter.bytes_in = self._channel.bytes_in
         self._meter.bytes_out = self._channel.bytes_out
         return self._meter
@@ -263,7 +263,7 @@ class Link:
         self._pacer = pacer
 
     def measure(self, line: Speed) -> None:
-        """Continue the measurement of earlier links. Each `WantChunks` reports it."""
+        """Continue the bandwidth measurement of earlier links. Each `WantChunks` reports it."""
         self._channel.line = line
 
     def _with_line(self, message: Message) -> Message:
@@ -397,7 +397,6 @@ class Precedence:
     """Chooses one of two control links. Both sides choose the same one without a message."""
 
     node: NodeId
-    """This node."""
 
     def prefers(self, peer: NodeId, new: ControlLink, old: ControlLink) -> bool:
         """Whether the new link replaces the old one. Otherwise the new one is closed."""

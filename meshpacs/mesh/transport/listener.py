@@ -25,18 +25,17 @@ BACKLOG = 128
 """Connections that the system accepts before this program does."""
 
 REFUSALS_LOGGED = 60
-"""Refused connections logged in a minute. Others are only counted, so that nobody can fill the
-log."""
+"""Maximum refusals logged per minute. Others are only counted, so that nobody can fill the log."""
 
 REFUSALS_COUNTED = 1000
-"""Hosts and reasons whose refusals are counted."""
+"""Maximum pairs of host and reason whose refusals are counted."""
 
 
 class RefusalLog:
     """Logs refused connections, up to `REFUSALS_LOGGED` in a minute.
 
-    Of those from one host for one reason it logs the 1st, 2nd, 4th, 8th and so on: a member in
-    another network can dial a private address again and again that is this node's here.
+    For each host and reason it logs the 1st, 2nd, 4th, 8th and so on: a member in another network
+    can dial a private address again and again that is this node's here.
     """
 
     def __init__(self) -> None:

@@ -51,7 +51,7 @@ class Traffic:
 
 
 Kind = tuple[int, int]
-"""Purpose and message type. Unknown types are not counted, so there are few."""
+"""A counter's key: purpose and message type. Unknown types are not counted, so there are few."""
 
 
 class Counters:
@@ -96,7 +96,7 @@ def _add(total: dict[Kind, Traffic], link: Link) -> None:
 
 @dataclass(slots=True)
 class Meter:
-    """Counts and last error of one peer, over all its links."""
+    """Traffic counters and last error of one peer, over all its links."""
 
     bytes_in: int = 0
     bytes_out: int = 0
@@ -105,12 +105,12 @@ class Meter:
     dropped: int = 0
     blamed: int = 0
     last_seen_us: Micros = 0
-    """Unix microseconds; 0 for never."""
+    """When the peer was last heard, in Unix microseconds; 0 for never."""
     last_error: str = ""
     last_error_us: Micros = 0
     mend: str = ""
     unreached_us: Micros = 0
-    """When it could not be reached; 0 for never. A link that was lost or closed is no sign."""
+    """When a dial to the peer last failed; 0 for never. A lost or closed link does not count."""
 
     def set_error(self, what: str, mend: str, wall_us: Micros) -> None:
         """Store the last error with this peer, and the remedy."""

@@ -11,11 +11,11 @@ from contextlib import contextmanager
 import trio
 
 TRICKLE_BYTES_S = 16 * 1024
-"""Bytes per second of all copies while a user's transfer runs: 0.7 % of a bandwidth of 20 Mbit/s.
+"""Total bytes per second of copies while a user's transfer runs: 0.7 % of a bandwidth of 20 Mbit/s.
 Nine links then receive a leaf each within `COPY_STALL_S`."""
 
 SMALL_BYTES = 4 * 1024
-"""Size up to which a message does not wait, because its answer may have a deadline. It counts."""
+"""Size up to which a message is counted but not delayed, as its answer may have a deadline."""
 
 SLACK_S = 0.05
 """Seconds of unused speed that can be made up for, because a task never wakes up exactly in time.
@@ -29,7 +29,7 @@ SENT_PER_BYTE = 1514 / 1448
 
 
 class TokenBucket:
-    """Limits the speed of several links together. Those that wait are served in their order."""
+    """Limits the total speed of several links. Waiting links are served in FIFO order."""
 
     def __init__(self, speed: Callable[[], float]) -> None:
         """`speed` returns the bytes per second that are allowed now; infinity: no limit."""
@@ -48,7 +48,7 @@ class TokenBucket:
         self._tokens -= size_bytes * SENT_PER_BYTE
 
     def _pause_s(self) -> float:
-        """Add the tokens since the last call. Return the seconds until none is owed."""
+        """Add the tokens since the last call. Return the seconds until the balance is zero."""
         now_s, speed = trio.current_time(), self._speed()
         elapsed_s, self._since_s = now_s - self._since_s, now_s
         if math.isinf(speed):

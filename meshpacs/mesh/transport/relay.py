@@ -36,7 +36,7 @@ from meshpacs.mesh.transport.pacer import TokenBucket
 log = structlog.get_logger()
 
 FIRST_MESSAGE_S = 10.0
-"""Seconds in which a new link must say what it is for."""
+"""Seconds within which a new link must send its first message."""
 
 SILENT_S = 70.0
 """Seconds without a ping after which a waiting member counts as gone: three pings."""
@@ -45,18 +45,18 @@ TRY_S = 8.0
 """Seconds in which a waiting member's addresses are tried."""
 
 TRY_AGAIN_S = 15.0
-"""Shortest time in seconds between two such tries. Members ask every 10 minutes, and at once if
-their router has mapped a port."""
+"""Shortest time in seconds between two tries of a member's addresses. Members ask every 10 minutes,
+and at once if their router has mapped a port."""
 
 ANSWER_S = 10.0
 """Seconds in which a called member must connect: two dials."""
 
 IDLE_S = 900.0
-"""Seconds in which nothing moves after which a relayed connection is closed. Copies can pause for
-10 minutes (PROTOCOL 9.4)."""
+"""Seconds without traffic after which a relayed connection is closed. Copies can pause for 10
+minutes (PROTOCOL 9.4)."""
 
 PIECE_BYTES = 256 * 1024
-"""Most bytes that are read at a time; each direction of a connection has such a buffer."""
+"""Maximum bytes per read; each direction of a connection has such a buffer."""
 
 DAY_S = 86_400
 
@@ -87,9 +87,9 @@ class RelayLimits:
     """The limits of a node's service as a relay."""
 
     connections: int
-    """Relayed at the same time; 0: none."""
+    """Maximum connections relayed at the same time; 0: none."""
     day_bytes: int
-    """Relayed within a day. Then connections are closed and new ones refused."""
+    """Maximum bytes relayed per day. Beyond it connections are closed and new ones refused."""
 
 
 class Relay:
@@ -116,7 +116,7 @@ class Relay:
         self._callers: Counter[NodeId] = Counter()
         """Members whose calls are relayed now, and how many each has."""
         self.relayed_bytes = 0
-        """Since this node started."""
+        """Bytes relayed since this node started."""
         self._day_began_s = trio.current_time()
         self._day_bytes = 0
 
@@ -290,7 +290,7 @@ class Relay:
         return self._day_bytes < self._limits().day_bytes
 
     async def _connect(self, link: Link, target: NodeId, answering: trio.SocketStream) -> None:
-        """Pass everything on until one side closes its connection."""
+        """Forward bytes in both directions until one side closes its connection."""
         before = self.relayed_bytes
         log.info("relaying", caller=short(link.peer), target=short(target))
         async with link.detach() as calling, trio.open_nursery() as nursery:

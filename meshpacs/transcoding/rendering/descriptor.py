@@ -16,7 +16,7 @@ Values = NDArray[np.float64]
 THUMBNAIL, CELLS, DIRECTIONS = 11, 4, 8
 
 SIDE = 64
-"""The body is scaled to this square."""
+"""Side in pixels of the square to which the body is scaled."""
 
 BODY = 0.05
 """The body differs from the background by this part of the picture's range."""
@@ -39,7 +39,7 @@ def describe(picture: Image.Image) -> bytes:
 
 
 def _body(grey: Image.Image) -> tuple[int, int, int, int]:
-    """Its left, top, right and bottom. The background is what the border mostly has."""
+    """The body's box: left, top, right, bottom. The background is what the border mostly has."""
     values = np.asarray(grey, float)
     border = np.concatenate([values[[0, -1]].ravel(), values[:, [0, -1]].ravel()])
     background = np.median(border)
@@ -51,7 +51,7 @@ def _body(grey: Image.Image) -> tuple[int, int, int, int]:
 
 
 def _edges(values: Values) -> Values:
-    """Each edge counts for its two nearest directions, so that a small rotation changes little."""
+    """Edge histograms. Each edge counts for two directions, so a small rotation changes little."""
     down, across = np.gradient(values)
     direction = np.arctan2(down, across) / np.pi * DIRECTIONS
     offsets = (direction[..., None] - np.arange(DIRECTIONS)) % DIRECTIONS

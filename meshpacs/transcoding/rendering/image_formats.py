@@ -21,8 +21,8 @@ SPACINGS = ("PixelSpacing", "ImagerPixelSpacing", "NominalScannedPixelSpacing")
 """Attributes with the distances between rows and columns, the best first."""
 
 WORKING_BYTES = 8
-"""For each pixel of a frame. While it is rendered, it is in memory as several arrays; the process
-may use four times this size."""
+"""Memory per pixel of a frame, which is in memory as several arrays while it is rendered; the
+process may use four times this size."""
 
 FRAME_MS = 100
 """Time between the frames of a GIF if the image does not say it."""

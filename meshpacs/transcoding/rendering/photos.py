@@ -19,7 +19,7 @@ from meshpacs.transcoding.transfer_syntax import CheckSize
 QUALITY = 92
 
 LONGEST_SIDE = 65_500
-"""That of JPEG. Rows and Columns can be only a little larger."""
+"""Maximum side in pixels: JPEG's limit. Rows and Columns can be only a little larger."""
 
 
 def convert_photo(data: bytes, job: Photo, check: CheckSize) -> bytes:
