@@ -25,6 +25,10 @@ from meshpacs.web.dicomweb.app import OPERATIONS
 
 Row = tuple[str, ...]
 
+STORAGE_ROOT = "1.2.840.10008.5.1.4.1.1"
+INSTANCE_PATH = "/studies/{study}/series/{series}/instances/{instance}"
+"""The tables write `…` for these two, which most of their rows would repeat."""
+
 FIND, RETRIEVE, MPPS = "C-FIND", "C-GET, C-MOVE", "N-CREATE, N-SET"
 
 STATUSES = (
@@ -116,7 +120,7 @@ def _storage_classes() -> Iterator[Row]:
     for uid, service in _sop_classes():
         if service is Service.STORE and uid.name:
             name = uid.name.removesuffix(" SOP Class").replace(" Storage", "")
-            yield name + " (retired)" * uid.is_retired, uid
+            yield name + " (retired)" * uid.is_retired, uid.replace(f"{STORAGE_ROOT}.", "…")
 
 
 def _transfer_syntaxes() -> Iterator[Row]:
@@ -204,4 +208,5 @@ def _web_operations() -> Iterator[Row]:
             kinds = (kind.partition('type="')[2].rstrip('"') or kind for kind in each.returns)
             returns = ", ".join(dict.fromkeys(kind.partition("/")[2] for kind in kinds))
             statuses = ", ".join(map(str, sorted(each.statuses)))
-            yield each.name, f"`{each.method} {each.path}`", returns, statuses
+            path = each.path.replace(f"{INSTANCE_PATH}/", "…/")
+            yield each.name, f"`{each.method} {path}`", returns, statuses

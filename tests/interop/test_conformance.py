@@ -16,6 +16,7 @@ from pydicom.encaps import encapsulate
 from pydicom.uid import CTImageStorage, ExplicitVRLittleEndian, ImplicitVRLittleEndian
 from pynetdicom import AE, build_context, build_role, evt
 
+from conformance_tables import INSTANCE_PATH, STORAGE_ROOT
 from meshpacs.common.addresses import parse_address
 from meshpacs.dataset.uids import PATIENT_ROOT_FIND, STUDY_ROOT_FIND, STUDY_ROOT_GET
 from meshpacs.dicom.protocol import statuses
@@ -125,7 +126,7 @@ def test_each_service_is_negotiated_with_the_stated_parameters(node):
 
 
 def test_each_storage_class_is_stored_and_found(node):
-    classes = [uid for _, uid in rows("storage classes")]
+    classes = [uid.replace("…", f"{STORAGE_ROOT}.") for _, uid in rows("storage classes")]
     instances = [instance("2.25.1", number, uid) for number, uid in enumerate(classes)]
     for first in range(0, len(instances), 128):
         store(node, *instances[first : first + 128])
@@ -277,7 +278,7 @@ def test_each_web_transaction_answers_with_a_stated_status(node, web):
     }
     assert web("POST", "/workitems?workitem=2.25.7", json=item.to_json_dict()).status_code == 201
     for name, request, returns, stated in rows("web"):
-        method, path = re.sub(r":path", "", request).format(**names).split()
+        method, path = request.replace("…", INSTANCE_PATH).format(**names).split()
         if name == "ChangeWorkitemStateAsRequester":  # the first item is claimed by now
             path = path.replace("2.25.7", "2.25.9")
             web("POST", "/workitems?workitem=2.25.9", json=item.to_json_dict())
