@@ -270,7 +270,7 @@ def _kind(hint: Any) -> str:
         return f"list of: {_kind(get_args(hint)[0])}"
     if get_args(hint) and get_origin(hint) is not dict:
         return " or ".join(_kind(each) for each in get_args(hint) if each is not type(None))
-    names = {int: "whole number", float: "number", str: "text", bool: "true or false"}
+    names = {int: "integer", float: "number", str: "text", bool: "true or false"}
     return names.get(hint, "table")
 
 
@@ -320,7 +320,7 @@ INTRODUCTION = """\
 All tables and keys of a [scenario](simulator.md#scenarios) and of a
 [plan](simulator.md#planning-for-clinics). `meshpacs-sim keys` prints the keys of scenarios, and
 `meshpacs-sim keys churn` those of one table. A key without a default must be given. Defaults
-without a source are values that nobody has measured.
+without a source are assumptions.
 
 This page is generated: `python -m meshpacs_sim.lab.description docs/simulator-keys.md`
 """
@@ -339,11 +339,12 @@ def page() -> str:
 
 
 def _sections(all_tables: Iterable[TableReference]) -> Iterator[str]:
-    """A heading for each table, and below it one block for each value that selects its keys."""
+    """A heading for each table, and below it the values that select its keys, and those keys."""
     for (name, condition), group in groupby(all_tables, _heading):
         title = f"`{name}`" if name else "Top of the file"
         yield f"### {title}{condition}\n"
-        yield from map(_block, group)
+        for _, alike in groupby(group, lambda table: table.keys):
+            yield _block(list(alike))
 
 
 def _heading(table: TableReference) -> tuple[str, str]:
@@ -355,11 +356,19 @@ def _heading(table: TableReference) -> tuple[str, str]:
     return f"[{name}]" if name else "", f' with `fidelity = "{fidelity}"`' if fidelity else ""
 
 
-def _block(table: TableReference) -> str:
-    """Description, keys and long defaults of one table."""
+def _label(table: TableReference) -> str:
+    """The description of a table, after the value that selects it."""
     choice = "" if table.table.endswith(EACH) else table.table.partition(", ")[2]
     label = f"**`{choice.partition(' (')[0]}`**: " if choice else ""
-    lines = [f"{label}{table.about}", ""]
+    return f"{label}{table.about}"
+
+
+def _block(alike: list[TableReference]) -> str:
+    """Descriptions of tables that have the same keys, then these keys and their long defaults."""
+    lines = [line for each in alike for line in (_label(each), "")]
+    table = alike[0]
+    if table.keys and len(alike) > 1:
+        lines += [f"The last {len(alike)} have these keys:", ""]
     if table.keys:
         lines += ["| key | value | default | meaning |", "|---|---|---|---|"]
         for key in table.keys:
