@@ -19,7 +19,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.text_files import text_lines
 
 MAX_TITLE_ROWS = 50
-"""Most rows above the names of the columns."""
+"""Maximum rows above the names of the columns."""
 
 Row = tuple[int, list[str]]
 """Number of the line, and cells without surrounding spaces."""

@@ -44,7 +44,7 @@ class DemandTable:
     """The uses that one node knows of."""
 
     def __init__(self, con: sqlite3.Connection, node: NodeId, table: LeaseTable) -> None:
-        """`book` uses the same connection."""
+        """`table` uses the same connection."""
         self._con = con
         self._node = node
         self._table = table

@@ -107,7 +107,7 @@ class OfferTable:
     """The offers between one node and the others."""
 
     def __init__(self, con: sqlite3.Connection, node: NodeId, table: LeaseTable) -> None:
-        """`book` uses the same connection."""
+        """`table` uses the same connection."""
         con.executescript(SCHEMA + _KEPT.format(node=f"x'{node.hex()}'", owned=owned_by(node)))
         self._con = con
         self._node = node

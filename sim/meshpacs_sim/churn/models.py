@@ -52,7 +52,7 @@ class OnOff:
         )
 
     def spans(self, seed: int, node: int) -> Iterator[Span]:
-        """See `Churn`. Endless."""
+        """The node's online times, without end; see `Churn`."""
         up_us, down_us = self.means_us(seed, node)
         is_up = draw(seed, node, _STATE, 0) * (up_us + down_us) >> 64 < up_us
         current, mean_us = (self.up, up_us) if is_up else (self.down, down_us)
@@ -123,7 +123,7 @@ class OfficeHours:
             raise ValueError("zones_us: needs at least one zone, at most 14 hours from UTC")
 
     def spans(self, seed: int, node: int) -> Iterator[Span]:
-        """See `Churn`. Endless."""
+        """The node's online times, without end; see `Churn`."""
         stays_on = draw(seed, node, _STAYS, 0) * 100 >> 64 < self.stay_on_percent
         # A clinic that is always open has no pause, and the loop below would look for one forever.
         if stays_on or all(hours == (0, DAY) for hours in self.week):
@@ -204,11 +204,9 @@ class NoChurn:
 
     @property
     def silent_percent(self) -> int:
-        """See `ChurnTable`."""
         return 0
 
     def model(self, size: int) -> Churn | None:  # noqa: ARG002
-        """See `ChurnTable`."""
         return None
 
 
@@ -232,7 +230,6 @@ class Sessions:
     """Percentage of stops without closing links, as in a power cut. With the engine only."""
 
     def model(self, size: int) -> Churn:  # noqa: ARG002
-        """See `ChurnTable`."""
         up, down = (
             Durations(self.lengths, round(hours * HOUR), self.shape)
             for hours in (self.up_hours, self.down_hours)
@@ -266,7 +263,6 @@ class OfficeHoursTable:
     """Percentage of stops without closing links, as in a power cut. With the engine only."""
 
     def model(self, size: int) -> Churn:  # noqa: ARG002
-        """See `ChurnTable`."""
         hours = (round(self.opens * HOUR), round(self.closes * HOUR))
         return OfficeHours(
             week=tuple(hours if opens else None for opens in self.days),
@@ -288,7 +284,6 @@ class Record:
     """Percentage of stops without closing links, as in a power cut. With the engine only."""
 
     def model(self, size: int) -> Churn:
-        """See `ChurnTable`."""
         record = read_record(Path(self.file))
         if len(record.schedules) < size:
             raise ValueError(f"{self.file} has {len(record.schedules)} nodes, not {size}")
@@ -301,4 +296,4 @@ CHURN: Mapping[str, type] = {
     "office_hours": OfficeHoursTable,
     "recorded": Record,
 }
-"""By the value of `churn.model`."""
+"""The churn tables, by the value of `churn.model`."""

@@ -43,7 +43,7 @@ class Span(NamedTuple):
 
 
 NEVER = Span(FOREVER, FOREVER + 1)
-"""Follows a node's last span."""
+"""The sentinel that follows a node's last span."""
 
 
 class Churn(Protocol):
@@ -65,7 +65,7 @@ class Schedule:
     """Online times of one node until a horizon."""
 
     spans: tuple[Span, ...]
-    """In order, with pauses between them, from 0 to the horizon."""
+    """The online times, in order, with pauses between them, from 0 to the horizon."""
     horizon_us: Micros
 
     def __post_init__(self) -> None:
@@ -104,7 +104,6 @@ class Presence:
     """Tells which nodes are online at rising times. Needs about 500 bytes for each node."""
 
     def __init__(self, churn: Churn, seed: int, size: int) -> None:
-        """Begin at time 0."""
         self._spans = [churn.spans(seed, node) for node in range(size)]
         self._current = [next(spans, NEVER) for spans in self._spans]
         self._time_us: Micros = 0
@@ -196,13 +195,13 @@ COLUMNS = ("node", "up_us", "down_us")
 HEADER = ",".join(COLUMNS)
 
 MAX_SPANS = 5_000_000
-"""Most lines of a record. Each needs about 200 bytes of memory while it is read."""
+"""Maximum lines of a record. Each needs about 200 bytes of memory while it is read."""
 
 MAX_NODES = 1_000_000
-"""Most nodes of a record: as many as the compiled searches support."""
+"""Maximum nodes of a record: as many as the compiled searches support."""
 
 MAX_LINE = 1_000
-"""Most characters of a line. Three numbers of 19 digits have 59; other columns are ignored."""
+"""Maximum length of a line. Three numbers of 19 digits have 59; other columns are ignored."""
 
 _COMMENT = re.compile(r"(nodes|horizon_us)\s*:\s*([0-9]{1,18})")
 
@@ -212,7 +211,7 @@ class Recorded:
     """Recorded online times as a churn model. The seed does not matter."""
 
     schedules: tuple[Schedule, ...]
-    """For each node, all with the same horizon."""
+    """The schedule of each node, all with the same horizon."""
 
     @property
     def horizon_us(self) -> Micros:

@@ -31,7 +31,7 @@ THIN = "\N{NARROW NO-BREAK SPACE}"
 
 
 def plain(value: float, digits: int = 3) -> str:
-    """A number with so many significant digits and separated thousands. Whole numbers up to six
+    """A number with `digits` significant digits and separated thousands. Whole numbers up to six
     digits stay whole.
 
     There is no exponent between a millionth and a billion.
@@ -102,7 +102,7 @@ WIDTH, PANEL_HEIGHT, FURTHER_PANEL_HEIGHT = 7.2, 4.0, 2.9
 one panel with its axes; the height of each further panel."""
 
 LEGEND_LINE_HEIGHT = 0.19
-"""Inches."""
+"""Height of one line of a legend, in inches."""
 
 LEGEND_CHARACTERS = 105
 """Characters that fit into one line of a legend."""
@@ -214,7 +214,7 @@ def styled_figure(
 
 
 def panels_height(count: int) -> float:
-    """Height of a figure with so many panels, without its legend, in inches."""
+    """Height in inches of a figure with `count` panels, without its legend."""
     return PANEL_HEIGHT + FURTHER_PANEL_HEIGHT * (count - 1)
 
 

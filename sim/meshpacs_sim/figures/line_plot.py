@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 GRID_ROW_HEIGHT = 2.6
-"""Inches."""
+"""Height of one row of a grid of panels, in inches."""
 
 FEW = 15
 """Series with more points are drawn as a line in a band, without markers and error bars."""
@@ -51,10 +51,10 @@ class Axis:
     """Label and scale of an axis."""
 
     label: str
-    """With the unit."""
+    """The axis label, with the unit."""
     logarithmic: bool = False
     share: bool = False
-    """Shares of 1, written in per cent."""
+    """Whether the values are shares of 1, written in per cent."""
 
 
 @dataclass(frozen=True, slots=True)

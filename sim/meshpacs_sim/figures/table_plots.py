@@ -47,7 +47,7 @@ class Column:
     """One measure."""
 
     title: str
-    """Short; may have several lines."""
+    """The column's title: short, but it may have several lines."""
     marks: Sequence[Marks]
     share: bool = False
     """Shares of 1, written in per cent. Other values are on a logarithmic scale with their numbers

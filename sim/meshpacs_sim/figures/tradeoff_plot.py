@@ -36,7 +36,7 @@ class StrategyPoint:
 
     name: str
     messages: Estimate
-    """Per query."""
+    """Messages per query."""
     retrievable: Estimate
     """Share of queries that found a copy online."""
     discovered: Estimate

@@ -37,7 +37,7 @@ class Csr:
 
     @cached_property
     def degrees(self) -> Int64s:
-        """Shape (n,)."""
+        """Shape (n,): the number of neighbours of each node."""
         return np.diff(self.starts)
 
     def neighbours(self, node: int) -> Int32s:

@@ -23,7 +23,7 @@ ORIGINS = 16
 """Minimum number of origins of paths; each takes some tenths of a second with a million nodes."""
 
 EXACT_WEDGES = 5_000_000
-"""Up to so many pairs of neighbours all triangles are counted: about a second and 100 MB."""
+"""Up to this many pairs of neighbours all triangles are counted: about a second and 100 MB."""
 
 WEDGES = 100_000
 """Sampled pairs of neighbours; the standard error is at most 0.0016."""
@@ -39,7 +39,7 @@ class GraphMetrics:
     degree_min: int
     degree_mean: float
     degree_median: int
-    """The lower one for an even number of nodes."""
+    """The median degree; the lower one for an even number of nodes."""
     degree_max: int
     degree_gini: float
     """0 if all degrees are equal, near 1 if a few nodes have all edges."""
@@ -61,7 +61,7 @@ class GraphMetrics:
     path_origins: int
     """Number of nodes from which paths were measured."""
     paths_exact: bool
-    """Whether these were all nodes."""
+    """Whether paths were measured from all nodes."""
     clustering: float
     """Mean over nodes of the share of a node's pairs of neighbours that are linked (Watts and
     Strogatz); 0 for a node with fewer than two neighbours."""
@@ -197,7 +197,7 @@ def _exact_clustering(csr: Csr) -> tuple[float, float]:
 
 
 def _sampled_clustering(csr: Csr, random: Prng, wedges: int) -> tuple[float, float]:
-    """The same from random pairs of neighbours (Schank and Wagner, JGAA 9, 2005).
+    """Estimate clustering and transitivity by sampling (Schank and Wagner, JGAA 9, 2005).
 
     For the clustering each node has the same probability of being in the middle, for the
     transitivity each pair of neighbours.

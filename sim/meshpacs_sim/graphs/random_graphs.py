@@ -55,10 +55,10 @@ def regular(size: int, degree: int, seed: int) -> Csr:
 
 
 def check_regular(size: int, degree: int) -> None:
-    """Check that a connected graph exists in which so many nodes have this degree.
+    """Check that a connected graph exists in which `size` nodes have this degree.
 
     Raises:
-        ValueError: there is none.
+        ValueError: there is no such graph.
     """
     if size * degree % 2 or not 0 < degree < size or (degree == 1 and size > 2):
         raise ValueError(f"no connected graph of {size} nodes has degree {degree} everywhere")

@@ -34,7 +34,7 @@ CACHE_LIFETIME_S = 30 * 24 * 3600
 """Machine code that has not been used for this long is removed."""
 
 _IMPORTS = re.compile(r"^\s*from (meshpacs[\w.]*) import(?=[\s(]+([\w\s,]+))", re.MULTILINE)
-"""Our code has no other form of import for our packages."""
+"""Matches our imports of our packages; our code has no other form of them."""
 
 
 def compiled(function: Callable[P, R]) -> Callable[P, R]:
@@ -63,7 +63,7 @@ def _cache_folder(source: Path) -> Path:
 
 @cache
 def _cache_root() -> Path:
-    """The folder of all these folders. Old ones are removed."""
+    """The parent of all cache folders. Old ones are removed."""
     root = Path(config.CACHE_DIR or user_cache_path("meshpacs") / "compiled")
     # NUMBA_CACHE_DIR also has the folders of other programs.
     for folder in root.glob("[0-9a-f]" * 16):

@@ -39,7 +39,7 @@ _MASK = (1 << 64) - 1
 
 @dataclass(frozen=True, eq=False)
 class Flood:
-    """The course of one flood."""
+    """The result of one flood: who was reached, from whom, and when."""
 
     order: Int32s
     """All nodes reached, each after the sender of its first copy; with equal latencies by hops and

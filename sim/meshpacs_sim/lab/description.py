@@ -176,13 +176,13 @@ def _short(value: Any) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """One key."""
+    """The reference entry of one scenario key."""
 
     name: str
     kind: str
     """Type and bounds of the value."""
     default: str
-    """In TOML; empty: the key is required."""
+    """The default in TOML; empty if the key is required."""
     means: str
 
 
@@ -191,7 +191,7 @@ class TableReference:
     """All keys of one table."""
 
     table: str
-    """Its name, and the value that selects it: `mesh.topology, kind = "grid"`."""
+    """The table's name, and the value that selects it: `mesh.topology, kind = "grid"`."""
     about: str
     keys: tuple[Key, ...]
 

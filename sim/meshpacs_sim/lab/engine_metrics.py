@@ -68,7 +68,7 @@ class QueryMetrics:
     duplicates: int = 0
     """How often the query reached a node again."""
     messages: int = 0
-    """Only `EngineMetrics` counts messages and bytes."""
+    """Messages of the query. Only `EngineMetrics` counts messages and bytes."""
     bytes: int = 0
     tokens: list[Token] = field(default_factory=list)
 
@@ -77,7 +77,6 @@ class Disclosure(Observer):
     """Records who can learn what from each query."""
 
     def __init__(self) -> None:
-        """Start without queries."""
         self.queries: dict[QueryId, QueryMetrics] = {}
         """The queries that are not settled."""
         self._tokens: dict[Token, QueryMetrics] = {}
@@ -151,7 +150,7 @@ class Disclosure(Observer):
 
 
 class EngineMetrics(Disclosure):
-    """Also counts the messages of each query and of each node, and which nodes are online."""
+    """A `Disclosure` that also counts messages by query and by node, and who is online."""
 
     def __init__(self, size: int) -> None:
         """Start with `size` nodes that are offline."""
@@ -164,7 +163,7 @@ class EngineMetrics(Disclosure):
         self.received_messages = np.zeros(size, np.int64)
         self.received_bytes = np.zeros(size, np.int64)
         self.messages: Counter[tuple[str, str]] = Counter()
-        """Number by purpose and type."""
+        """Number of messages by purpose and type."""
         self.bytes: Counter[tuple[str, str]] = Counter()
         self._attacked = False
 

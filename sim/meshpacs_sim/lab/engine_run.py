@@ -93,7 +93,7 @@ class EngineRun(Observer):
             dial_only=scenario.links.dial_only(inputs.seed("world"), graph.size),
         )
         self._honest = np.ones(graph.size, np.bool_)
-        """Only these send queries, because the results are to show what honest members get."""
+        """The honest nodes. Only they send queries, as the results show what honest members get."""
         self._honest[list(scenario.adversaries.add_to(self._world))] = False
         schedule_faults(self._world, inputs.faults)
         if inputs.churn is not None:

@@ -14,7 +14,7 @@ from meshpacs_sim.lab.scenario import Scenario, flat_values, read_toml
 from meshpacs_sim.lab.toml_tables import InvalidValue
 
 MAX_RUNS = 100_000
-"""Runs of one sweep. Each has a folder of its own."""
+"""Maximum runs of one sweep. Each has a folder of its own."""
 
 Values = Mapping[str, Any]
 """Values of a scenario by dotted key."""
@@ -47,7 +47,7 @@ class Grid:
 
     base: Scenario
     points: tuple[Point, ...]
-    """Seeds vary fastest."""
+    """The runs, in an order in which seeds vary fastest."""
 
     @classmethod
     def load(cls, file: Path | str) -> Self:

@@ -32,21 +32,20 @@ REPAIR_US: Micros = 600 * SECOND
 """Time between two repairs of the nodes' own overlay. It is also repaired before each batch."""
 
 MAX_REPAIRS = 100
-"""Repairs between two batches; if these are far apart, so are the repairs."""
+"""Maximum repairs between two batches; if these are far apart, so are the repairs."""
 
 
 class KernelRun:
     """Runs the searches of one scenario and records their results."""
 
     def __init__(self, inputs: RunInputs, recording: Recording) -> None:
-        """Start at time 0."""
         self._inputs, self._recording = inputs, recording
         self._online: Bools = np.ones(inputs.size, np.bool_)
         self._presence = (
             Presence(inputs.churn, inputs.seed("world"), inputs.size) if inputs.churn else None
         )
         self._overlay: OwnOverlay | None = None
-        """None if the links never change."""
+        """The nodes' own overlay; None if the links never change."""
         if inputs.churn and inputs.scenario.mesh.repaired:
             self._overlay = OwnOverlay(inputs.size, inputs.seed("topology"))
         self._load = np.zeros(inputs.size, np.int64)

@@ -124,7 +124,7 @@ class Results:
     availability: Any
     totals: Any
     traffic: Any = field(default_factory=TRAFFIC.empty_table)
-    """Empty in results from before 0.3.0."""
+    """The table `traffic`; empty in results from before 0.3.0."""
 
     def files(self, form: Format = "parquet") -> dict[str, bytes]:
         """The content of each table's file, by file name."""
@@ -203,7 +203,7 @@ class QueryRow:
     reached: int = 0
     coverage: float = 0.0
     complete: bool | None = False
-    """None with the kernel, which does not know."""
+    """Whether all members answered; None with the kernel, which does not know."""
 
 
 class Recording:

@@ -120,7 +120,7 @@ def _source_digest() -> str:
 
 
 _SOURCE = _source_digest()
-"""Read at the import, because a process keeps running the old code after an update."""
+"""The digest at import time, because a process keeps running the old code after an update."""
 
 
 def program_version() -> dict[str, str]:

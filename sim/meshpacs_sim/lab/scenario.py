@@ -91,7 +91,7 @@ class Mesh:
         """Check that the topology exists for this number of nodes.
 
         Raises:
-            ValueError: it does not.
+            ValueError: there is no such topology.
         """
         if not self.repaired:
             try:

@@ -35,7 +35,7 @@ Degree = Annotated[int, Meta(ge=1, le=256)]
 
 
 class Topology(Protocol):
-    """A frozen dataclass whose fields are the parameters."""
+    """A table `mesh.topology` of a scenario: a frozen dataclass whose fields are its keys."""
 
     def built(self, size: int, seed: int) -> Csr:
         """A graph with `size` nodes, or its largest component.
@@ -54,7 +54,7 @@ class Meshpacs:
     """
 
     def built(self, size: int, seed: int) -> Csr:
-        """By a model of nodes that start together."""
+        """Build the overlay by a model of nodes that start together."""
         overlay = OwnOverlay(size, seed)
         overlay.update(np.ones(size, np.bool_))
         return overlay.graph()
@@ -68,7 +68,7 @@ class Regular:
     """Neighbours of each node."""
 
     def built(self, size: int, seed: int) -> Csr:
-        """By edge switching."""
+        """Build the graph by edge switching."""
         return random_graphs.regular(size, self.degree, seed)
 
 
@@ -80,7 +80,7 @@ class Random:
     """Mean number of neighbours."""
 
     def built(self, size: int, seed: int) -> Csr:
-        """By drawing edges."""
+        """Build the graph by drawing edges."""
         return largest(random_graphs.erdos_renyi(size, self.mean_degree, seed))
 
 
@@ -94,7 +94,7 @@ class BarabasiAlbert:
     """Links that each new node opens."""
 
     def built(self, size: int, seed: int) -> Csr:
-        """By adding nodes."""
+        """Build the graph by adding nodes one by one."""
         return power_laws.barabasi_albert(size, self.links, seed)
 
 
@@ -110,7 +110,7 @@ class Plrg:
     """Highest degree; 0: it follows from exponent and size."""
 
     def built(self, size: int, seed: int) -> Csr:
-        """By the configuration model."""
+        """Build the graph by the configuration model."""
         exponent = Fraction(repr(self.rank_exponent))
         return largest(power_laws.plrg(size, seed, exponent, self.most or None))
 
@@ -125,7 +125,7 @@ class SmallWorld:
     """Share of edges that are rewired."""
 
     def built(self, size: int, seed: int) -> Csr:
-        """By rewiring."""
+        """Build the graph by rewiring a ring."""
         return largest(lattices.watts_strogatz(size, self.degree, self.rewired, seed))
 
 
@@ -139,7 +139,7 @@ class Grid:
     """Whether opposite edges are joined, which makes a torus."""
 
     def built(self, size: int, seed: int) -> Csr:  # noqa: ARG002
-        """The same for all seeds."""
+        """Build the graph, which is the same for all seeds."""
         check(self, size)
         return lattices.grid(self.width, size // self.width, wrap=self.wrap)
 
@@ -149,7 +149,7 @@ class Ring:
     """Ring, in which every node has two neighbours."""
 
     def built(self, size: int, seed: int) -> Csr:  # noqa: ARG002
-        """The same for all seeds."""
+        """Build the graph, which is the same for all seeds."""
         return lattices.ring(size)
 
 
@@ -158,7 +158,7 @@ class Complete:
     """Complete graph: all nodes are neighbours of each other. At most 2,000 nodes."""
 
     def built(self, size: int, seed: int) -> Csr:  # noqa: ARG002
-        """The same for all seeds."""
+        """Build the graph, which is the same for all seeds."""
         check(self, size)
         return lattices.complete(size)
 
@@ -168,7 +168,7 @@ class Grown:
     """Overlay that the real protocol builds from unlinked nodes; up to some thousands of them."""
 
     def built(self, size: int, seed: int) -> Csr:
-        """By simulation."""
+        """Build the overlay by simulating the real protocol."""
         return from_graph(grow_overlay(size, seed))
 
 
@@ -209,7 +209,7 @@ def check(topology: Topology, size: int) -> None:
     Only topologies that restrict the size are checked.
 
     Raises:
-        ValueError: it does not.
+        ValueError: there is no such topology.
     """
     match topology:
         case Regular(degree):
@@ -229,11 +229,9 @@ class _LinkObserver(Observer):
         self.changed_at: Micros = 0
 
     def linked(self, now: Micros, host: int, peer: int, serial: int) -> None:  # noqa: ARG002
-        """A link was opened."""
         self.changed_at = now
 
     def unlinked(self, now: Micros, host: int, peer: int, serial: int) -> None:  # noqa: ARG002
-        """A link was closed."""
         self.changed_at = now
 
 

@@ -18,7 +18,6 @@ class ViewersRun:
     """Simulates the viewers of one study."""
 
     def __init__(self, inputs: RunInputs, recording: Recording) -> None:
-        """Start at time 0."""
         scenario = inputs.scenario
         self._study = SharedStudy(scenario.viewers, scenario.roads, inputs.seed("world"))
         self._interval_us = to_micros(scenario.measure.sample_s)

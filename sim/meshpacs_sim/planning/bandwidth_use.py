@@ -55,9 +55,9 @@ class BandwidthUse:
     site: int
     is_upload: bool
     mbit: float
-    """Its speed in Mbit/s."""
+    """The connection's speed in this direction, in Mbit/s."""
     hours: tuple[HourlyLoad, ...]
-    """From Monday; hours that were not simulated have no load."""
+    """The load in each hour from Monday on; hours that were not simulated have none."""
     open_hours: Fraction
     """Simulated hours of a week in which the site is open."""
     full_hours: Fraction
@@ -145,13 +145,13 @@ class TransferTimes:
     unfinished: int
     """Transfers that were not finished at the end of the simulated time."""
     unsent_bytes: int
-    """Bytes that these had still to send."""
+    """Bytes that the unfinished transfers had still to send."""
     late: int
-    """Finished or not, those that took more than `LATE_MINUTES` with both sites open."""
+    """Transfers, finished or not, that took more than `LATE_MINUTES` with both sites open."""
 
     @property
     def count(self) -> int:
-        """All transfers."""
+        """Number of all transfers, finished or not."""
         return len(self.minutes) + self.unfinished
 
     def within(self, share: Fraction) -> int | None:

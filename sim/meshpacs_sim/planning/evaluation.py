@@ -139,7 +139,7 @@ class Evaluation:
     thorough: bool
     """Whether the real protocol has simulated all repetitions and variants."""
     variants: list[Variant]
-    """The first is the plan itself."""
+    """The simulated variants. The first is the plan itself."""
 
     @property
     def planned(self) -> Variant:
@@ -173,7 +173,7 @@ def evaluate(plan: Plan, progress: Progress, *, thorough: bool = False) -> Evalu
 
     engine = simulate_lookups(works[0], planned.week, step)
     simulated = {(0, id(planned.week)): engine}
-    """By repetition and opening hours. Copies do not change who answers."""
+    """The engine's answers by repetition and opening hours. Copies do not change who answers."""
     for variant in variants:
         week = variant.week
         for repeat, work in enumerate(works):

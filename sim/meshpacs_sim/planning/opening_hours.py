@@ -17,10 +17,8 @@ from meshpacs_sim.churn.schedule import FOREVER, Span
 
 MINUTE_US: Micros = 60 * SECOND
 DAY = 1440
-"""Minutes of a day."""
 WEEK = 7 * DAY
 HOURS = 7 * 24
-"""Hours of a week."""
 DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
 FORMAT = 'Write "Mon-Fri 08:00-18:00, Sat 09:00-12:00", "always on" or "never".'
@@ -75,7 +73,7 @@ def _to_spans(is_open: bytearray) -> Spans:
 
 
 def shifted(spans: Spans, minutes: int) -> Spans:
-    """The same spans so many minutes later; those at the end of the week continue at its start."""
+    """The spans shifted by `minutes`; those at the end of the week continue at its start."""
     is_open = bytearray(WEEK)
     for start, end in spans:
         for minute in range(start, end):
@@ -132,8 +130,8 @@ class SharedWeek:
         ]
         """The sites that are open in each stretch."""
         self.connected = [mask if mask & reachable else 0 for mask in self.masks]
-        """Those that can connect to each other: all that are open if others can dial one of them,
-        which then relays for the rest; else none."""
+        """The sites that can connect to each other: all that are open if others can dial one of
+        them, which then relays for the rest; else none."""
 
     def mask(self, minute: int) -> int:
         """The sites that can connect to each other in a minute of this week or of a later one."""
@@ -167,7 +165,7 @@ class SharedWeek:
         return others & ~(1 << site)
 
     def open_minutes(self, site: int, start: int, end: int) -> int:
-        """The minutes between two for which a site is open."""
+        """The minutes from `start` to `end` for which a site is open."""
         return sum(
             stop - begin for begin, stop, mask in self.stretches(start, end) if mask >> site & 1
         )

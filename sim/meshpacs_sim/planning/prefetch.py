@@ -32,7 +32,7 @@ class _Prior:
     site: int
     holders: int
     is_opened: bool
-    """If the patient comes and the rule selects it."""
+    """Whether the prior is opened, provided that the patient comes and the rule selects it."""
     left: int
     """Bytes that the site lacks, when no transfer runs."""
     transfer: Transfer | None = None
@@ -57,7 +57,7 @@ class _Appointment:
     regions: frozenset[str]
     priors: dict[Prior, _Prior]
     selections: dict[int, list[_Prior]] = field(default_factory=dict)
-    """By the sites that were online at the search."""
+    """The selected priors, by the set of sites that were online at the search."""
 
 
 @dataclass(slots=True)
@@ -67,11 +67,11 @@ class PrefetchResult:
     opened: int = 0
     local: int = 0
     online_in_time: int = 0
-    """Those with a holder that was online together with the site between booking and
+    """Priors with a holder that was online together with the site between booking and
     appointment."""
     local_if_online: int = 0
     bytes: int = 0
-    """All that was prefetched."""
+    """Bytes that were prefetched in all."""
     no_show_bytes: int = 0
     unopened_bytes: int = 0
 

@@ -61,7 +61,6 @@ class OpenSitesAnswer:
     """
 
     def __init__(self, week: SharedWeek) -> None:
-        """Use these opening hours."""
         self._week = week
 
     def answered(self, lookup: Lookup) -> int:
@@ -85,7 +84,7 @@ class EngineAnswers:
     """The result of simulating all lookups of one repetition."""
 
     up: list[list[MessageBytes]]
-    """By site and hour."""
+    """The uploaded message bytes, by site and hour."""
     down: list[list[MessageBytes]]
     answered_by: dict[int, int] = field(default_factory=dict)
     """The sites that answered completely, by number of the lookup."""

@@ -58,7 +58,7 @@ class Repetition:
         ]
 
     def count(self, availability: PriorAvailability, site: int | None = None) -> int:
-        """How many of these are available in this way."""
+        """The number of priors from elsewhere with this availability, at one site or at all."""
         return self.availabilities(site).count(availability)
 
 

@@ -30,13 +30,13 @@ _STUDY, _ORDER, _LOOKUP = word(b"plan study"), word(b"plan order"), word(b"plan 
 
 
 class Study(NamedTuple):
-    """One study."""
+    """One simulated study."""
 
     number: int
     when: Micros
     """Negative for studies older than the simulated days."""
     site: int
-    """Where it was made."""
+    """The site at which the study was made."""
     modality: int
     instances: int
     size_bytes: int
@@ -57,7 +57,7 @@ class PlanWorkload:
     """All studies and lookups of one repetition, in the order of time."""
 
     def __init__(self, plan: Plan, repeat: int) -> None:
-        """Draw them for repetition number `repeat`."""
+        """Draw the studies and lookups of repetition number `repeat`."""
         self.plan = plan
         self.seed = draw(plan.seed, repeat, _REPEAT, 0) >> 1
         self._modality_sums = [_modality_sums(plan, site) for site in range(len(plan.site))]
@@ -69,7 +69,7 @@ class PlanWorkload:
             for turn, when in self._times(number, _STUDIES, site.studies_per_day, *activity[number])
         ]
         self.studies = sorted(studies, key=lambda study: (study.when, study.number))
-        """Those made during the simulated days."""
+        """The studies that are made during the simulated days."""
         self._by_site: list[list[Study]] = [[] for _ in plan.site]
         for study in self.studies:
             self._by_site[study.site].append(study)

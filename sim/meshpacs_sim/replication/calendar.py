@@ -53,7 +53,7 @@ class Calendar:
             self.first_hour = earlier.epoch_us // HOUR
             zones[:] = [churn.zone_us(seed, clinic) // HOUR for clinic in range(size)]
         self.online = _usual_presence(earlier, size, seed, self.start)
-        """Shape (hours, clinics)."""
+        """Shape (hours, clinics): whether each clinic is online in each hour."""
         self._random = np.random.Generator(np.random.PCG64(seed))
         closing: Bools = np.logical_not(self.online.all(axis=0))
         self._remove_holidays(table, zones, closing)
@@ -77,7 +77,7 @@ class Calendar:
         self.daily_activity = int(self.activity[: 24 * LEARNING_DAYS].sum()) // (
             LEARNING_DAYS * size
         )
-        """That of an average clinic on an average day."""
+        """The activity of an average clinic on an average day."""
         self.activity[: 24 * LEARNING_DAYS] = 0
 
     def _activity(self, zones: Int64s) -> Int64s:
@@ -97,7 +97,7 @@ class Calendar:
                 self.online[max(0, start) : max(0, start + 24), clinics] = False
 
     def _remove_vacations(self, table: CopiesTable, closing: Bools) -> list[Absence]:
-        """Returns those that were announced."""
+        """Set clinics offline during their vacations; returns the announced ones."""
         announced = []
         for each in self._absences(1, 24 * table.vacation_days, len(closing)):
             if closing[each.clinic]:

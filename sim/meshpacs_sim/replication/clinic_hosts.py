@@ -1,4 +1,4 @@
-"""`Clinic`: a node with the books of real nodes, which works when those of real nodes do.
+"""`Clinic`: a node with the lease tables of real nodes, which works on their schedule.
 
 `CopyHost` and `UsingHost` have the conversations. This adds what the verification leaves to chance:
 usual hours, partners, the hourly contact, and the time that images take.
@@ -34,10 +34,10 @@ from meshpacs_sim.replication.copy_hosts import (
 from meshpacs_sim.replication.using_hosts import UsingHost
 
 CONTACTS = 20
-"""Up to so many members are all contacted, as in `node/replication/hourly_contacts.py`."""
+"""Up to this many members are all contacted, as in `node/replication/hourly_contacts.py`."""
 
 COPIES_AT_ONCE = 4
-"""As in `node/replication/copy_maker.py`."""
+"""Maximum concurrent copies of a node, as in `node/replication/copy_maker.py`."""
 
 
 class Surroundings(Protocol):
@@ -57,7 +57,7 @@ class Clinic(UsingHost):
     """One node. A study has an instance for each megabyte."""
 
     def __init__(self, world: CopyMesh, index: int, rules: CopyChecks, mesh: Surroundings) -> None:
-        """It runs after `start`."""
+        """The node is down until `start`."""
         super().__init__(world, index, rules)
         self._mesh = mesh
         self.own_hours = OwnHours()
@@ -93,7 +93,7 @@ class Clinic(UsingHost):
             self._mesh.wake(self)
 
     def use(self, uid: str, instances: int = 0) -> None:
-        """A user opens a study, after fetching so many instances."""
+        """A user opens a study, after fetching `instances` of it."""
         super().use(uid, instances)
         if instances:
             self._mesh.add(self, uid, instances)

@@ -1,4 +1,4 @@
-"""`ClinicMesh`: clinics that replicate with the books of real nodes, minute by minute.
+"""`ClinicMesh`: clinics that replicate with the lease tables of real nodes, minute by minute.
 
 Messages about copies arrive at once, unless a node is down or cut off. Images take the time of
 `TransferModel`: fetches go first. In the days before the searches the calendar says who is online;
@@ -41,7 +41,7 @@ class _Running(NamedTuple):
 
     transfer: Transfer
     accepted: AcceptedStudy | None
-    """None for a fetch."""
+    """The accepted study that is copied; None for a fetch."""
 
 
 class ClinicMesh(CopyMesh):

@@ -38,7 +38,7 @@ BEGIN_S = 1_800_000_000
 HOUR_S = 3600
 
 RENEW_S = 20 * HOUR_S
-"""Age of a lease from which on it is renewed, as in `node/replication/intervals.py`."""
+"""Age at which a lease is renewed, as in `node/replication/intervals.py`."""
 
 INSTANCE_BYTES = 1_000_000
 
@@ -68,13 +68,13 @@ class Disk:
     """The state of a node that survives a crash."""
 
     con: sqlite3.Connection = field(default_factory=database)
-    """Its database for copies."""
+    """The node's database for copies."""
     notes: sqlite3.Connection | None = None
-    """Its database for notes about studies, if its users erase some."""
+    """The node's database for notes about studies, if its users erase some."""
     archive: dict[str, int] = field(default_factory=dict)
     """Number of instances by study. A state with more includes all with fewer."""
     owned: set[str] = field(default_factory=set)
-    """Studies that it owns."""
+    """Studies that the node owns."""
     hidden: dict[str, int] = field(default_factory=dict)
     """Erased studies that can be restored."""
     attendance: dict[NodeId, Attendance] = field(default_factory=dict)
@@ -88,7 +88,7 @@ class Disk:
     """The days of the uses that the coordinators have not heard of."""
 
     def copy(self) -> "Disk":
-        """A backup."""
+        """A deep copy of the disk, as a backup."""
         attendance = {
             node: Attendance(one.hours, one.away_until_hour, one.absent_hours)
             for node, one in self.attendance.items()
@@ -119,7 +119,7 @@ class CopyHost:
     """One node."""
 
     def __init__(self, world: "CopyMesh", index: int, rules: CopyChecks) -> None:
-        """It runs after `start`."""
+        """The node is down until `start`."""
         self.world = world
         self.index = index
         self.rules = rules
@@ -130,9 +130,9 @@ class CopyHost:
         self.destroyed = False
         self.clock_error_s = 0
         self.space_bytes = 0
-        """Space that it offers for the studies of others."""
+        """Space that the node offers for the studies of others."""
         self.lying = False
-        """It has removed the studies of others, and still renews their leases."""
+        """Whether the node has removed the studies of others, and still renews their leases."""
         self.lied_until_s = 0
         """Until when others may still believe its lies."""
         self.deleted: set[str] = set()
@@ -143,7 +143,7 @@ class CopyHost:
 
     @property
     def now_s(self) -> int:
-        """The time by its clock."""
+        """The Unix time by this node's clock."""
         return self.world.now_s + self.clock_error_s
 
     def start(self) -> None:
@@ -449,6 +449,6 @@ class CopyMesh:
 
 
 def leased_study(uid: str, origin: NodeId, instances: int) -> LeasedStudy:
-    """A study in the state with so many instances."""
+    """A study in the version with this number of instances."""
     root = Digest(hashlib.sha256(f"{uid} {instances}".encode()).digest())
     return LeasedStudy(uid, origin, root, instances, INSTANCE_BYTES * instances)

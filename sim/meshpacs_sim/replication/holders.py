@@ -23,7 +23,6 @@ class Holders:
     """The holders of all studies."""
 
     def __init__(self, studies: int, clinics: int) -> None:
-        """Begin without copies."""
         self._words: Words = np.zeros((-(-clinics // BITS), studies), np.uint64)
 
     def add(self, studies: Int64s, clinics: Int64s | int) -> None:

@@ -26,14 +26,13 @@ class Leaving(NamedTuple):
     clinic: int
     studies: Int64s
     hour: int
-    """When the last lease has ended."""
+    """The hour in which the last of these leases ends."""
 
 
 class Removal:
     """The leases between clinics, and the copies that they want to remove."""
 
     def __init__(self, held: Holders, origins: Int16s, size: int, least: int) -> None:
-        """Begin without leases."""
         self._held, self._origins, self._least = held, origins, least
         self._leased = np.zeros((size, size), np.int64)
         """By holder and coordinator: the hour until which all leases last."""

@@ -1,4 +1,4 @@
-"""The studies that come in at each clinic, and the requests for them.
+"""The studies that each clinic receives, and the requests for them.
 
 Studies are numbered in the order of time, then of clinics.
 """
@@ -55,15 +55,15 @@ class Studies:
     """All studies of a simulation."""
 
     def __init__(self, table: CopiesTable, calendar: Calendar, seed: int) -> None:
-        """Decide when they come in.
+        """Draw when each clinic receives its studies.
 
         Raises:
-            LocalFault: there is none before the searches.
+            LocalFault: there is no study before the searches.
         """
         self._table, self._seed = table, seed
         self._random = np.random.Generator(np.random.PCG64(seed))
         self._made = _counts(calendar, table.studies_a_day, table.days)
-        """Shape (hours + 1, clinics): how many have come in at each clinic before each hour."""
+        """Shape (hours + 1, clinics): studies that each clinic has received before each hour."""
         self._asked = _counts(calendar, table.requests_a_day, table.days)
         by_hour = np.diff(self._made, axis=0)
         self.starts = np.concatenate(([0], np.cumsum(by_hour.sum(axis=1))))
@@ -88,7 +88,7 @@ class Studies:
         return popular
 
     def requests(self, hour: int) -> Requests:
-        """Draw the requests of an hour, for studies that have come in before it."""
+        """Draw the requests of an hour, for studies that were received before it."""
         counts = self._asked[hour + 1] - self._asked[hour]
         clinics = np.repeat(np.arange(len(counts)), counts)
         makers = clinics.copy()
@@ -131,7 +131,7 @@ class Studies:
 
 
 def _latest(random: np.random.Generator, made: Int64s) -> Int64s:
-    """Choose one of so many studies, the n-th latest about n times less often than the latest.
+    """Choose one of `made` studies, the n-th latest about n times less often than the latest.
 
     First a power of two is drawn, then a number between it and the next one. The result counts
     from the oldest, 0; it is -1 if there is none.

@@ -69,7 +69,7 @@ class UsingHost(CopyHost):
     # ------------------------------------------------------------ demand
 
     def use(self, uid: str, instances: int = 0) -> None:
-        """A user opens a study, after fetching so many instances. `report_uses` tells of it."""
+        """A user opens a study, after fetching `instances` of it. `report_uses` reports that."""
         disk, today = self.disk, self.now_s // DAY_S
         is_new = instances > disk.archive.get(uid, 0)
         if is_new:

@@ -35,7 +35,7 @@ class Requested(NamedTuple):
     clinic: int
     study: int
     kinds: tuple[str, ...]
-    """The totals in which it counts."""
+    """The totals in which the request counts."""
 
 
 Event = Stored | Requested
@@ -84,7 +84,7 @@ class PatientWorkload:
     """
 
     def __init__(self, arrivals: Iterator[Arrival], start: Micros, searches: int) -> None:
-        """Read the arrivals until there are so many searches from `start` on."""
+        """Read the arrivals until they include `searches` searches from `start` on."""
         self._events: list[Event] = []
         self._queries: list[PatientQuery] = []
         indexes: dict[int, int] = {}

@@ -1,8 +1,8 @@
 """Simulates years in which clinics keep copies of each other's studies, hour by hour.
 
-This is the fast model; `clinic_mesh.py` has the real books. Nodes decide with the functions of
-`meshpacs.mesh.replication`: when a member is gone, who decides about a study, how many copies it
-has and where they go. What only repeats an earlier decision, as for the studies that one clinic
+This is the fast model; `clinic_mesh.py` has the real tables. Nodes decide with the functions of
+`meshpacs.mesh.replication`: when a member is gone, who coordinates a study, how many copies it has
+and where they go. What only repeats an earlier decision, as for the studies that one clinic
 received within an hour, is decided once.
 
 Not modelled: partial copies, wrong proofs, the time of a fetch, uses that wait for an offline
@@ -74,7 +74,7 @@ class CopySimulation:
         """The day on which each clinic has last published its usual hours."""
         self._members = {node: Attendance() for node in self._nodes}
         self._absent_hours = np.zeros((size, size), np.int16)
-        """By observer and member."""
+        """Hours of absence, by observer and member."""
         self._gone = np.zeros((size, size), np.bool_)
         self._counted = pack(~self._gone)
         self._knows_gone: list[bool] = [False] * size
@@ -98,7 +98,7 @@ class CopySimulation:
         self._totals = dict.fromkeys(TOTALS, 0)
 
     def _first_wanted(self) -> Int64s:
-        """How many clinics shall hold each study when it comes in."""
+        """How many clinics shall hold each study when it is received."""
         table, count = self._table, len(self.studies)
         if table.strategy == "even":
             return (table.even_copies + self._random.random(count)).astype(np.int64)
@@ -215,7 +215,7 @@ class CopySimulation:
             self._replace_partner(clinic)
 
     def _examine(self, studies: Int64s, clinics: Iterable[int] | None = None) -> None:
-        """Let clinics look whether they must make copies of these studies."""
+        """Let clinics check whether they must make copies of these studies."""
         if clinics is None:
             holders = np.bitwise_or.reduce(self.held.among(studies, self._everybody), axis=1)
             clinics = sorted({*unpack(holders), *self.studies.origins[studies].tolist()})
@@ -273,7 +273,7 @@ class CopySimulation:
     def _place(
         self, clinic: int, studies: Int64s, hour: int, sends: list[int], receives: list[int]
     ) -> list[Int64s]:
-        """Copy each study for which a clinic decides; returns those that may need more copies."""
+        """Copy each study that a clinic coordinates; returns those that may need more copies."""
         if not len(studies):
             return []
         sets = self.held.among(studies, self._counted[clinic])
@@ -296,7 +296,7 @@ class CopySimulation:
         return left
 
     def _decided(self, clinic: int, studies: Int64s, holders: Sequence[int]) -> Int64s:
-        """Those of the studies for which this clinic decides."""
+        """The given studies that this clinic coordinates."""
         origins = self.studies.origins[studies]
         if (origins == clinic).all():
             return studies
@@ -389,7 +389,7 @@ class CopySimulation:
             self._totals["copies_removed"] += len(studies)
 
     def _replace_partner(self, partner: int) -> None:
-        """Let those that have this partner choose anew."""
+        """Let the clinics that have this partner choose their partners anew."""
         for clinic in [each for each, chosen in self._partners.items() if partner in chosen]:
             del self._partners[clinic]
 

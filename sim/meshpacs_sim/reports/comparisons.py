@@ -71,8 +71,8 @@ def _paired(one: Observations, other: Observations, column: str) -> tuple[Floats
 
 
 FEW_QUERIES = 100
-"""With fewer a share is known to ±10 points at best (Wilson's interval of 50 of 100: 40 % to
-60 %)."""
+"""With fewer queries a share is known to ±10 points at best (Wilson's interval of 50 of 100: 40 %
+to 60 %)."""
 
 WARM_UP_COLUMNS = {"messages": "the cost of queries", "retrievable": "their success"}
 """Columns that are searched for a warm-up."""

@@ -22,7 +22,7 @@ CHIEF = ("retrievable", "discovered", "messages", "bytes", "latency_p50_ms", "re
 """Measures in the first table."""
 
 CHIEF_OF_VIEWERS = ("clinic_sent", "first_complete_s", "last_complete_s", "held", "exchanged_s")
-"""The same for `[viewers]`."""
+"""Measures in the first table of a scenario with `[viewers]`."""
 
 OF_SEARCHES = ("measures", "copies", "messages")
 """Sections that say nothing about viewers."""

@@ -141,7 +141,7 @@ class Group:
     conditions: str
     """All other values that differ, in short; empty without any."""
     runs: tuple[Observations, ...]
-    """In the order of their seeds."""
+    """The group's runs, in the order of their seeds."""
 
     def name_without(self, key: str) -> str:
         """The name of the group without the value of one key."""
@@ -170,7 +170,7 @@ class ResultFolder:
     """The scenario in sentences."""
     groups: tuple[Group, ...]
     manifests: tuple[Mapping[str, Any], ...]
-    """One for each run, in order."""
+    """The manifest of each run, in order."""
     missing: int
     """Runs of the sweep that have not been done."""
 

@@ -27,7 +27,7 @@ class Finding:
     """One measure."""
 
     key: str
-    """Its name in `sweep --of` and in code."""
+    """The measure's name in `sweep --of` and in code."""
     label: str
     """Description with the unit."""
     estimate: Estimate | None
@@ -51,7 +51,7 @@ class ByCopies:
     discovered: Estimate
     retrievable: Estimate
     messages: Estimate | None
-    """Per query; None if no query was sent."""
+    """Messages per query; None if no query was sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class Summary:
 
     group: Group
     findings: dict[str, Finding]
-    """By key."""
+    """The measures, by key."""
     by_copies: tuple[ByCopies, ...]
     kinds: tuple[Kind, ...]
 
@@ -438,7 +438,7 @@ def _by_copies(runs: Runs, confidence: float) -> list[ByCopies]:
 
 
 def _kinds(runs: Runs, confidence: float) -> list[Kind]:
-    """By purpose, then the most frequent first."""
+    """The messages of each type, sorted by purpose, then the most frequent first."""
     names = dict.fromkeys((kind[0], kind[1]) for run in runs for kind in run.kinds)
     kinds = []
     for purpose, name in names:

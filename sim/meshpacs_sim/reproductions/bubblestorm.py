@@ -88,7 +88,7 @@ def _met(
 
 
 def sets_meet(reach: int, seed: int) -> list[bool]:
-    """For each search whether two random sets of so many nodes meet.
+    """For each search whether two random sets of `reach` nodes meet.
 
     The query's nodes are drawn one after another without repeats. Each is one of the content's
     nodes with the probability of its share of the remaining ones.

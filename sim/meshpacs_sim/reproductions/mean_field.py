@@ -42,7 +42,7 @@ def mean_field(size: int, degree: int) -> list[float]:
 
 
 def observed(size: int, degree: int, hops: int) -> list[Estimate]:
-    """The same for floods; each graph is one observation."""
+    """Observed nodes reached by floods within each number of hops; a graph is one observation."""
     means = []
     for seed in range(GRAPHS):
         graph = regular(size, degree, seed)

@@ -140,7 +140,7 @@ def within(what: str, expected: float, ours: Estimate, share: float) -> Finding:
 
 
 def near(what: str, expected: float, ours: Estimate, distance: float) -> Finding:
-    """The same for a value between 0 and 1; it may differ by this distance."""
+    """A value between 0 and 1 that is expected for large meshes; it may differ by `distance`."""
     passed = abs(ours.value - expected) <= distance
     return Finding(what, expected, ours, f"within {distance:g}", passed)
 

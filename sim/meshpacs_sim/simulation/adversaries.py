@@ -39,7 +39,7 @@ class Dropper:
     """Acknowledges and closes queries but drops all queries and answers, even its own answer."""
 
     def incoming(self, src: int, message: Message) -> None:
-        """Ignore it."""
+        """Ignore incoming messages."""
 
     def outgoing(self, dst: int, message: Message) -> Sequence[Message]:  # noqa: ARG002
         """Drop Asks, Parts and receipts."""
@@ -61,7 +61,6 @@ class Droppers:
         _check(self.percent, self.from_us)
 
     def add_to(self, world: World, excluded: Collection[int] = ()) -> tuple[int, ...]:
-        """See `Adversaries`."""
         return _start_lying(world, self, excluded, lambda _: Dropper())
 
 
@@ -78,7 +77,6 @@ class Liars:
         _check(self.percent, self.from_us)
 
     def add_to(self, world: World, excluded: Collection[int] = ()) -> tuple[int, ...]:
-        """See `Adversaries`."""
         return _start_lying(world, self, excluded, lambda host: LyingMember(world, host, 0))
 
 
@@ -101,7 +99,6 @@ class Flooders:
             raise ValueError("queries, every_us: are less than 1")
 
     def add_to(self, world: World, excluded: Collection[int] = ()) -> tuple[int, ...]:
-        """See `Adversaries`."""
         chosen = _chosen(world, self.percent, excluded)
         for host in chosen:
             world.at(self.from_us, partial(self._burst, world, host, Flooder(world, host)))
@@ -118,7 +115,7 @@ ADVERSARIES: dict[str, type[Droppers | Liars | Flooders]] = {
     "lie": Liars,
     "flood": Flooders,
 }
-"""By the names that scenarios use."""
+"""The kinds of adversaries, by the names that scenarios use."""
 
 ADVERSARY_TABLES: Mapping[str, type] = {"none": NoAdversaries, **ADVERSARIES}
 """All values of `adversaries.kind`."""

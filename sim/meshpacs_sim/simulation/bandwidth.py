@@ -48,7 +48,7 @@ DUPLICATE_ACKS = 3
 """Segments after a lost one that trigger its fast retransmission (RFC 5681)."""
 
 RETRIES = 6
-"""Most losses in a row that are drawn for one message. More would break the link."""
+"""Maximum losses in a row that are drawn for one message. More would break the link."""
 
 _AT_RECEIVER = Callback.KIND + 1
 """Added to the kind of an event while it waits for the receiver's download."""
@@ -94,7 +94,7 @@ class Transmission:
     last: Micros = 0
     """When its first and last byte reach the receiver's download."""
     withdrawn: bool = False
-    """It never left, because its sender crashed or its link closed or was blocked."""
+    """Whether it never left, because its sender crashed or its link closed or was blocked."""
 
 
 @dataclass(slots=True)
@@ -119,7 +119,7 @@ class Outbox:
     at_receiver: deque[tuple[Micros, int]] = field(default_factory=deque)
     """Messages that wait for the receiver's download: until when, and bytes."""
     bytes: int = 0
-    """Size of these two, and of what waits for a blocked channel."""
+    """Size of `unsent` and `at_receiver`, and of what waits for a blocked channel."""
     last_departure: Micros = 0
     """When the latest transmission leaves; no other leaves earlier."""
     last_arrival: Micros = 0
@@ -159,7 +159,7 @@ class LimitedNetwork(Network):
         """Download of each host."""
         self._special_links = {(link.src, link.dst): link for link in conditions.roads}
         self._outboxes: dict[int, Outbox] = {}
-        """By the identity of their channels, which live as long."""
+        """The outboxes, by the `id` of their channels, which live as long."""
         self._callbacks = 0
         self._encoded: tuple[Message | None, int] = (None, 0)
         """The last message and its size."""

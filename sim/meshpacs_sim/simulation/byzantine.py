@@ -104,7 +104,7 @@ INVENTED_ONE_IN = 16
 """After one message in this many, an invented one is sent."""
 
 REMEMBERED = 256
-"""Most Asks and Recalls that a liar keeps to use again."""
+"""Maximum Asks and Recalls that a liar keeps to use again."""
 
 FLOOD_PARTS = 300
 """Parts of 64 KiB sent at once: more than the 16 MiB that relays carry for one query."""
@@ -145,7 +145,7 @@ PRUNING_TRICKS: dict[str, tuple[type[Message], ...]] = {
     "forge_receipt": (Closed, Receipts),
     "forge_second_flood": (Ask,),
 }
-"""Further ones, if floods are pruned."""
+"""Further tricks, if floods are pruned."""
 
 INVENTIONS = ("replay", "recall", "change_query", "close", "cancel")
 """Methods that invent messages."""
@@ -256,7 +256,7 @@ class LyingMember:
         return [message, message]
 
     def _reorder(self, dst: int, message: Message) -> list[Message]:
-        """Send it after the next message, or never."""
+        """Send a message after the next one, or never."""
         self._postponed[dst] = message
         return []
 

@@ -147,7 +147,7 @@ class EventQueue:
         self._present: list[ScheduledEvent] = []
         """The events of the present slot, also those that `pop` has returned."""
         self._popped = 0
-        """How many `pop` has returned."""
+        """How many events of `_present` `pop` has returned."""
         self._later: dict[int, list[ScheduledEvent]] = {}
         self._slot = 0
         """The present slot, which also gets events of earlier ones."""
@@ -155,7 +155,6 @@ class EventQueue:
         """The slots in `_later`, as a heap."""
 
     def push(self, event: ScheduledEvent) -> None:
-        """Add an event."""
         slot = event[0] >> SLOT_BITS
         if slot <= self._slot:
             insort(self._present, event, self._popped)

@@ -97,7 +97,7 @@ class Host:
     node: NodeId
     archive: FakeArchive
     engine: Engine | None = None
-    """None while the node is down."""
+    """The node's protocol engine; None while the node is down."""
     powered_off: bool = False
     """The host is off too, so its kernel answers nobody."""
     frozen: bool = False
@@ -127,7 +127,7 @@ class Host:
     saved_roster: list[tuple[bytes, ...]] = field(default_factory=list)
     """Roster items, durable."""
     backup: Backup | None = None
-    """The latest backup of these three."""
+    """The latest backup of the boot numbers and the roster."""
     seen_boots: dict[NodeId, int] = field(default_factory=dict)
     """Highest boot number of each node that connected, beginning with `saved_boots`."""
     message_filter: MessageFilter | None = None

@@ -54,12 +54,11 @@ class Constant:
         _check_not_negative(one_way_us=self.one_way_us)
 
     def table(self, seed: int, src: int, dst: int) -> tuple[Micros, ...]:  # noqa: ARG002
-        """See `Latencies`."""
         return (self.one_way_us,) * TABLE_LENGTH
 
 
 MAX_SIGMA_PERCENT = 300
-"""With it, the longest latency is 90,000 times the median."""
+"""Largest sigma. With it, the longest latency is 90,000 times the median."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +83,6 @@ class Lognormal:
             )
 
     def table(self, seed: int, src: int, dst: int) -> tuple[Micros, ...]:
-        """See `Latencies`."""
         bits = draw(seed, _pair(src, dst), _BASE, 0)
         base = lognormal(self.median_us, self.sigma_percent)[pick(bits)]
         return _with_jitter(base, self.jitter_us, seed, src, dst)
@@ -139,7 +137,6 @@ class Plane:
         )
 
     def table(self, seed: int, src: int, dst: int) -> tuple[Micros, ...]:
-        """See `Latencies`."""
         (x, y), (u, v) = self.place(seed, src), self.place(seed, dst)
         metres = isqrt((x - u) ** 2 + (y - v) ** 2)
         fibre_us = metres * self.detour_percent * FIBRE_PS_PER_M // (100 * 1_000_000)
@@ -179,7 +176,6 @@ class King:
         read_round_trips(self.file, self.unit)
 
     def table(self, seed: int, src: int, dst: int) -> tuple[Micros, ...]:
-        """See `Latencies`."""
         round_trips = read_round_trips(self.file, self.unit)
         here, there = (self._host(seed, host, round_trips.size) for host in (src, dst))
         base = self.same_us if here == there else round_trips.rtt_us(here, there) // 2
@@ -197,7 +193,7 @@ MODELS: dict[str, type[Constant | Latency | Lognormal | Plane | King]] = {
     "plane": Plane,
     "king": King,
 }
-"""By the names that scenarios use."""
+"""The latency models, by the names that scenarios use."""
 
 
 @lru_cache(maxsize=4)
@@ -228,16 +224,16 @@ def _check_not_negative(**fields: int) -> None:
 # ---------------------------------------------------------------- files of round trips
 
 MAX_HOSTS = 5_000
-"""Most hosts in one file: 100 MB of numbers."""
+"""Maximum hosts in one file: 100 MB of numbers."""
 
 MAX_RTT_US: Micros = 60_000_000
 """A longer round trip is an error; probably the unit is wrong."""
 
 MAX_DIGITS = 30
-"""Most characters of one value."""
+"""Maximum length of one value."""
 
 MAX_LINE = MAX_HOSTS * (MAX_DIGITS + 1)
-"""Most characters of a line."""
+"""Maximum length of a line."""
 
 UNITS = {"us": 1, "ms": MILLISECOND, "s": SECOND}
 

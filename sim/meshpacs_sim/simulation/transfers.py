@@ -36,11 +36,11 @@ class Transfer:
     dst: int
     size_bytes: int
     first_minute: int
-    """The first minute in which it can run."""
+    """The first minute in which the transfer can run."""
     left: int
     """Bytes still to be sent."""
     done: int = -1
-    """The minute in which it ended; -1 until then."""
+    """The minute in which the transfer ended; -1 until then."""
 
 
 @dataclass(slots=True)
@@ -50,7 +50,7 @@ class Load:
     fetched: int = 0
     copied: int = 0
     relayed: int = 0
-    """For other sites."""
+    """Bytes relayed for other sites."""
 
 
 MessageLoad = Callable[[int, int], tuple[int, int]]
@@ -97,7 +97,7 @@ class TransferModel:
         self.arrived: list[Transfer] = []
         """Finished transfers, in the order in which they ended."""
         self._queues: dict[float, dict[tuple[int, int], deque[Transfer]]] = {}
-        """By rank, then by (src, dst)."""
+        """The open transfers, by rank, then by (src, dst)."""
         self._unfinished = 0
         self._unsent = [0] * len(speeds_mbit)
         """Bytes that each site has still to send."""
@@ -190,7 +190,7 @@ class TransferModel:
         return True
 
     def _relay(self, size: int, minute: int, up: list[int], down: list[int]) -> int:
-        """Relay up to so many bytes through the site that can relay most; return how many."""
+        """Relay up to `size` bytes through the site that can relay most; return how many."""
 
         def most(site: int) -> int:
             return min(self._relays[site], up[site], down[site])

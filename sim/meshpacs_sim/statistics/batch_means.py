@@ -36,7 +36,7 @@ BATCH = 5
 """Observations in a batch of MSER-5."""
 
 LEAST_BATCHES = 10
-"""With fewer, no warm-up is looked for: half of them may be cut, and a variance needs the rest."""
+"""Minimum batches to look for a warm-up: half may be cut, and a variance needs the rest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class RunEstimate:
     """A value of one run with its interval."""
 
     estimate: Estimate
-    """For a mean, `n` is the number of batches."""
+    """The value and its interval. For a mean, `n` is the number of batches."""
     correlated: bool
     """Even the longest batches are correlated: the run is too short, and the interval too narrow.
     """

@@ -26,9 +26,9 @@ class Estimate:
 
     value: float
     low: float
-    """-inf if there are too few observations."""
+    """The interval's lower end; -inf if there are too few observations."""
     high: float
-    """inf if there are too few observations."""
+    """The interval's upper end; inf if there are too few observations."""
     n: int
     """Number of independent observations."""
 
@@ -78,7 +78,7 @@ def mean_of(values: Numbers, confidence: float = CONFIDENCE) -> Estimate:
 
 
 def student(freedom: int, confidence: float = CONFIDENCE) -> float:
-    """Number of standard errors on each side of a mean, for so many degrees of freedom."""
+    """Number of standard errors on each side of a mean, for these degrees of freedom."""
     from scipy.special import stdtrit
 
     return float(stdtrit(freedom, (1 + confidence) / 2))

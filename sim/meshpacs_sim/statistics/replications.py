@@ -145,7 +145,7 @@ def difference_of(one: Numbers, other: Numbers, confidence: float = CONFIDENCE) 
 
 
 class Verdict(Enum):
-    """The decision after so many repetitions."""
+    """Whether to go on repeating, or why to stop."""
 
     MORE = "more are needed"
     PRECISE = "the interval is narrow enough"
@@ -189,7 +189,7 @@ class Precision:
         return bool(self.relative) and estimate.relative <= self.relative
 
     def after(self, done: int, estimate: Estimate | None) -> Verdict:
-        """The decision after so many repetitions. The estimate is None if none had a value."""
+        """The verdict after `done` repetitions. The estimate is None if none had a value."""
         if done < self.least:
             return Verdict.MORE
         if estimate is not None and self.met_by(estimate):
@@ -210,7 +210,7 @@ class Stopped:
 
     estimate: Estimate
     values: tuple[float, ...]
-    """One for each repetition, in order."""
+    """The observed value of each repetition, in order."""
     verdict: Verdict
     """`PRECISE` or `LIMIT`."""
 

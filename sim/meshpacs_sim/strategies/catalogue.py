@@ -42,7 +42,7 @@ Budget = Annotated[float, Meta(ge=0.5, le=30)]
 """Seconds; the protocol allows 30 at most (PROTOCOL 4.4)."""
 
 BUDGET_S = 10.0
-"""The engine's default."""
+"""The engine's default time budget of a query, in seconds."""
 
 Ttl = Annotated[int, Meta(ge=1, le=MAX_TTL)]
 

@@ -129,7 +129,7 @@ class Digests(Parameters):
         return Upkeep(news + given + gone, sent_bytes, knowers / max(1, copies.contents))
 
     def digest_bytes(self, entries: int) -> int:
-        """Size of a digest of so many contents: a Bloom filter of n ln(1/p) / (ln 2)^2 bits."""
+        """Size of a digest with n `entries`: a Bloom filter of n ln(1/p) / (ln 2)^2 bits."""
         if not self.false_positives:
             return entries * KEY_BYTES
         # Decimal's logarithms are rounded correctly, so they are the same on every host.

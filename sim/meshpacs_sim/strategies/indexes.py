@@ -409,7 +409,7 @@ def next_hop(online: Ring, at: Word, key: np.uint64) -> tuple[Word, np.uint64]:
 
 
 def entries_moved(scene: Scene, events: int, replicas: int) -> int:
-    """Entries that move because so many nodes joined or left; each had an equal share."""
+    """Entries that move because `events` nodes joined or left; each had an equal share."""
     return events * replicas * len(scene.copies.holders) // scene.overlay.size
 
 

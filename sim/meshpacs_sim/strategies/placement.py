@@ -169,7 +169,7 @@ def _limited(wanted: Floats, nodes: int) -> Int64s:
 
 
 def random_holders(counts: Int64s, nodes: int, seed: int) -> Copies:
-    """Draw so many different holders for each content."""
+    """Draw `counts` different holders for each content."""
     starts = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts, dtype=np.int64)))
     holders = np.empty(starts[-1], np.int64)
     _draw_holders(np.uint64(seed % (1 << 64)), starts, nodes, np.full(nodes, -1, np.int64), holders)
@@ -199,7 +199,7 @@ def _draw_holders(
 def after_searches(
     copies: Copies, rule: Replication, searches: int, sums: tuple[int, ...], mesh: Csr, seed: int
 ) -> Copies:
-    """The copies after so many searches by random nodes, while everybody is online.
+    """The copies after `searches` searches by random nodes, while everybody is online.
 
     `sums` are running sums of how often each content is requested. A node may ask for a content
     that it holds.

@@ -33,7 +33,7 @@ from meshpacs_sim.strategies.strategy import (
 )
 
 MAX_RECORDED_STEPS = 100_000_000
-"""For all walkers of one search; four bytes each."""
+"""Maximum recorded steps of all walkers of one search; four bytes each."""
 
 _CHOICE, _EVICTION = word(b"replication/choice"), word(b"replication/eviction")
 
@@ -104,7 +104,7 @@ class Owner(Replication):
     name: ClassVar[str] = "owner"
 
     def new_holders(self, search: int, seed: int, path: Int32s, visited: Int32s) -> list[int]:  # noqa: ARG002
-        """The origin."""
+        """Only the origin keeps a copy."""
         return [int(path[0])]
 
 
@@ -115,7 +115,7 @@ class Path(Replication):
     name: ClassVar[str] = "path"
 
     def new_holders(self, search: int, seed: int, path: Int32s, visited: Int32s) -> list[int]:  # noqa: ARG002
-        """All nodes of the path."""
+        """All nodes of the path keep a copy."""
         return list(dict.fromkeys(path[:-1].tolist()))
 
 
@@ -128,7 +128,7 @@ class Random(Replication):
     name: ClassVar[str] = "random"
 
     def new_holders(self, search: int, seed: int, path: Int32s, visited: Int32s) -> list[int]:
-        """Different nodes that were visited."""
+        """Random nodes that the walkers have visited keep a copy."""
         wanted = len(set(path[:-1].tolist()))
         nodes = np.flatnonzero(visited == search).tolist()
         for turn in range(min(wanted, len(nodes))):

@@ -162,7 +162,7 @@ def one_way_us(arrays: SceneArrays, turn: Word, src: Word, dst: Word) -> Word:
 
 @compiled
 def answer_kind(names: Word) -> int:
-    """The smallest kind of answer that has space for so many names of nodes."""
+    """The smallest kind of answer that has space for this number of node names."""
     for size in range(len(_NAMES) - 1):
         if names <= _NAMES[size]:
             return PART + size
@@ -256,7 +256,7 @@ def nodes_within(
     seen: Int64s,
     near: Int64s,
 ) -> Word:
-    """Breadth-first search: fill `near` with all nodes within so many hops; returns their number.
+    """Breadth-first search: fill `near` with all nodes within `hops` hops; returns their number.
 
     `near` begins with the centres. Links need both ends online, with two exceptions that model what
     neighbours know of a node that has gone: a node offline is found by its neighbours but leads no

@@ -42,10 +42,10 @@ SLOW_US = 20 * SECOND
 """After this time a chunk of another browser is requested from the clinic."""
 
 LOADING_US = 30 * SECOND
-"""So long a chunk is left to a browser that is loading it from the clinic."""
+"""How long a chunk is left to a browser that is loading it from the clinic."""
 
 MUCH_FASTER = 3
-"""The clinic also sends what other browsers have if its last chunk came so many times as fast as
+"""The clinic also sends what other browsers have if its last chunk came this many times as fast as
 theirs."""
 
 OUTDATED_US = 30 * SECOND
@@ -102,7 +102,7 @@ class OtherBrowser:
 
     has: Bools
     loads: Bools
-    """From the clinic."""
+    """The chunks that the other browser is loading from the clinic."""
 
 
 def choose_leaf(
@@ -159,14 +159,13 @@ class Browser:
     clinic_sent_us: Micros = 0
     """When the last chunk of the clinic had arrived."""
     complete_us: Micros = -1
-    """When it had the whole study; -1: never."""
+    """When the browser had the whole study; -1: never."""
 
 
 class SharedStudy:
     """The clinic, its study, and the browsers that load it."""
 
     def __init__(self, table: Viewers, latencies: Latencies, seed: int) -> None:
-        """Begin at time 0."""
         self._table = table
         self._latency = cache(lambda src, dst: latencies.table(seed, src, dst)[0])
         image = round(table.image_mb * 1e6)
@@ -223,12 +222,12 @@ class SharedStudy:
     # ------------------------------------------------------------ what browsers know
 
     def _others(self, browser: Browser, opened_us: Micros) -> list[Browser]:
-        """Those of its group that opened the study until then."""
+        """The browsers of this one's group that have opened the study until `opened_us`."""
         others = (self.browsers[number - 1] for number in browser.others)
         return [other for other in others if other.opened_us <= opened_us]
 
     def _connect(self, browser: Browser) -> Process:
-        """Connect to those who were there before."""
+        """Connect to the browsers that opened the study earlier."""
         yield browser.opened_us + round(self._table.connected_s * SECOND)
         for other in self._others(browser, browser.opened_us):
             self.start(self._learn(browser, other))

@@ -48,11 +48,11 @@ class Kind(IntEnum):
     PART = 3
     """An answer with rows or names, encrypted and padded to 1 KiB; each hop counts."""
     PART_4 = 4
-    """The same, padded to 4 KiB."""
+    """A `PART` that is padded to 4 KiB."""
     PART_16 = 5
-    """The same, padded to 16 KiB."""
+    """A `PART` that is padded to 16 KiB."""
     PART_64 = 6
-    """The same, padded to 64 KiB; further names are cut off."""
+    """A `PART` that is padded to 64 KiB; further names are cut off."""
     CHECK = 7
     """A random walker asks the origin whether to continue, or the reply; as long as a Cancel."""
     NOTICE = 8
@@ -92,7 +92,7 @@ class Copies:
 
     @classmethod
     def of_holders(cls, holders: Sequence[Sequence[int]]) -> Self:
-        """From the sorted holders of each content."""
+        """Build the rows from the sorted holders of each content."""
         starts = np.zeros(len(holders) + 1, np.int64)
         np.cumsum([len(each) for each in holders], out=starts[1:])
         return cls(starts, np.array([node for each in holders for node in each], np.int32))
@@ -174,9 +174,9 @@ class Outcomes:
     duplicates: Int64s
     """Queries that reached a node which had already been asked."""
     hops: Int32s
-    """From the origin to the first copy found; -1 without one."""
+    """Hops from the origin to the first copy found; -1 without one."""
     latency_us: Int64s
-    """Until the origin knew of the first copy; -1 without one."""
+    """Time until the origin knew of the first copy; -1 without one."""
     reached: Int32s
     """Other nodes that learn that somebody searches for this content: disclosure."""
     load: Int64s
@@ -209,7 +209,7 @@ class Strategy(Protocol):
 
     @property
     def name(self) -> str:
-        """Its name in scenarios and plots."""
+        """The strategy's name in scenarios and plots."""
         ...
 
     def search(self, scene: Scene, searches: Searches) -> Outcomes:
@@ -245,7 +245,7 @@ class Parameters:
         leaves: int,  # noqa: ARG002
         changes: int,  # noqa: ARG002
     ) -> Upkeep:
-        """Nothing, unless a strategy maintains an index or a structure of its own."""
+        """No upkeep, unless a strategy maintains an index or a structure of its own."""
         return Upkeep(0, 0, 0.0)
 
 

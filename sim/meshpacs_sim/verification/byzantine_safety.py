@@ -98,7 +98,7 @@ class OldBootNumbersAreRefused(_BodyChecker):
     def begin(self, world: "World") -> None:
         super().begin(world)
         self._highest: dict[tuple[int, NodeId], int] = {}
-        """By (host, origin), over all incarnations of the host."""
+        """The highest boot number seen, by (host, origin), over all incarnations of the host."""
 
     def fault(self, now: Micros, what: str) -> None:
         if what.startswith(("roll_back ", "lose_disk ")):
@@ -247,7 +247,7 @@ class FloodsAreLimited(_BodyChecker):
     def begin(self, world: "World") -> None:
         super().begin(world)
         self._buckets: dict[tuple[int, int, NodeId], _TokenBucket] = {}
-        """By (host, incarnation, origin)."""
+        """The token buckets, by (host, incarnation, origin)."""
 
     def sent(self, now: Micros, src: int, dst: int, message: Message, serial: int) -> None:
         if isinstance(message, Ask) and not self.world.hosts[src].malicious:

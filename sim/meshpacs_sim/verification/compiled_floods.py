@@ -62,7 +62,7 @@ class Compared:
     events: int = 0
     """Calls of protocol engines."""
     messages: Counter[str] = field(default_factory=Counter)
-    """By type."""
+    """Number of messages by type."""
 
 
 @dataclass(frozen=True, slots=True)

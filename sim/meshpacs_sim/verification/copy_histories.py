@@ -41,7 +41,7 @@ REPAIRED_ROUNDS = 20
 """Days until a mesh must be in order."""
 
 QUIET_ROUNDS = 3
-"""So many days without news mean that it is in order. A node is gone after 36 hours, and waits two
+"""Days without news after which a mesh is in order. A node is gone after 36 hours, and waits two
 days before it asks whether it may remove a copy."""
 
 FAULT_ONE_IN = 200

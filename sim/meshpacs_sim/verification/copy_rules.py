@@ -86,7 +86,7 @@ class CopyRules:
         """A node is about to remove a copy by itself.
 
         Raises:
-            BrokenRule: it must not.
+            BrokenRule: the copy must not be removed.
         """
         self.removals += 1
         if host.lying:
@@ -126,7 +126,7 @@ def check_liveness(world: CopyMesh) -> None:
     """Check what must hold some days after the last fault.
 
     Raises:
-        BrokenRule: it does not hold.
+        BrokenRule: a liveness rule is broken.
     """
     present = [host for host in world.hosts if host.running]
     for uid in sorted({uid for host in present for uid in host.disk.archive}):

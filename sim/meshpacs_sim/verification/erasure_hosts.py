@@ -62,7 +62,7 @@ class ErasureChecks(Protocol):
 
 
 class ErasingHost(CopyHost):
-    """One node. Its notes are in `notes`, its copies in `book`."""
+    """One node with notes about studies, besides its copies."""
 
     notes: NoteTable
     _caught_up_s: float

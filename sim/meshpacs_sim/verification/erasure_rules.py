@@ -79,7 +79,7 @@ def check_erasures(world: CopyMesh, hosts: Iterable[ErasingHost]) -> None:
     """Check what must hold some days after the last fault.
 
     Raises:
-        BrokenRule: it does not hold.
+        BrokenRule: a liveness rule is broken.
     """
     present = [host for host in hosts if host.running]
     for host in present:

@@ -38,8 +38,8 @@ REPAIR_US: Micros = 90 * SECOND
 """When all faults are repaired: after three keepalives."""
 
 SETTLE_US: Micros = 130 * SECOND
-"""Time from then until the liveness rules are checked: twice the longest pause between two dials
-(60 s)."""
+"""Time from the repair until the liveness rules are checked: twice the longest pause between two
+dials (60 s)."""
 
 CLINIC_CONNECTIONS = Conditions(
     lines=(BANDWIDTHS["adsl"], BANDWIDTHS["mobile"], BANDWIDTHS["fibre"]), loss_ppm=2_000

@@ -138,7 +138,7 @@ def _accepted_hosts(world: World) -> list[int]:
 
 
 def _some(world: World, hosts: Sequence[int]) -> list[int]:
-    """Up to `ORIGINS` of these, depending on the seed."""
+    """Up to `ORIGINS` of these hosts, depending on the seed."""
     first = world.seed % max(len(hosts), 1)
     return [*hosts[first:], *hosts[:first]][:ORIGINS]
 

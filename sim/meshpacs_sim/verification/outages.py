@@ -19,7 +19,7 @@ LIMIT_US: Micros = 45 * SECOND
 """Time until all survivors are connected."""
 
 CALM_US: Micros = 10 * SECOND
-"""They must then stay connected for this long."""
+"""How long the survivors must then stay connected."""
 
 
 @dataclass(frozen=True, slots=True)

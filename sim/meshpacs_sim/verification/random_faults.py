@@ -30,7 +30,7 @@ FLOOD_QUERIES = 110
 """Queries of one flood. Members tolerate 80 at once (four times a burst of 20)."""
 
 MAX_FLOODS = 1
-"""Floods in one run. Each causes as many messages as the rest of the run."""
+"""Maximum floods in one run. Each causes as many messages as the rest of the run."""
 
 LIARS_ONE_IN = 4
 """At most one member in this many lies at the same time."""
@@ -55,7 +55,7 @@ class RandomFaults:
         self._repairs: dict[int, Repair] = {}
         """How to repair each present fault."""
         self._lies: dict[int, None] = {}
-        """Those of them that are lying members."""
+        """The present faults that are lying members."""
         self.lying: list[Repair] = []
         """After `end`: how to stop each member that still lies."""
         self._number = 0

@@ -70,9 +70,9 @@ class OneClosedForEachAsk(Checker):
     def begin(self, world: "World") -> None:
         super().begin(world)
         self._asks: dict[tuple[int, int, int, int], _AskState] = {}
-        """By (asker, asked, link serial, token)."""
+        """The state of each Ask, by (asker, asked, link serial, token)."""
         self._by_query: dict[tuple[int, int, QueryId], list[_AskState]] = {}
-        """By (asker, asked, query)."""
+        """The states of the Asks, by (asker, asked, query)."""
         self._recalls: dict[tuple[int, int, int], int] = {}
         """By (asker, asked, token): number of recalls that are not closed."""
 
@@ -140,7 +140,7 @@ class EvaluatedOnce(Checker):
     def begin(self, world: "World") -> None:
         super().begin(world)
         self._searched: dict[tuple[int, int, QueryId], None] = {}
-        """(host, incarnation, query)"""
+        """The searches so far, as (host, incarnation, query)."""
 
     def searching(self, now: Micros, host: int, query_id: QueryId) -> None:
         key = (host, self.world.hosts[host].incarnation, query_id)
@@ -243,7 +243,7 @@ class AnswersAreReportedCorrectly(Checker):
     def begin(self, world: "World") -> None:
         super().begin(world)
         self._found: dict[tuple[int, QueryId], list[tuple[Row, ...] | None]] = {}
-        """By (host, query). A node that crashed in between may search twice."""
+        """The found rows, by (host, query). A node that crashed in between may search twice."""
         self._delivered: dict[tuple[QueryId, NodeId], tuple[Row, ...]] = {}
 
     def found(

@@ -76,7 +76,7 @@ WORKLOADS: Mapping[str, type] = {
     "clinics": clinics.Clinics,
     "diary": WorkloadFile,
 }
-"""By the value of `workload.kind`."""
+"""The workload tables, by the value of `workload.kind`."""
 
 HORIZON_US: Micros = 3_650 * DAY_US
 """Where an endless workload ends: after ten years."""
@@ -112,7 +112,7 @@ class PatientQueries:
         self.patients = sorted(held)
         """The numbers of the patients, which can be as large as Patient IDs."""
         self.holders = [tuple(sorted(held[patient])) for patient in self.patients]
-        """For each of them the clinics that have studies."""
+        """For each patient, the clinics that have studies."""
 
     def queries(self) -> Iterator[PatientQuery]:
         """The queries in the order of time. Can be called once."""
@@ -127,12 +127,12 @@ class PatientQueries:
 
 COLUMNS = ("when_us", "clinic", "kind", "content", "study", "modality", "instances", "bytes")
 KINDS = ("new", "exact", "wild", "dates")
-"""By the numbers `NEW`, `EXACT`, `WILD` and `DATES`."""
+"""The names of the kinds of arrivals, indexed by `NEW`, `EXACT`, `WILD` and `DATES`."""
 
 LARGEST = (1 << 63) - 1
 
 MAX_LINE = 10_000
-"""Most characters of a line; other columns are ignored."""
+"""Maximum length of a line; other columns are ignored."""
 
 
 def write(arrivals: Iterable[Arrival], file: Path | str) -> int:
