@@ -77,7 +77,7 @@ class AskBody:
     sent_at_us: Micros
     """The origin's wall clock, Unix microseconds."""
     ttl0: int
-    """0: the query is for everyone. 1 to 16: for all nodes within so many hops."""
+    """0: the query is for everyone. 1 to 16: for all nodes within this many hops."""
     budget_ms: int
     roster_head: Digest
     key_epoch: int

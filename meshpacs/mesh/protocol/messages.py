@@ -665,7 +665,7 @@ class OfferCopies:
 
     TYPE: ClassVar[int] = 21
     studies: tuple[tuple[LeasedStudy, tuple[NodeId, ...]], ...]
-    """Each with the members that hold it."""
+    """Each study with the members that hold it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -703,7 +703,7 @@ class Promises:
     TYPE: ClassVar[int] = 23
     until_s: int
     studies: tuple[tuple[LeasedStudy, tuple[NodeId, ...]], ...]
-    """Each with the members that hold it."""
+    """Each study with the members that hold it."""
     group: int = 0
     groups: int = 0
     """If not 0, these are all leases in that group."""

@@ -49,7 +49,7 @@ class RunEstimate:
     """Even the longest batches are correlated: the run is too short, and the interval too narrow.
     """
     inflation: float
-    """Variance of the mean, relative to that of independent observations. So many times fewer
+    """Variance of the mean, relative to that of independent observations. This many times fewer
     independent observations would say as much."""
 
 
