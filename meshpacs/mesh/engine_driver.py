@@ -4,6 +4,7 @@ Nothing is awaited between a call of the engine and its effects, and no effect w
 disk or a caller. So the engine needs no locks.
 """
 
+import math
 import time
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
@@ -16,7 +17,8 @@ import trio
 
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ids import Micros, NodeId, QueryId, short
-from meshpacs.mesh.pending_query import PendingQuery
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
+from meshpacs.mesh.pending_query import PendingQuery, no_holdings
 from meshpacs.mesh.protocol.effects import (
     DeliverFinal,
     DeliverRows,
@@ -51,6 +53,9 @@ T = TypeVar("T")
 EVENTS = 1024
 """Maximum events that wait for the engine. Tasks that bring more
 wait, so a reader stops reading from its peer, and a flood of messages slows down its sender."""
+
+JUST_ANSWERED_S = 30.0
+"""Seconds after its rows in which a member is taken to be online."""
 
 EngineCall = Callable[[Engine, Micros], list[Effect]]
 """Calls the engine once, with the time, and returns its effects."""
@@ -172,6 +177,10 @@ class EngineDriver:
         """Counts the lost studies that may match a member's query, or this node's."""
         self._send, self._events = trio.open_memory_channel[EngineCall | _AwaitedCall](EVENTS)
         self._pending: dict[QueryId, PendingQuery] = {}
+        self._rows_s: dict[NodeId, float] = {}
+        """When rows of each member last came, in trio's clock."""
+        self.on_undialled: Callable[[], None] = lambda: None
+        """Called when a member says that it cannot dial this node (PROTOCOL 14.6)."""
         self.queries_closed = 0
 
     # ------------------------------------------------------------ the task
@@ -226,8 +235,12 @@ class EngineDriver:
             case SendDirect(peer, message):
                 self._connections.send_direct(peer, message)
             case SearchLocal(query_id, query, asker):
+                if asker is not None and query.keys == _check_request(self._engine.node).keys:
+                    self.on_undialled()
                 searches.start_soon(self._search, query_id, query, asker)
             case DeliverRows(query_id, holder, rows):
+                if rows:
+                    self._rows_s[holder] = trio.current_time()
                 if pending := self._pending.get(query_id):
                     pending.add_rows(holder, rows)
             case DeliverFinal(query_id, report):
@@ -350,6 +363,29 @@ class EngineDriver:
         if query_id is not None and query_id in self._pending:
             del self._pending[query_id]
             await self.tell(lambda engine, now: engine.cancel(query_id, now))
+
+    def has_just_answered(self, node: NodeId) -> bool:
+        """Whether a query has brought rows of this member within `JUST_ANSWERED_S`."""
+        return trio.current_time() < self._rows_s.get(node, -math.inf) + JUST_ANSWERED_S
+
+    async def ask_to_check(self, node: NodeId) -> bool:
+        """Ask a member to check its reachability; return whether the request has reached it.
+
+        The request is a query, so it arrives wherever an answer has come from (PROTOCOL 14.6).
+        """
+        pending = PendingQuery(_check_request(node), 0, no_holdings, dict)
+        try:
+            await self.ask(pending, None, None)
+            answers, _ = await pending.answers()
+        except MeshError:  # this node has asked too often, or is stopping
+            return False
+        return node in answers
+
+
+def _check_request(node: NodeId) -> Query:
+    """A query for a study that cannot exist, whose UID names the member that cannot be dialled."""
+    uid = f"2.25.0.1.{int.from_bytes(node[:16], 'big')}"
+    return Query(Level.STUDY, keys=((STUDY_INSTANCE_UID, (uid,)),))
 
 
 async def _log_closed(query_id: QueryId, report: CompletenessReport) -> None:

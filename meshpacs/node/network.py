@@ -85,7 +85,13 @@ class Network:
         )
         connections = ConnectionManager(
             members=roster.members,
-            dial=Connector(authenticator, roster.members, dialer, self.relay),
+            dial=Connector(
+                authenticator,
+                roster.members,
+                dialer,
+                self.relay,
+                lambda: self.context.engine_driver,
+            ),
             precedence=Precedence(identity.node),
             meters=Meters(clock.wall),
             on_bulk=requests.accept,

@@ -31,6 +31,7 @@ class FakeEngine:
     called: trio.Event = field(default_factory=trio.Event)
     deadline: Micros | None = None
     offset: Micros = 0
+    node: NodeId = ANNA
 
     def _called(self, *call: object) -> list[Effect]:
         self.calls.append(call)

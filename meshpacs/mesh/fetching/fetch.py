@@ -38,8 +38,8 @@ from meshpacs.query.query import CompletenessReport
 log = structlog.get_logger()
 
 MANIFESTS_S = 10.0
-"""Seconds to wait for the holders' manifests before leaves are requested. A holder that answers
-later is still used."""
+"""Seconds to wait for the manifests of all holders. Then the fetch begins as soon as one holder has
+listed a selected instance. A holder that answers later is still used."""
 
 MISSING_SHOWN = 100
 
@@ -97,6 +97,8 @@ class Fetch:
         self._holders = holders
         self._located = Located((), ())
         self._goal = _Goal((), (), (), {})
+        self._late: set[NodeId] = set()
+        """Holders whose manifests had not come when the goal was set."""
         self._present = (0, 0)
         """Selected instances that were in the archive or staged before, and their bytes."""
         self._received: Counter[NodeId] = Counter()
@@ -198,10 +200,7 @@ class Fetch:
                 nursery.start_soon(sessions.run, holder)
             with trio.move_on_after(MANIFESTS_S):
                 await self._wait_until(lambda: not sessions.connecting)
-            await self._wait_until(lambda: not sessions.needed())
-            if self.selected is not None:
-                await self.selected.wait()
-            await self._set_goal()
+            await self._find_goal()
             if self._goal.wanted:
                 if self.on_size is not None:
                     aside = sum(entry.size_bytes for entry in self._goal.others)
@@ -214,15 +213,40 @@ class Fetch:
         check = self._services.manifest_store.check
         return await trio.to_thread.run_sync(check, self.selection.study_uid, received, holder)
 
+    async def _find_goal(self) -> None:
+        """Set the goal. A holder that is still being dialled never counts as one that lacks it.
+
+        Raises:
+            NoHolderFound: no holder that has answered lists a selected instance.
+        """
+        sessions, known = self._sessions, 0
+
+        def may_come() -> bool:
+            return len(sessions.manifests) > known or bool(sessions.connecting or sessions.awaited)
+
+        while True:
+            while len(sessions.manifests) == known and may_come():
+                await self.changed.wait()
+            if self.selected is not None:
+                await self.selected.wait()
+            known = len(sessions.manifests)
+            await self._set_goal()
+            if self._goal.entries:
+                self._note_change()
+                return
+            if not may_come():
+                self._check_not_lost()
+                raise self._nobody_has_it()
+
     async def _set_goal(self) -> None:
-        received = [m for _, each in self._sessions.manifests.values() for m in each.manifests]
+        answers = tuple(self._sessions.manifests.values())
+        received = [m for _, each in answers for m in each.manifests]
+        self._late = {*self._located.holders} - self._sessions.manifests.keys()
         archive = self._services.archive
 
         def work() -> tuple[_Goal, tuple[int, int]]:
             uid = self.selection.study_uid
-            self._services.manifest_store.recover_own(
-                uid, [signed.signed for signed, _ in self._sessions.manifests.values()]
-            )
+            self._services.manifest_store.recover_own(uid, [signed.signed for signed, _ in answers])
             study = union((*self._services.manifest_store.kept(uid), *received))
             self._services.correct(uid, study.origins.keys())
             stored, listed = archive.study_entries(uid), {e.sop_uid for e in study.entries}
@@ -244,10 +268,6 @@ class Fetch:
             return goal, (len(present), sum(present))
 
         self._goal, self._present = await trio.to_thread.run_sync(work)
-        if not self._goal.entries:
-            self._check_not_lost()
-            raise self._nobody_has_it()
-        self._note_change()
 
     async def _transfer(self, nursery: trio.Nursery) -> None:
         goal, sessions = self._goal, self._sessions
@@ -378,7 +398,7 @@ class Fetch:
             missing_total=len(missing),
             conflicts=conflicts,
             took_us=round((trio.current_time() - began_s) * 1_000_000),
-            unheard=tuple(sorted({*self._located.unheard, *sessions.unreached})),
+            unheard=tuple(sorted({*self._located.unheard, *self._may_have_more()})),
             names=dict(self._services.names()),
         )
         log.info(
@@ -393,6 +413,14 @@ class Fetch:
             took_ms=done.took_us // 1000,
         )
         return done
+
+    def _may_have_more(self) -> Iterator[NodeId]:
+        """Holders that sent no manifests, or sent them too late for an instance that they hold."""
+        listed = {entry.sop_uid for entry in self._goal.entries}
+        for holder in self._late:
+            answer = self._sessions.manifests.get(holder)
+            if answer is None or {e.sop_uid for e in self.selection.of(answer[1].held)} - listed:
+                yield holder
 
     def _check_missing(self, missing: tuple[InstanceEntry, ...]) -> None:
         """Raise if a later attempt may get the missing instances, or if nothing has come."""

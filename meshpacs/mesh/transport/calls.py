@@ -2,25 +2,30 @@
 
 The caller asks a relay of the wanted member. That member then connects to the caller, or else to
 the relay, which passes everything on. Afterwards both perform the usual handshake.
+
+A member that has just started, or whose firewall has just closed, has no relays yet. If it holds a
+study that is wanted, the caller asks it to find some, and waits for them (PROTOCOL 14.6).
 """
 
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
+from typing import Protocol
 
 import structlog
 import trio
 from nacl.utils import random as random_bytes
 
 from meshpacs.common.addresses import is_loopback, parse_address
-from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
 from meshpacs.common.members import Member
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.protocol.messages import AcceptCall, Call, CallAnswer, CallResult, LinkPurpose
-from meshpacs.mesh.transport.dialer import Dialer, RelayBusy, first_link
+from meshpacs.mesh.transport.dialer import Dialer, RelayBusy, Ways, first_link
 from meshpacs.mesh.transport.handshake import answer, member_handshake
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.mesh.transport.relay import ANSWER_S, ExpectedCall, Relay
@@ -38,11 +43,44 @@ MAX_CALLS = 32
 DIALLED_ONLY = frozenset({LinkPurpose.CONTROL, LinkPurpose.RELAY})
 """Links of the overlay and with relays are never relayed: that would only add load."""
 
+FOR_USERS = frozenset({LinkPurpose.BULK, LinkPurpose.DELIVERY})
+"""Links that wait for a holder's new relays. Copies are tried again when its record changes."""
+
+SLOW_DIAL_S = 2.0
+"""Seconds after which a holder that is being dialled is asked to check its reachability."""
+
+RELAYS_S = 20.0
+"""Seconds to wait for its relays then. Releases before 0.4.0 ignore the request, and publish theirs
+up to 19 s after their start."""
+
+CALL_AGAIN_S = 0.25
+"""Seconds between two attempts meanwhile."""
+
+ASK_AGAIN_S = 60.0
+"""Seconds after a wait in vain in which dials of the same holder do not wait."""
+
 REFUSED: Mapping[int, str] = {
     CallResult.ABSENT: "has no link with it now",
     CallResult.BUSY: "has reached its limits as a relay",
     CallResult.UNANSWERED: "had no answer from it",
 }
+
+
+class Holders(Protocol):
+    """What this node's queries show of other members. `EngineDriver` implements it."""
+
+    def has_just_answered(self, node: NodeId) -> bool:
+        """Whether a query has just brought rows of this member."""
+
+    async def ask_to_check(self, node: NodeId) -> bool:
+        """Ask a member to check its reachability; return whether the request has reached it."""
+
+
+@dataclass(slots=True)
+class _Wait:
+    """The wait for a holder's relays, which all dials of that holder share."""
+
+    until_s: float
 
 
 class Connector:
@@ -54,12 +92,15 @@ class Connector:
         members: Callable[[], Mapping[NodeId, Member]],
         dialer: Dialer,
         relay: Relay,
+        holders: Callable[[], Holders],
     ) -> None:
         """`relay` is this node's own, which accepts the answers to its calls."""
         self._authenticator = authenticator
         self._members = members
         self._dialer = dialer
         self._relay = relay
+        self._holders = holders
+        self._waits: dict[NodeId, _Wait] = {}
 
     async def __call__(self, member: Member, purpose: LinkPurpose) -> Link:
         """Connect to this member, handshake and `Hello` included.
@@ -68,18 +109,76 @@ class Connector:
             Unavailable: it could not be reached in any way, or does not answer.
             PeerFault: another node answered.
         """
+        if purpose not in FOR_USERS or not self._holders().has_just_answered(member.node):
+            return await self._connect(member, purpose)
+        errors: list[MeshError] = []
+
+        async def connect() -> Link:
+            try:
+                return await self._connect(member, purpose)
+            except MeshError as error:
+                errors.append(error)
+                raise
+
+        try:
+            ways = connect, partial(self._await_relays, member, purpose)
+            link = await first_link(ways, member.name, SLOW_DIAL_S)
+        except MeshError:
+            raise errors[0] from None  # it says why the member's record does not lead to it
+        self._waits.pop(member.node, None)
+        return link
+
+    async def _await_relays(self, tried: Member, purpose: LinkPurpose) -> Link:
+        """Ask a holder to check its reachability, and connect in the ways that it then publishes.
+
+        Relays that it had before are called again, since it may only now connect to them.
+
+        Raises:
+            MeshError: the holder is offline, a relay is busy, or no way has worked in time.
+        """
+        node, now_s = tried.node, trio.current_time()
+
+        async def ask() -> None:
+            if not await self._holders().ask_to_check(node):
+                wait.until_s = trio.current_time()
+
+        link, wait = None, self._waits.get(node, _Wait(-math.inf))
+        async with trio.open_nursery() as nursery:
+            if now_s >= wait.until_s + ASK_AGAIN_S:
+                wait = self._waits[node] = _Wait(now_s + RELAYS_S)
+                nursery.start_soon(ask)
+            while link is None and trio.current_time() < wait.until_s:
+                await trio.sleep(CALL_AGAIN_S)
+                if (member := self._members().get(node)) is None:
+                    break
+                ways = self._calls(member, purpose)
+                if member.addresses != tried.addresses:
+                    ways, tried = self._ways(member, purpose), member
+                try:
+                    link = await first_link(ways, member.name)
+                except (RelayBusy, PeerFault):
+                    break
+                except MeshError:
+                    continue
+            nursery.cancel_scope.cancel()
+        if link is None:
+            raise Unavailable(f"{tried.name} has not published a way to reach it.")
+        return link
+
+    def _ways(self, member: Member, purpose: LinkPurpose) -> Ways:
+        """The member's addresses, then its relays."""
         if member.relays:  # it is on another host, or its relays could dial it
             elsewhere = (a for a in member.addresses if not is_loopback(parse_address(a)[0]))
             member = replace(member, addresses=tuple(elsewhere))
-        ways = list(self._dialer.ways(member, purpose))
-        if purpose not in DIALLED_ONLY:
-            members = self._members()
-            ways += [
-                partial(self._call, members[relay], member, purpose)
-                for relay in member.relays
-                if relay in members
-            ]
-        if not ways and not member.addresses:
+        return [*self._dialer.ways(member, purpose), *self._calls(member, purpose)]
+
+    def _calls(self, member: Member, purpose: LinkPurpose) -> Ways:
+        members, relays = self._members(), () if purpose in DIALLED_ONLY else member.relays
+        return [partial(self._call, members[n], member, purpose) for n in relays if n in members]
+
+    async def _connect(self, member: Member, purpose: LinkPurpose) -> Link:
+        ways = self._ways(member, purpose)
+        if not ways and (member.relays or not member.addresses):
             raise Unavailable(
                 f"{member.name} has not published an address at which it can be reached.",
                 f"Start it with `meshpacs up` if it never ran; else set mesh.advertise at "

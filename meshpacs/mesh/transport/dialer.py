@@ -109,8 +109,10 @@ class RelayBusy(Unavailable):
     """A relay has no free connection now."""
 
 
-async def first_link(ways: Ways, name: str) -> Link:
+async def first_link(ways: Ways, name: str, stagger_s: float | None = None) -> Link:
     """The first link that is ready; others are closed.
+
+    Each way begins when the one before has failed, or `stagger_s` after it (default: `STAGGER_S`).
 
     Raises:
         Unavailable: no way leads to a member that answers.
@@ -133,7 +135,7 @@ async def first_link(ways: Ways, name: str) -> Link:
             for place in range(len(ways)):
                 failed = trio.Event()
                 nursery.start_soon(attempt, place, failed)
-                with trio.move_on_after(STAGGER_S):
+                with trio.move_on_after(stagger_s or STAGGER_S):
                     await failed.wait()
     except BaseException:
         # Cancelled at the moment in which a link was ready, so nobody else will close it.

@@ -58,6 +58,9 @@ class RelayTimes:
     """The timeout for a pong, which a relay sends at once."""
     answer_s: float = 12.0
     """The timeout for a relay's answer, which follows its attempts to dial this node."""
+    urgent_s: float = 2.0
+    """The time after which an urgent check counts a relay's attempt as failed, until its answer
+    comes. Also the shortest interval between two checks that members ask for."""
 
 
 @dataclass(eq=False, slots=True)
@@ -73,6 +76,8 @@ class _RelayLink:
     """The addresses in this node's record at `asked_s`."""
     since_s: float = math.inf
     """When the relay first answered."""
+    due_s: float = 0.0
+    """Seconds in which the relay must answer; 0: it was not asked."""
 
 
 class RelayLinks:
@@ -103,8 +108,15 @@ class RelayLinks:
         """Whether other members can dial this node; None: no relay has tried."""
         self._doubtful = False
         """Whether the last check was the first one that has failed."""
-        self._lost = trio.Event()
-        """Set, and replaced, when a relay is lost that had answered for a while."""
+        self._urgent = True
+        """Whether members may be waiting for the next check: the first, or one that was asked for.
+        """
+        self._asked_s = -math.inf
+        """When the last request of a member for a check is followed, in trio's clock."""
+        self._wake = trio.Event()
+        """Set, and replaced, at such a request, and when a relay is lost that had answered for a
+        while."""
+        context.engine_driver.on_undialled = self._check_soon
 
     def view(self) -> ReachView:
         """How others reach this node, and what it relays for them."""
@@ -138,14 +150,22 @@ class RelayLinks:
                 self._nursery.start_soon(
                     use_local_port, self._context.listening, self._port_mapping.run
                 )
-            await trio.sleep(self._times.start_s)
+            pause_s = self._times.start_s
             while True:
+                with trio.move_on_after(pause_s):
+                    await self._wake.wait()
+                await trio.sleep_until(self._asked_s)
+                self._wake, pause_s = trio.Event(), self._times.retry_s
                 self._leave_unsuitable()
                 if self._is_check_due():
                     await self._check()
-                with trio.move_on_after(self._times.retry_s):
-                    await self._lost.wait()
-                self._lost = trio.Event()
+
+    def _check_soon(self) -> None:
+        """Check without delay, because a member could not dial this node."""
+        self._urgent = True
+        if not self._wake.is_set():
+            self._asked_s = max(trio.current_time(), self._asked_s + self._times.urgent_s)
+            self._wake.set()
 
     async def _use_mapped(self, address: str) -> None:
         """Publish the router's port."""
@@ -166,7 +186,8 @@ class RelayLinks:
         links = [link.ready_s for link in self._context.connections.links()]
         # If all links have been replaced, this node may have another address.
         renewed = bool(links) and min(links) > self._checked_s
-        return renewed or trio.current_time() - self._checked_s >= self._times.check_s
+        is_old = trio.current_time() - self._checked_s >= self._times.check_s
+        return self._urgent or renewed or is_old
 
     async def _check(self) -> None:
         """Ask relays until `RELAYS` of them have answered."""
@@ -177,7 +198,9 @@ class RelayLinks:
                 break
             await self._nursery.start(self._wait_at, relay)
         if self._links:
+            self._doubtful |= self._urgent  # a member has failed to dial this node already
             await self._evaluate()
+            self._urgent = self._wake.is_set() and self._urgent
 
     async def _evaluate(self) -> None:
         """Publish the relays, or part from them if all of them can dial this node.
@@ -271,7 +294,7 @@ class RelayLinks:
         except Unavailable as lost:
             log.info("relay_lost", relay=short(relay), cause=lost.what)
             if trio.current_time() - own.since_s > self._times.retry_s:
-                self._lost.set()
+                self._wake.set()
         if self._links.pop(relay, None) is None:
             task_status.started()
 
@@ -294,12 +317,20 @@ class RelayLinks:
         own.tried = ()  # it is asked again soon, because it may not know this node's record yet
         with trio.move_on_after(self._times.answer_s):
             while True:
-                match await link.receive():
+                message = None
+                with trio.move_on_after(self._times.urgent_s):
+                    message = await link.receive()
+                match message:
                     case Reachability(reached) if _is_valid(reached):
                         return reached
                     case Called(caller, token):  # it passes on calls while it still tries
                         self._accept(link.peer, caller, token)
-                    case message:
+                    case None if self._urgent:  # a firewall that drops packets lets it try for 8 s
+                        own.due_s = self._times.answer_s
+                        return ""
+                    case None:
+                        pass
+                    case _:
                         raise unexpected_message(message)
         raise Unavailable("The relay did not answer in time.")
 
@@ -308,12 +339,11 @@ class RelayLinks:
         self._nursery.start_soon(self._acceptor.accept, relay, caller, token)
 
     async def _serve_calls(self, link: Link, own: _RelayLink) -> None:
-        due_s = 0.0  # seconds in which the relay must answer; 0: it was not asked
         while True:
             message = None
-            with trio.move_on_after(due_s or self._times.ping_s):
+            with trio.move_on_after(own.due_s or self._times.ping_s):
                 message = await link.receive()
-            was_due, due_s = due_s, 0.0
+            was_due, own.due_s = own.due_s, 0.0
             match message:
                 case Called(caller, token):
                     self._accept(link.peer, caller, token)
@@ -326,10 +356,10 @@ class RelayLinks:
                     raise Unavailable("The relay does not answer any more.")
                 case None if self._is_try_due(own):
                     await self._ask_to_try(link, own)
-                    due_s = self._times.answer_s
+                    own.due_s = self._times.answer_s
                 case None:
                     await link.send(Ping(0))
-                    due_s = self._times.pong_s
+                    own.due_s = self._times.pong_s
                 case _:
                     raise unexpected_message(message)
 

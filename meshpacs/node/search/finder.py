@@ -1,16 +1,15 @@
 """`Finder`: sends queries to the mesh, or to this archive alone."""
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 import trio
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
-from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.mesh.fetching.fetch_services import Located
-from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers
+from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers, no_holdings
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.search.match_pages import MatchPages
 from meshpacs.query.merge import Progress, QueryResult
@@ -170,15 +169,9 @@ async def ask_everyone(
     Raises:
         Unavailable: too many queries, or the node is stopping.
     """
-    pending = PendingQuery(query, 0, _no_holdings, context.names, context.outdated_members)
+    pending = PendingQuery(query, 0, no_holdings, context.names, context.outdated_members)
     async with _sent_to_mesh(context, pending, Everyone(), None):
         return await pending.answers()
-
-
-async def _no_holdings(
-    _wanted: Sequence[tuple[str, Sequence[NodeId]]],
-) -> Mapping[tuple[NodeId, str], tuple[InstanceEntry, ...]]:
-    raise AssertionError("`ask_everyone` does not merge rows.")
 
 
 @asynccontextmanager

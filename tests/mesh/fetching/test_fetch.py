@@ -3,7 +3,7 @@
 import sqlite3
 import threading
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
@@ -216,6 +216,34 @@ async def test_a_fetch_waits_for_a_holder_that_restarts_and_says_so(tmp_path: Pa
                     await nodes.start(anna)
         assert (anna.change, event.instances, event.partial, event.unheard) == (None, 30, False, ())
         assert anna.source.user == "eva", "Each link names the user, for the holder's audit log."
+
+
+@pytest.mark.parametrize("wanted", ["2", ""])
+async def test_a_holder_that_is_still_dialled_does_not_count_as_lacking_the_study(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wanted: str
+) -> None:
+    monkeypatch.setattr(fetching, "MANIFESTS_S", 0)
+    async with fetch_nodes(tmp_path, "anna", "bert", "carl") as nodes:
+        anna, bert, carl = nodes
+        anna.take(instance(1))
+        bert.take(instance(1, series="2"))
+        goal_set, set_goal = trio.Event(), fetching.Fetch._set_goal
+
+        async def noted(fetch: fetching.Fetch) -> None:
+            await set_goal(fetch)
+            goal_set.set()
+
+        @asynccontextmanager
+        async def bulk(peer: NodeId):
+            if peer == bert.node:
+                await goal_set.wait()
+            async with carl.bulk(peer) as link:
+                yield link
+
+        monkeypatch.setattr(fetching.Fetch, "_set_goal", noted)
+        carl.fetcher._services = replace(carl.fetcher._services, bulk=bulk)
+        done = await carl.fetch(Selection(STUDY, frozenset([f"{STUDY}.2"] if wanted else ())))
+        assert (done.instances, done.unheard) == (1, () if wanted else (bert.node,))
 
 
 @pytest.mark.parametrize("busy_for", [2, 1000])

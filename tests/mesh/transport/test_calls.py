@@ -25,6 +25,7 @@ from meshpacs.mesh.protocol.messages import (
     Pong,
     Reachability,
 )
+from meshpacs.mesh.transport import calls
 from meshpacs.mesh.transport.calls import CallAcceptor, Connector
 from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.mesh.transport.link import Link
@@ -70,6 +71,17 @@ class Members(dict[str, Caller]):
         self.links: list[Link] = []
         self.addresses: dict[str, str] = {}
         """Where each listens, whether or not it says so."""
+        self.answered: set[NodeId] = set()
+        """Members whose rows have just come."""
+        self.asked: list[NodeId] = []
+        self.online = True
+
+    def has_just_answered(self, node: NodeId) -> bool:
+        return node in self.answered
+
+    async def ask_to_check(self, node: NodeId) -> bool:
+        self.asked.append(node)
+        return self.online
 
     async def dial_relay(self, caller: str) -> Link:
         """A link of this member with `middle`, which is closed at the end of the test."""
@@ -139,7 +151,7 @@ async def running(members: Members, name: str, identity: Identity) -> AsyncItera
         members[name] = Caller(
             identity,
             relay,
-            Connector(own, lambda: members.known, dialer, relay),
+            Connector(own, lambda: members.known, dialer, relay, lambda: members),
             CallAcceptor(own, lambda: members.known, connect, serve),
             dialer,
             served,
@@ -178,6 +190,43 @@ async def test_a_relay_connects_two_members_and_sees_only_what_they_encrypt(memb
     assert len(line.to_listener) > 500
     for passed in (line.to_listener, line.to_dialer):
         assert b"from the" not in passed
+
+
+@pytest.mark.parametrize("news", ["relay", "link with its relay", "address"])
+async def test_a_holder_that_has_just_answered_is_awaited_until_it_can_be_reached(
+    members: Members, nursery, news, monkeypatch
+):
+    monkeypatch.setattr(calls, "CALL_AGAIN_S", 0.01)
+    east, relays = members[EAST].node, (members[MIDDLE].node,)
+    members.answered.add(east)
+    members.change(EAST, relays=relays if news == "link with its relay" else ())
+
+    async def check() -> None:
+        await until(lambda: members.asked)
+        if news == "address":
+            members.change(EAST, addresses=(members.addresses[EAST],))
+        else:
+            await members.wait_for_calls(EAST)
+            members.change(EAST, relays=relays)
+
+    nursery.start_soon(check)
+    ours, _ = await members.call(WEST, EAST)
+    assert (ours.peer, members.asked) == (east, [east])
+
+
+@pytest.mark.parametrize("online", [True, False])
+async def test_a_holder_is_not_awaited_again_soon_after_a_wait_in_vain(
+    members: Members, online, monkeypatch
+):
+    monkeypatch.setattr(calls, "RELAYS_S", 0.01 if online else 3600)
+    monkeypatch.setattr(calls, "CALL_AGAIN_S", 0.01)
+    members.change(EAST, relays=())
+    members.online = online
+    for asked in (0, 1, 1):
+        with pytest.raises(Unavailable, match="east has not published an address"):
+            await members.call(WEST, EAST)
+        assert len(members.asked) == asked
+        members.answered.add(members[EAST].node)
 
 
 async def test_a_change_on_the_way_is_noticed(members: Members):

@@ -8,12 +8,14 @@ import structlog
 import trio
 
 from meshpacs.common.errors import Unavailable
+from meshpacs.mesh.transport import calls, dialer
 from meshpacs.mesh.transport.relay import Relay
 from meshpacs.node.health import status_report as status
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
 from meshpacs.node.membership.views import ReachView
 from tests.node.whole_nodes import LocalNode, local_mesh, study
+from tests.waiting import until
 
 FAST = RelayTimes(start_s=0.05, retry_s=0.1, check_s=3600, ping_s=5)
 HIDDEN = {"advertise": ("127.0.0.1:1",), "relay_times": FAST}
@@ -39,6 +41,51 @@ async def test_two_members_that_nobody_can_dial_fetch_from_each_other_through_a_
         states = {peer.name: peer.state for peer in await west.service.status.peers()}
         assert states["Ost"] is PeerState.IDLE, "it has no control link, and nothing is wrong"
         assert (await west.service.status.report()).troubles == ()
+
+
+@pytest.mark.parametrize("checked", [False, True])
+async def test_a_member_whose_firewall_has_just_closed_is_fetched_from(
+    tmp_path, monkeypatch, checked
+):
+    """Its links stay, and new connections get no answer. No periodic check comes to its aid."""
+    times = RelayTimes(start_s=0.05 if checked else 3600, retry_s=3600, urgent_s=0.2)
+    monkeypatch.setattr(calls, "SLOW_DIAL_S", 0.05)
+    monkeypatch.setattr("meshpacs.mesh.transport.relay.TRY_S", 3600)
+    async with local_mesh(tmp_path) as mesh:
+        middle = await mesh.founder("Mitte")
+        west = await mesh.member("West", middle)
+        east = await mesh.member("Ost", middle, relay_times=times)
+        await east.take_in(tmp_path / "files", {"1.dcm": study(1)})
+        await until(lambda: west.context.connections.control(east.context.node))
+        links, connect = east.service.status._relay_links, dialer._connect
+        await until(lambda: not checked or (links.view().dialled and not links._links))
+
+        async def drop(address, handshake):
+            if address in east.context.listening:
+                await trio.sleep_forever()
+            return await connect(address, handshake)
+
+        monkeypatch.setattr(dialer, "_connect", drop)
+        with trio.fail_after(60):
+            assert (await west.fetch("1.2.826.0.1.1")).instances == 1
+
+
+async def test_a_relay_that_is_slow_to_dial_a_node_corrects_its_first_verdict(
+    tmp_path, monkeypatch
+):
+    may_try, try_addresses = trio.Event(), Relay._try_addresses
+
+    async def slow(relay, link):
+        await may_try.wait()
+        return await try_addresses(relay, link)
+
+    monkeypatch.setattr(Relay, "_try_addresses", slow)
+    async with local_mesh(tmp_path) as mesh:
+        middle = await mesh.founder("Mitte", relay_times=replace(FAST, start_s=3600))
+        east = await mesh.member("Ost", middle, relay_times=replace(FAST, urgent_s=0.05))
+        await until_callable(east, middle)
+        may_try.set()
+        await until(lambda: not middle.context.roster.members()[east.context.node].relays)
 
 
 async def test_a_node_that_nobody_can_connect_to_says_so(tmp_path, monkeypatch):
