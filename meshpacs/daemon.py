@@ -149,7 +149,7 @@ async def _serve_once(
     """Run the node until it stops; return whether it is to start again."""
     async with (
         _reported_start() as starting,
-        open_node(home, config, only_neighbours=only_neighbours) as node,
+        open_node(home, config, only_neighbours=only_neighbours, is_whole=False) as node,
         trio.open_nursery() as watchers,
     ):
         await watchers.start(_obey_signals, node)
@@ -324,7 +324,11 @@ def _raise_file_limit() -> None:
 def _report_ready(
     node: NodeService, http: str, web: str, dicom: tuple[str, ...], dicom_tls: tuple[str, ...]
 ) -> None:
-    """Publish the addresses of all servers: in `running.json`, on standard output, in the log."""
+    """Answer members from now on, and publish the addresses of all servers.
+
+    They are written to `running.json`, to standard output and to the log.
+    """
+    node.context.requests.started.set()
     home, mesh = node.context.home, list(node.context.listening)
     facts = {
         "node": node.node.hex(),

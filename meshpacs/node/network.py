@@ -134,6 +134,7 @@ class Network:
         )
 
     async def _withheld(self, asker: NodeId) -> Collection[str]:
+        await self.context.requests.started.wait()
         return await self.prepare_answer(asker)
 
     def _report_fault(self, node: NodeId, what: str) -> None:

@@ -137,11 +137,15 @@ async def open_node(
     only_neighbours: tuple[NodeId, ...] = (),
     copy_times: CopyTimes | None = None,
     relay_times: RelayTimes | None = None,
+    is_whole: bool = True,
 ) -> AsyncIterator[NodeService]:
     """Run the node of this home. Leaving the context stops it cleanly.
 
     With `only_neighbours` the overlay is frozen: the node connects to these members and accepts no
     other neighbours.
+
+    Members are answered once all parts have started. A caller that adds parts passes
+    `is_whole=False`, and sets `context.requests.started` itself.
 
     Raises:
         LocalFault: the home has no node or is in use, or the node cannot listen on an address.
@@ -186,6 +190,8 @@ async def open_node(
                 )
                 stores = _Stores(commitments, notes, restricted, work_items, unreleased)
                 async with _Features(network, stores, copy_times, relay_times).run() as service:
+                    if is_whole:
+                        service.context.requests.started.set()
                     yield service
         finally:
             with trio.move_on_after(ARCHIVE_CLOSE_S, shield=True):
@@ -509,6 +515,7 @@ class _Features:
             context.archive.set_decoder(base.decoders.for_threads())
             for task in self._tasks():
                 nursery.start_soon(task)
+            await self._service.copies.started.wait()
             log.info(
                 "node_up",
                 node=short(context.node),

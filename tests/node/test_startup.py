@@ -14,15 +14,17 @@ from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.members import Role
 from meshpacs.common.problems import Health
 from meshpacs.dataset.attributes import Level
-from meshpacs.mesh.protocol.messages import LinkPurpose, Ping
+from meshpacs.mesh.protocol.messages import AskSpace, LinkPurpose, Ping, Space
 from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.health.views import PeerState, QueryCopyView
+from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.startup import open_node
 from meshpacs.query.merge import Progress
 from meshpacs.query.query import Everyone, Query, Status
 from tests.mesh.transport.running_listener import FalseClaim, proxy
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, uids, wait_for_state
+from tests.waiting import until
 
 
 async def drained(events):
@@ -318,6 +320,36 @@ async def test_two_contents_with_one_uid_are_listed_as_a_conflict(tmp_path):
         assert conflict.kept_root != conflict.aside_root
         assert conflict.origin == "from import"
         assert (await nord.service.status.report()).archive.conflicts == 1
+
+
+async def test_requests_wait_until_all_parts_have_started(tmp_path, monkeypatch):
+    may_open, open_store, answers = trio.Event(), CopyStore.open, []
+
+    async def open_late(*arguments):
+        await may_open.wait()
+        return await open_store(*arguments)
+
+    async def ask_for_space():
+        async with nord.context.connections.copies(sued_id) as link:
+            await link.send(AskSpace())
+            await trio.testing.wait_all_tasks_blocked(0.05)
+            may_open.set()
+            answers.append(await link.receive())
+
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord, copies_least=2, copies_space_gib=1)
+        sued_id = sued.service.node
+        await sued.stop()
+        await until(lambda: not nord.context.connections.control(sued_id))
+        monkeypatch.setattr(CopyStore, "open", open_late)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(sued.start)
+            await until(lambda: nord.context.connections.control(sued_id))
+            assert sued.running is None, "Commands and modalities are not served yet, either."
+            await ask_for_space()
+        assert [type(answer) for answer in answers] == [Space]
+        assert sued.service.copies.store is not None
 
 
 async def test_a_home_runs_only_one_node(tmp_path):

@@ -30,6 +30,9 @@ class MemberRequests:
 
     def __init__(self, report_fault: Callable[[NodeId, str], None]) -> None:
         self._report_fault = report_fault
+        self.started = trio.Event()
+        """Set when every part of the node has started. Requests and queries of members wait for it,
+        so that none takes a part that is still starting for one that is switched off."""
         self._openers: dict[type, Callable[[Link], Awaitable[None]]] = {}
         self._opened: Counter[NodeId] = Counter()
         self.handlers: dict[type, Callable[[NodeId, Any], Awaitable[Message]]] = {}
@@ -53,6 +56,7 @@ class MemberRequests:
 
     async def accept(self, link: Link) -> None:
         """Serve a link that a member has dialled, until it ends."""
+        await self.started.wait()
         opener, peer = None, link.peer
         try:
             if self._openers and link.purpose in (LinkPurpose.BULK, LinkPurpose.COPIES):

@@ -48,6 +48,10 @@ AT_ONCE = 8
 COUNTED_AT_ONCE = 200
 """Studies recounted in one transaction when a member goes or returns: about 10 ms."""
 
+STARTING_S = 60.0
+"""Seconds in which a member that has restarted is contacted until it answers: releases before 0.4.0
+refuse requests while they start."""
+
 CONTACT_S = 3600.0
 """Time limit of a contact, so that one slow member cannot block the renewal of all leases."""
 
@@ -268,7 +272,9 @@ class CopyContacts:
         members = self._members()
         for node, boot in self._boots.items():  # a member that lost its archive contacts nobody
             link = self._context.connections.control(node)
-            if link is not None and link.boot != boot and node in self.spaces:
+            if link is None or link.boot == boot:
+                continue
+            if node in self.spaces or trio.current_time() < link.ready_s + STARTING_S:
                 self.contact_soon(node)
         for node, tried in list(self._unreached.items()):
             member = members.get(node, tried)

@@ -119,6 +119,8 @@ class CopyService:
         """A recent result of `LeaseTable.lost`, for searches."""
         self._parts: _Parts | None = None
         """None while replication is off, or the disk has failed."""
+        self.started = trio.Event()
+        """Set once the parts work for the first time, or are known to be off or failing."""
         self._used = PendingNotes[str]()
         """Studies that users here have used."""
         self._uses = PendingUses()
@@ -185,6 +187,7 @@ class CopyService:
         """Work while copies are switched on, until cancelled."""
         while True:
             if not self._least:
+                self.started.set()
                 await self._membership.publish_hours(b"")
             while not self._least:
                 await trio.sleep(self._times.look_s)
@@ -193,6 +196,7 @@ class CopyService:
                     await self._run_parts(self._least)
             except MeshError as fault:
                 log.warning("copies_stopped", cause=fault.what)
+                self.started.set()
                 await trio.sleep(RESTART_S)
 
     async def _run_parts(self, least: int) -> None:
@@ -218,6 +222,7 @@ class CopyService:
                 while self._least == least:
                     with logged("copies_not_kept_up"):
                         self.lost = await store.do(lambda _: store.table.lost())
+                    self.started.set()
                     await trio.sleep(self._times.look_s)
                 nursery.cancel_scope.cancel()
         finally:

@@ -74,6 +74,7 @@ class CopyingNode(FetchNode):
             requests=MemberRequests(self.report_fault),
             events=StudyEvents(),
         )
+        self.context.requests.started.set()
         self.copying = CopyService(
             self.context,
             membership=self,

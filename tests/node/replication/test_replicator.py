@@ -14,6 +14,7 @@ from meshpacs.mesh.replication import (
 )
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.health.views import PeerState
+from meshpacs.node.replication.copy_server import CopyServer
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.query.query import Ball, Status
 from tests.dataset.small_files import stored_file
@@ -67,7 +68,17 @@ async def test_each_study_is_copied_to_another_clinic_unless_it_is_erased(tmp_pa
         assert fetched.fetchall() == [(STUDIES[0],)], "it is never removed to make space"
 
 
-async def test_a_copy_stops_counting_when_its_holder_starts_without_its_disk(tmp_path):
+@pytest.mark.parametrize("refusals", [0, 2])
+async def test_a_copy_stops_counting_when_its_holder_starts_without_its_disk(
+    tmp_path, monkeypatch, refusals
+):
+    """Releases before 0.4.0 refuse the contacts that come while they start."""
+    serve, refused = CopyServer.serve, iter(range(refusals))
+
+    async def serve_later(server, link):
+        if link.peer != nord.context.node or next(refused, None) is None:
+            await serve(server, link)
+
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
         sued = await mesh.member("Sued", nord, **COPYING)
@@ -75,6 +86,7 @@ async def test_a_copy_stops_counting_when_its_holder_starts_without_its_disk(tmp
         await until(lambda: kept(nord) == {STUDY: 2})
         await sued.stop()
         sued.home.archive.rename(tmp_path / "disk")
+        monkeypatch.setattr(CopyServer, "serve", serve_later)
         await sued.start()
         await until(lambda: kept(nord) == {STUDY: 1}, 20)
 
