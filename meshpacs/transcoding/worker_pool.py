@@ -23,6 +23,7 @@ from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import (
     DECODE_TIMEOUT_S,
+    DECODER_IDLE_S,
     MAX_CONVERSIONS,
     MAX_CONVERTED_BYTES,
     MAX_DECODED_BYTES,
@@ -53,6 +54,9 @@ T = TypeVar("T")
 
 EXIT_TIMEOUT_S = 1.0
 """Time for the system to remove a process that was killed or is ending."""
+
+REUSE_S = DECODER_IDLE_S - 15
+"""Idle time after which a process gets no job, because it might end by itself at that moment."""
 
 ONE_THREAD = {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1"}
 """Each decoder uses one processor, and no memory for further threads."""
@@ -178,7 +182,8 @@ class DecoderPool:
         """Starts no process yet; `close` ends those that were started."""
         self._command, self._timeout_s = command or COMMAND, timeout_s or DECODE_TIMEOUT_S
         self._processes = trio.CapacityLimiter(MAX_DECODERS)
-        self._idle: list[trio.Process] = []
+        self._idle: dict[trio.Process, float] = {}
+        """Processes without a job, and since when, in trio's clock."""
         self._closed = False
         self.decodable = DECODABLE_SYNTAXES if installed() else frozenset[str]()
         """Compressed transfer syntaxes that can be decoded on this host."""
@@ -191,7 +196,7 @@ class DecoderPool:
         """End idle processes now, and others after their jobs. Call it in a shielded scope."""
         self._closed = True
         while self._idle:
-            await _end(self._idle.pop())
+            await _end(self._idle.popitem()[0])
 
     async def decode(self, data: bytes, source: str, target: str) -> bytearray:
         """Convert a data set with compressed pixels to a transfer syntax without compression.
@@ -240,7 +245,7 @@ class DecoderPool:
                     with trio.move_on_after(EXIT_TIMEOUT_S, shield=True):
                         await _end(process)
                 else:
-                    self._idle.append(process)
+                    self._idle[process] = trio.current_time()
         name = "The photo" if isinstance(job, Photo) else "The image"
         name = syntax_keyword(job.source) if hasattr(job, "source") else name
         if answer is None and timeout.cancelled_caught:
@@ -268,13 +273,20 @@ class DecoderPool:
 
         return decode
 
+    def _take_expired(self) -> trio.Process | None:
+        """Remove one idle process that has ended or soon will; other tasks use the pool, too."""
+        for process, since_s in self._idle.items():
+            if process.poll() is not None or trio.current_time() >= since_s + REUSE_S:
+                del self._idle[process]
+                return process
+        return None
+
     async def _idle_or_new_process(self) -> trio.Process:
-        for process in tuple(self._idle):
-            if process.poll() is not None:  # ended, as it had no work for `DECODER_IDLE_S`
-                self._idle.remove(process)
+        while process := self._take_expired():
+            with trio.move_on_after(EXIT_TIMEOUT_S, shield=True):
                 await _end(process)
         if self._idle:
-            return self._idle.pop()
+            return self._idle.popitem()[0]
         try:
             process = await trio.lowlevel.open_process(
                 self._command,

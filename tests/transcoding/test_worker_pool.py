@@ -181,6 +181,31 @@ async def test_a_decoder_that_has_ended_is_replaced() -> None:
         assert await decode_word(decoders, "after") == b"AFTER" + TAIL
 
 
+async def test_simultaneous_jobs_succeed_after_all_decoders_have_ended() -> None:
+    async def decode_at_once() -> None:
+        async with trio.open_nursery() as nursery:
+            for number in range(MAX_DECODERS):
+                nursery.start_soon(decode_word, decoders, str(number))
+
+    async with harmful_decoders() as decoders:
+        await decode_at_once()
+        ended = set(decoders._idle)
+        for process in ended:
+            process.kill()
+            await process.wait()
+        await decode_at_once()
+        assert ended.isdisjoint(decoders._idle)
+
+
+async def test_a_decoder_that_is_about_to_end_gets_no_job() -> None:
+    async with harmful_decoders() as decoders:
+        await decode_word(decoders, "before")
+        (process,) = decoders._idle
+        decoders._idle[process] -= worker.DECODER_IDLE_S - 1
+        assert await decode_word(decoders, "after") == b"AFTER" + TAIL
+        assert process.returncode is not None
+
+
 async def test_an_instance_fails_if_no_process_can_be_started() -> None:
     decoders = DecoderPool(("/nowhere/at/all",))
     with pytest.raises(Unavailable, match="No process to decode it could be started: No such file"):
