@@ -31,11 +31,6 @@ POLL_S = 0.05
 LINE_BYTES = 256 * 1024 * 1024
 """Longest line of a stream: an answer with many rows."""
 
-LAST_EVENTS = frozenset(
-    {"found", "fetched", "imported", "exported", "sent", "restored", "attached", "removed"}
-)
-"""The events that end a stream. A stream without one was cut off."""
-
 
 class NodeNotRunning(LocalFault):
     """No node is running in this home."""
@@ -139,7 +134,9 @@ class Client:
                 if event["event"] == "error":
                     raise Unavailable(event["what"], event["mend"])
                 yield event
-            if event["event"] not in LAST_EVENTS:
+            # Nodes up to 0.3.0 do not name the last event.
+            last = response.getheader("Last-Event", event["event"])
+            if event["event"] != last or last in ("", "progress", "file"):
                 raise _incomplete()
 
     def _document(self, method: str, path: str, body: Json | None, answer_s: float | None) -> Json:

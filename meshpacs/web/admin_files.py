@@ -1,23 +1,78 @@
-"""Requests of the admin API that carry files: exports and attachments."""
+"""Routes of the admin API that carry files: imports, exports and attachments."""
 
-from collections.abc import Awaitable, Callable
-from functools import partial
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
 
 import msgspec
+import trio
 from starlette.requests import Request
-from starlette.responses import JSONResponse, StreamingResponse
-from starlette.types import ASGIApp
+from starlette.responses import StreamingResponse
+from starlette.types import Message
 
-from meshpacs.common.errors import LocalFault
-from meshpacs.node.core.routes import Body, SendEvents
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.dicom.association_driver import SILENCE_S
+from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.export.packing import Write, add_file, tar_stream
-from meshpacs.node.research.datasets.routes import StudyBody
+from meshpacs.node.incoming.receiver import DISCARD_S, TemporaryFile
 from meshpacs.node.service import NodeService
-from meshpacs.web.admin_json import EventStream, FileStream, read_json
+from meshpacs.transcoding.patient_issuer import checked_issuer
+from meshpacs.web.admin_json import FileStream
 from meshpacs.web.page.attach import read_attachment
 from meshpacs.web.page.export import index_writer
 from meshpacs.web.page.texts import languages, texts_in
+
+ROUTES = Routes()
+
+
+@ROUTES.add("POST /v1/import", last_event="imported")
+async def _import(
+    node: NodeService, send: SendEvents, *, paths: tuple[str, ...], issuer: str = ""
+) -> object:
+    """`issuer` is another clinic, for Patient IDs without an issuer."""
+    return await _import_paths(node, send, [absolute_path(path) for path in paths], issuer)
+
+
+async def _import_paths(
+    node: NodeService, send: SendEvents, paths: Sequence[Path], issuer: str, prefix: str = ""
+) -> object:
+    """Import, and send an event for each file, whose name is without `prefix`."""
+    issuer = issuer and checked_issuer(issuer, node.patients.own_issuer)
+    async with node.import_paths(paths, issuer=issuer) as importing:
+        async for outcomes in importing:
+            events = (
+                {"event": "file", **to_json(each), "name": each.name.removeprefix(prefix)}
+                for each in outcomes
+            )
+            await send(*events)
+        return importing.summary
+
+
+@asynccontextmanager
+async def _zip_file(node: NodeService, request: Request) -> AsyncIterator[Path]:
+    file = node.temporary_file()
+    try:
+        await _receive_file(request, file)
+        yield file.path
+    finally:
+        with trio.move_on_after(DISCARD_S, shield=True):
+            await file.close()
+
+
+@ROUTES.add("POST /v1/import/files", last_event="imported", upload=_zip_file)
+async def _import_files(
+    node: NodeService, send: SendEvents, upload: Path, *, issuer: str = ""
+) -> object:
+    """The body is a zip file, of files that the node cannot open. Events have the names in it."""
+    return await _import_paths(node, send, [upload], issuer, f"{upload}!")
+
+
+@ROUTES.add("POST /v1/export")
+async def _export(node: NodeService, *, study_uid: str) -> object:
+    """Returns the study's files in this archive, as a tar file."""
+    pieces = await node.retrievals.tar_file(study_uid)
+    return StreamingResponse(pieces, media_type="application/x-tar")
 
 
 class MediumBody(Body):
@@ -27,24 +82,12 @@ class MediumBody(Body):
     review: str = ""
     """Instead of both: the name of a review, whose studies are exported de-identified."""
     language: str = "en"
-    """That of `index.html`."""
+    """The language of `index.html`."""
 
 
-def file_endpoints(
-    node: NodeService,
-) -> tuple[tuple[str, str, Callable[[Request], Awaitable[ASGIApp]]], ...]:
-    """Method, path and function of each request."""
-    return (
-        ("POST", "/v1/export/medium", partial(_export, node)),
-        ("POST", "/v1/export/review", partial(_review, node)),
-        ("POST", "/v1/collections/files", partial(_collection_files, node)),
-        ("POST", "/v1/attach", partial(_attach, node)),
-    )
-
-
-async def _export(node: NodeService, request: Request) -> ASGIApp:
-    """Send the files of an export as a tar file, and last `result.json`."""
-    body = await read_json(request, MediumBody)
+@ROUTES.add("POST /v1/export/medium")
+async def _export_medium(node: NodeService, body: MediumBody) -> object:
+    """Give `studies`, `patient` or `review`. Returns a tar file, which ends with `result.json`."""
     if body.language not in languages():
         raise LocalFault(
             f"There are no texts in {body.language!r}.", f"Use {' or '.join(languages())}."
@@ -65,30 +108,59 @@ async def _export(node: NodeService, request: Request) -> ASGIApp:
     return FileStream(work, "application/x-tar", "export.tar")
 
 
-async def _review(node: NodeService, request: Request) -> ASGIApp:
-    """Fetch studies, and begin or continue the review of their de-identified export."""
-    body = await read_json(request, MediumBody)
-    return JSONResponse({"name": await node.exports.review(body.studies, body.patient)})
+@ROUTES.add("POST /v1/export/review")
+async def _review(node: NodeService, body: MediumBody) -> object:
+    """Fetches `studies` or those of `patient`; returns the `name` of their export's review."""
+    return {"name": await node.exports.review(body.studies, body.patient)}
 
 
-async def _collection_files(node: NodeService, request: Request) -> ASGIApp:
-    """Send a study of a collection as a tar file."""
-    body = await read_json(request, StudyBody)
-    study = await node.datasets.open(body.name).open(body.study_uid)
+@ROUTES.add("POST /v1/collections/files")
+async def _collection_files(node: NodeService, *, name: str, study_uid: str) -> object:
+    """Returns a study of the collection, as a tar file."""
+    study = await node.datasets.open(name).open(study_uid)
     return StreamingResponse(study.tar_file(), media_type="application/x-tar")
 
 
-async def _attach(node: NodeService, request: Request) -> ASGIApp:
-    content = await read_attachment(request)
-    study, patient, title = (
-        request.query_params.get(name, "") for name in ("study", "patient", "title")
-    )
+@asynccontextmanager
+async def _attachment(_node: NodeService, request: Request) -> AsyncIterator[bytes]:
+    yield await read_attachment(request)
+
+
+@ROUTES.add("POST /v1/attach", last_event="attached", upload=_attachment)
+async def _attach(
+    node: NodeService, upload: bytes, *, study: str = "", patient: str = "", title: str = ""
+) -> object:
+    """The body is a PDF, JPEG or PNG file. Give `study`, or else `patient`."""
     if bool(study) == bool(patient):
         raise LocalFault("It is not clear where the file belongs.", "Name a study or a patient.")
+    target = study or await node.attachments.study_of(patient)
+    return await node.attachments.attach(target, upload, title, as_new_study=not study)
 
-    async def work(send_events: SendEvents) -> None:
-        target = study or await node.attachments.study_of(patient)
-        view = await node.attachments.attach(target, content, title, as_new_study=not study)
-        await send_events({"event": "attached", **to_json(view)})
 
-    return EventStream(work)
+async def _receive_file(request: Request, file: TemporaryFile) -> None:
+    """Write a request's body to a file.
+
+    Raises:
+        MeshError: the disk is full or failing, or the body is incomplete or empty. All is read
+            anyway, as clients send their whole request first.
+    """
+    fault: MeshError | None = None
+    complete = False
+    while not complete:
+        message: Message = {"type": "http.disconnect"}
+        with trio.move_on_after(SILENCE_S):
+            message = await request.receive()
+        if message["type"] == "http.disconnect":
+            raise LocalFault("The request's body is incomplete.", "Send the request again.")
+        complete = not message.get("more_body", False)
+        if fault is None:
+            try:
+                await file.write(message.get("body", b""))
+                if complete:
+                    await file.flush()
+            except MeshError as error:
+                fault = error
+    if fault is not None:
+        raise fault
+    if not file.size:
+        raise LocalFault("The request has no body.", "Send a zip file.")

@@ -105,8 +105,10 @@ class EventStream:
     generator suspended, and a query at the members open.
     """
 
-    def __init__(self, work: Callable[[SendEvents], Awaitable[None]]) -> None:
+    def __init__(self, work: Callable[[SendEvents], Awaitable[None]], last_event: str = "") -> None:
+        """`last_event` is sent as a header, so that a client can tell a stream that was cut off."""
         self._work = work
+        self._last_event = last_event
         self._started = False
         self.translate: Callable[[str], str] = str
         """Translates the sentences of an error into the client's language."""
@@ -137,6 +139,8 @@ class EventStream:
             return
         self._started = True
         headers = [(b"content-type", b"application/x-ndjson"), (b"cache-control", b"no-store")]
+        if self._last_event:
+            headers.append((b"last-event", self._last_event.encode()))
         with trio.CancelScope(shield=True):  # an error may cancel the task that reports progress
             await send({"type": "http.response.start", "status": 200, "headers": headers})
 

@@ -4,7 +4,7 @@ import json
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 
 import pytest
@@ -85,6 +85,16 @@ def test_a_stream_without_its_last_event_is_an_error(home: Home, answer: bytes) 
         assert next(events) == {"event": "progress"}
         with pytest.raises(Unavailable, match="before its answer was complete"):
             next(events)
+
+
+@pytest.mark.parametrize(("declared", "is_whole"), [(b"study", True), (b"exported", False)])
+def test_a_stream_is_whole_only_if_it_ends_with_the_event_that_it_declares(
+    home: Home, declared: bytes, is_whole: bool
+) -> None:
+    head = b"HTTP/1.1 200 OK\r\nLast-Event: %s\r\nContent-Length: 19\r\n\r\n" % declared
+    outcome = nullcontext() if is_whole else pytest.raises(Unavailable, match="before its answer")
+    with server_that(home, sends(head + b'{"event": "study"}\n')) as client, outcome:
+        assert list(client.lines("/v1/collections/export", {})) == [{"event": "study"}]
 
 
 def test_a_node_that_does_not_answer_is_given_up(

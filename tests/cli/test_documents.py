@@ -89,7 +89,7 @@ def test_every_state_is_documented(kind: type[StrEnum]) -> None:
     assert all(f"`{member.value}`" in PAGE for member in kind)
 
 
-def test_every_route_is_documented() -> None:
+def test_every_route_that_the_code_uses_is_documented() -> None:
     for file in (Path(__file__).parents[2] / "meshpacs").rglob("*.py"):
         for route in re.findall(r'"(/v1/[^"?{]+)"', file.read_text(encoding="utf-8")):
-            assert route in PAGE
+            assert f" {route}`" in PAGE

@@ -18,7 +18,7 @@ from meshpacs.dicom.protocol.storage_commitment import CommitmentReport
 from meshpacs.node.health.views import PeerView, StatusView
 from meshpacs.node.storage_commitment import CommitmentResult
 from meshpacs.query.query import Ball, Everyone, Query
-from meshpacs.web import admin_api
+from meshpacs.web import admin_node_routes
 from meshpacs.web.admin_api import admin_app
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.sample_views import NORD, STUDY, SUED
@@ -368,7 +368,7 @@ async def test_commit_asks_about_the_given_references_and_the_study_here(
         asked.append((host, port, *words, wait_s, tls))
         return "2.25.1", CommitmentReport("2.25.1", (ONE,), ((TWO, 0x0112),))
 
-    monkeypatch.setattr(admin_api, "request_commitment", fake_ask)
+    monkeypatch.setattr(admin_node_routes, "request_commitment", fake_ask)
     node = FakeNodeService()
     node.commitment_check.results[ONE] = CommitmentResult.COMMITTED
     body = {"title": "FAR", "host": "h", "port": 104, "calling": "NEAR", "wait_s": 3}

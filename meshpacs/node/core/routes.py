@@ -1,28 +1,40 @@
 """`Routes`: how a feature offers routes of the admin API, without knowing HTTP.
 
-A feature's `routes.py` has a `Routes`, which `web/admin_api.py` serves. A handler gets the node and
-the decoded body, or the query parameters, and returns a view. Each `routes.py` says by a protocol
-which parts of the node it needs.
+A feature's `routes.py` has a `Routes`, which `web/admin_api.py` serves. The signature of a handler
+is the route's definition:
+
+    @ROUTES.add("POST /v1/retire")
+    async def _retire(departures: Departures, *, who: str, confirmed: bool = False) -> object:
+
+- Keyword-only parameters are the keys of the JSON body, or for GET the query parameters.
+- The others name parts of `NodeService`, or are `node` for all of it, `send` for the events of a
+  stream, `body` for a `Body` that has the keys as its fields, or `upload` (see `Route`).
+- The handler returns a view or a dictionary, which is the response.
+- Its docstring is the route's note in docs/admin-api.md.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+import inspect
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
+from functools import cached_property
+from inspect import Parameter
 from pathlib import Path
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.view_json import Json
 
-N_contra = TypeVar("N_contra", contravariant=True)
-B = TypeVar("B", bound="Body")
+Handler = Callable[..., Awaitable[object]]
 
-Parameters = Mapping[str, str]
+Upload = Callable[[Any, Any], AbstractAsyncContextManager[object]]
+"""Gets the node and the HTTP request, and holds the file that is the request's body."""
 
 
 class Body(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON body of a POST request; this class itself for one without parameters."""
+    """The keys of a request."""
 
 
 class SendEvents(Protocol):
@@ -31,36 +43,69 @@ class SendEvents(Protocol):
     async def __call__(self, *events: Json) -> None: ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass
 class Route:
-    """One route: GET if it has no type of body, else POST."""
+    """One route, with the parameters that define it."""
 
+    method: str
     path: str
-    body_type: type[Body] | None
-    handler: Callable[..., Awaitable[Any]]
-    streams: bool = False
-    """The handler also gets `SendEvents`, and returns nothing."""
+    handler: Handler
+    parts: Mapping[str, type]
+    """The handler's positional parameters, with their types."""
+    keys: Sequence[Parameter]
+    last_event: str = ""
+    """If set, the response is a stream, and the handler's result is this event at its end."""
+    upload: Upload | None = None
+    """If set, the request's body is a file, and the keys are query parameters."""
+
+    @cached_property
+    def body_type(self) -> type[Body]:
+        """The type that validates the keys. It is made on first use, which keeps a start quick."""
+        fields: list[Any] = [
+            (
+                key.name,
+                key.annotation,
+                msgspec.NODEFAULT if key.default is key.empty else key.default,
+            )
+            for key in self.keys
+        ]
+        return self.parts.get("body") or msgspec.defstruct(
+            "Body", fields, bases=(Body,), kw_only=True
+        )
 
 
-class Routes(Generic[N_contra]):
-    """The routes of one feature. The methods return decorators for handlers."""
+class Routes(list[Route]):
+    """The routes of one feature. Each is written as method and path: `POST /v1/hold`."""
 
-    def __init__(self) -> None:
-        self.all: list[Route] = []
+    def add(
+        self, route: str, *, last_event: str = "", upload: Upload | None = None
+    ) -> Callable[[Handler], None]:
+        """Return the decorator that serves a handler."""
 
-    def get(self, path: str) -> Callable[[Callable[[N_contra, Parameters], Awaitable[Any]]], None]:
-        return lambda handler: self.all.append(Route(path, None, handler))
+        def register(handler: Handler) -> None:
+            parameters = inspect.signature(handler).parameters.values()
+            keys = [each for each in parameters if each.kind is each.KEYWORD_ONLY]
+            parts = {each.name: each.annotation for each in parameters if each not in keys}
+            method, path = route.split()
+            self.append(Route(method, path, handler, parts, keys, last_event, upload))
 
-    def post(
-        self, path: str, body_type: type[B]
-    ) -> Callable[[Callable[[N_contra, B], Awaitable[Any]]], None]:
-        return lambda handler: self.all.append(Route(path, body_type, handler))
+        return register
 
-    def stream(
-        self, path: str, body_type: type[B]
-    ) -> Callable[[Callable[[N_contra, B, SendEvents], Awaitable[None]]], None]:
-        """Add a POST route that answers with events while it works."""
-        return lambda handler: self.all.append(Route(path, body_type, handler, streams=True))
+    def call(self, route: str, part: str, function: Callable[..., object], key: str = "") -> None:
+        """Serve a method of the node's `part` without a handler. With `key`: `{key: result}`.
+
+        For POST, the names of the method's parameters are the keys, and so part of the API.
+        """
+
+        async def handler(instance: object, /, **keys: object) -> object:
+            result = getattr(instance, function.__name__)(**keys)
+            result = await result if inspect.isawaitable(result) else result
+            return {key: result} if key else result
+
+        method, path = route.split()
+        _self, *keys = inspect.signature(function).parameters.values()
+        owner = function.__globals__[function.__qualname__.partition(".")[0]]
+        self.append(Route(method, path, handler, {part: owner}, keys if method == "POST" else ()))
 
 
 def absolute_path(path: str) -> Path:

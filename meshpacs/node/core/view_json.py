@@ -5,7 +5,7 @@ duration. Ids are hexadecimal, enumerations are written as their values. A membe
 `{"node": …, "name": …}`, for readability.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from pathlib import Path
@@ -15,6 +15,9 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.problems import Health
 
 Json = dict[str, Any]
+
+Names = Callable[[], Mapping[NodeId, str]]
+"""Returns the names of the members."""
 
 
 def to_json(value: object) -> Any:

@@ -1,8 +1,8 @@
 """Routes of the admin API for duplicate instances and corrections."""
 
-from typing import Literal, Protocol
+from typing import Literal
 
-from meshpacs.node.core.routes import Body, Parameters, Routes
+from meshpacs.node.core.routes import Routes
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import (
     PatientCorrections,
@@ -11,84 +11,58 @@ from meshpacs.node.corrections.patient_corrections import (
 )
 from meshpacs.node.corrections.study_corrections import Corrections
 
-
-class Node(Protocol):
-    corrections: Corrections
-    patient_corrections: PatientCorrections
-    moves: SeriesMoves
+ROUTES = Routes()
 
 
-ROUTES = Routes[Node]()
+@ROUTES.add("GET /v1/conflicts")
+async def _conflicts(corrections: Corrections) -> object:
+    return {"conflicts": await corrections.conflicts(), "studies": await corrections.studies()}
 
 
-class ChooseBody(Body):
-    study_uid: str
-    use: Literal["newer", "first"]
+@ROUTES.add("POST /v1/conflicts/use")
+async def _use_versions(
+    corrections: Corrections, *, study_uid: str, use: Literal["newer", "first"]
+) -> object:
+    images = await corrections.use(study_uid, newer=use == "newer")
+    return {"study_uid": study_uid, "images": images}
 
 
-class StudyBody(Body):
-    study_uid: str
+@ROUTES.add("POST /v1/conflicts/remove")
+async def _remove_versions(corrections: Corrections, *, study_uid: str) -> object:
+    return {"study_uid": study_uid, "removed": await corrections.remove(study_uid)}
 
 
-class CorrectBody(Body):
-    study_uid: str = ""
-    patient: str = ""
-    """A Patient ID. With a study, only this patient's images in it are corrected."""
-    series: tuple[str, ...] = ()
-    instances: tuple[str, ...] = ()
-    """With one of these two, only that part of the study is corrected."""
-    name: str | None = None
-    number: str | None = None
-    birth_date: str | None = None
-    sex: str | None = None
-    undo: bool = False
-    """Withdraws the corrections; the four values do not count then."""
-    confirmed: bool = False
-    """If false, this is a dry run."""
+@ROUTES.add("POST /v1/correct")
+async def _correct(
+    patient_corrections: PatientCorrections,
+    *,
+    study_uid: str = "",
+    patient: str = "",
+    series: tuple[str, ...] = (),
+    instances: tuple[str, ...] = (),
+    name: str | None = None,
+    number: str | None = None,
+    birth_date: str | None = None,
+    sex: str | None = None,
+    undo: bool = False,
+    confirmed: bool = False,
+) -> object:
+    """`patient` is the present Patient ID, `number` the right one. `undo` ignores new values."""
+    values = None if undo else typed_values(name, number, birth_date, sex)
+    part = StudyPart(series, instances)
+    return await patient_corrections.correct(study_uid, patient, values, part, confirmed=confirmed)
 
 
-class MoveBody(Body):
-    study_uid: str
-    to_study: str
-    series: tuple[str, ...] = ()
-    instances: tuple[str, ...] = ()
-    undo: bool = False
-    confirmed: bool = False
-
-
-@ROUTES.post("/v1/correct/move", MoveBody)
-async def _move(node: Node, body: MoveBody) -> object:
-    work = node.moves.undo if body.undo else node.moves.move
-    part = StudyPart(body.series, body.instances)
-    return await work(body.study_uid, part, body.to_study, confirmed=body.confirmed)
-
-
-@ROUTES.get("/v1/conflicts")
-async def _conflicts(node: Node, _parameters: Parameters) -> object:
-    conflicts = await node.corrections.conflicts()
-    studies = await node.corrections.studies()
-    return {"conflicts": conflicts, "studies": studies}
-
-
-@ROUTES.post("/v1/conflicts/use", ChooseBody)
-async def _use_versions(node: Node, body: ChooseBody) -> object:
-    images = await node.corrections.use(body.study_uid, newer=body.use == "newer")
-    return {"study_uid": body.study_uid, "images": images}
-
-
-@ROUTES.post("/v1/conflicts/remove", StudyBody)
-async def _remove_versions(node: Node, body: StudyBody) -> object:
-    removed = await node.corrections.remove(body.study_uid)
-    return {"study_uid": body.study_uid, "removed": removed}
-
-
-@ROUTES.post("/v1/correct", CorrectBody)
-async def _correct(node: Node, body: CorrectBody) -> object:
-    typed = (body.name, body.number, body.birth_date, body.sex)
-    return await node.patient_corrections.correct(
-        body.study_uid,
-        body.patient,
-        None if body.undo else typed_values(*typed),
-        StudyPart(body.series, body.instances),
-        confirmed=body.confirmed,
-    )
+@ROUTES.add("POST /v1/correct/move")
+async def _move(
+    moves: SeriesMoves,
+    *,
+    study_uid: str,
+    to_study: str,
+    series: tuple[str, ...] = (),
+    instances: tuple[str, ...] = (),
+    undo: bool = False,
+    confirmed: bool = False,
+) -> object:
+    work = moves.undo if undo else moves.move
+    return await work(study_uid, StudyPart(series, instances), to_study, confirmed=confirmed)

@@ -1,9 +1,7 @@
 """Routes of the admin API for deletion, erasure and legal holds."""
 
-from typing import Protocol
-
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.routes import Body, Parameters, Routes, SendEvents
+from meshpacs.node.core.routes import Routes, SendEvents
 from meshpacs.node.core.view_json import Json, counts_json, member_json, to_json
 from meshpacs.node.erasure.leave_mesh import CopiesRemoval
 from meshpacs.node.erasure.legal_holds import LegalHolds
@@ -12,126 +10,73 @@ from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.erasure.views import DeleteView, EraseReason, EraseView, HoldReason
 from meshpacs.node.ownership.owners import Ownership
 
-
-class Node(Protocol):
-    context: NodeContext
-    ownership: Ownership
-    deletion: StudyDeletion
-    erasures: Erasures
-    holds: LegalHolds
+ROUTES = Routes()
+ROUTES.call("GET /v1/erasures", "erasures", Erasures.erasures, "erasures")
+ROUTES.call("POST /v1/erasures/stop", "erasures", Erasures.stop, "erasures")
+ROUTES.call("POST /v1/erasures/approve", "erasures", Erasures.approve, "erasures")
+ROUTES.call("GET /v1/holds", "holds", LegalHolds.holds, "holds")
 
 
-ROUTES = Routes[Node]()
-
-
-class DeleteBody(Body):
-    study_uid: str
-    confirmed: bool = False
-    """If false, this is a dry run that also lists the other copies."""
-    even_if_last: bool = False
-    """Delete also instances of which no other member that answered has a copy."""
-
-
-class RemoveCopiesBody(Body):
-    confirmed: bool = False
-    """If false, this is a dry run that only counts the studies of other clinics."""
-
-
-class EraseBody(Body):
-    study_uid: str
-    reason: EraseReason
-    series: tuple[str, ...] = ()
-    """Only these Series Instance UIDs."""
-    instances: tuple[str, ...] = ()
-    """Only these SOP Instance UIDs."""
-    confirmed: bool = False
-    """If false, this is a dry run."""
-
-
-class ExpiredBody(Body):
-    studies: tuple[str, ...]
-    """Study Instance UIDs that `GET /v1/expired` has listed."""
-
-
-class ErasureBody(Body):
-    which: str
-    """A Study Instance UID, or the id of an erasure."""
-
-
-class HoldBody(Body):
-    study_uid: str
-    reason: HoldReason = HoldReason.RETENTION
-    off: bool = False
-    """End the hold."""
-
-
-@ROUTES.post("/v1/delete", DeleteBody)
-async def _delete(node: Node, body: DeleteBody) -> object:
-    view = await node.deletion.delete(
-        body.study_uid, even_if_last=body.even_if_last, confirmed=body.confirmed
-    )
+@ROUTES.add("POST /v1/delete")
+async def _delete(
+    deletion: StudyDeletion, *, study_uid: str, confirmed: bool = False, even_if_last: bool = False
+) -> object:
+    view = await deletion.delete(study_uid, even_if_last=even_if_last, confirmed=confirmed)
     return delete_json(view)
 
 
-@ROUTES.stream("/v1/copies/remove", RemoveCopiesBody)
-async def _remove_copies(node: Node, body: RemoveCopiesBody, send_events: SendEvents) -> None:
+@ROUTES.add("POST /v1/copies/remove", last_event="removed")
+async def _remove_copies(
+    context: NodeContext,
+    ownership: Ownership,
+    deletion: StudyDeletion,
+    send: SendEvents,
+    *,
+    confirmed: bool = False,
+) -> object:
     async def report(done: int, studies: int) -> None:
-        await send_events({"event": "progress", "done": done, "studies": studies})
+        await send({"event": "progress", "done": done, "studies": studies})
 
-    removal = CopiesRemoval(node.context, node.ownership, node.deletion)
-    view = await removal.run(report, confirmed=body.confirmed)
-    await send_events({"event": "removed", **to_json(view)})
+    return await CopiesRemoval(context, ownership, deletion).run(report, confirmed=confirmed)
 
 
-@ROUTES.get("/v1/expired")
-async def _expired(node: Node, _parameters: Parameters) -> object:
-    return {"studies": await node.deletion.retention.expired()}
+@ROUTES.add("GET /v1/expired")
+async def _expired(deletion: StudyDeletion) -> object:
+    return {"studies": await deletion.retention.expired()}
 
 
-@ROUTES.post("/v1/expired/erase", ExpiredBody)
-async def _erase_expired(node: Node, body: ExpiredBody) -> object:
-    return await node.erasures.erase_expired(body.studies)
+@ROUTES.add("POST /v1/expired/erase")
+async def _erase_expired(erasures: Erasures, *, studies: tuple[str, ...]) -> object:
+    return await erasures.erase_expired(studies)
 
 
-@ROUTES.post("/v1/erase", EraseBody)
-async def _erase(node: Node, body: EraseBody) -> object:
-    view = await node.erasures.erase(
-        body.study_uid,
-        body.reason,
-        series=body.series,
-        instances=body.instances,
-        confirmed=body.confirmed,
+@ROUTES.add("POST /v1/erase")
+async def _erase(
+    erasures: Erasures,
+    *,
+    study_uid: str,
+    reason: EraseReason,
+    series: tuple[str, ...] = (),
+    instances: tuple[str, ...] = (),
+    confirmed: bool = False,
+) -> object:
+    view = await erasures.erase(
+        study_uid, reason, series=series, instances=instances, confirmed=confirmed
     )
     return delete_json(view)
 
 
-@ROUTES.get("/v1/erasures")
-async def _erasures(node: Node, _parameters: Parameters) -> object:
-    return {"erasures": await node.erasures.erasures()}
-
-
-@ROUTES.post("/v1/erasures/stop", ErasureBody)
-async def _stop_erasure(node: Node, body: ErasureBody) -> object:
-    return {"erasures": await node.erasures.stop(body.which)}
-
-
-@ROUTES.post("/v1/erasures/approve", ErasureBody)
-async def _approve_erasure(node: Node, body: ErasureBody) -> object:
-    return {"erasures": await node.erasures.approve(body.which)}
-
-
-@ROUTES.post("/v1/hold", HoldBody)
-async def _hold(node: Node, body: HoldBody) -> object:
-    if body.off:
-        holds = await node.holds.end_hold(body.study_uid)
-    else:
-        holds = (await node.holds.hold(body.study_uid, body.reason),)
-    return {"holds": holds}
-
-
-@ROUTES.get("/v1/holds")
-async def _holds(node: Node, _parameters: Parameters) -> object:
-    return {"holds": await node.holds.holds()}
+@ROUTES.add("POST /v1/hold")
+async def _hold(
+    holds: LegalHolds,
+    *,
+    study_uid: str,
+    reason: HoldReason = HoldReason.RETENTION,
+    off: bool = False,
+) -> object:
+    if off:
+        return {"holds": await holds.end_hold(study_uid)}
+    return {"holds": [await holds.hold(study_uid, reason)]}
 
 
 def delete_json(view: DeleteView | EraseView) -> Json:

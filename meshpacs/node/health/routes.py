@@ -1,11 +1,10 @@
 """Routes of the admin API for status, health, peers and query traces."""
 
 from collections.abc import Mapping
-from typing import Protocol
 
 from meshpacs.common.ids import NodeId
-from meshpacs.node.core.routes import Body, Parameters, Routes
-from meshpacs.node.core.view_json import Json, member_json, to_json
+from meshpacs.node.core.routes import Routes
+from meshpacs.node.core.view_json import Json, Names, member_json, to_json
 from meshpacs.node.health.alerts import Notifier
 from meshpacs.node.health.health_checks import HealthReporter
 from meshpacs.node.health.history import MeshHistory
@@ -13,60 +12,23 @@ from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.health.views import QueryTraceView
 
-
-class Node(Protocol):
-    status: StatusReporter
-    health: HealthReporter
-    notifier: Notifier
-    history: MeshHistory
-    query_path: QueryPath
-
-    def names(self) -> Mapping[NodeId, str]: ...
+ROUTES = Routes()
+ROUTES.call("GET /v1/status", "status", StatusReporter.report)
+ROUTES.call("GET /v1/health", "health", HealthReporter.report)
+ROUTES.call("GET /v1/peers", "status", StatusReporter.peers, "peers")
+ROUTES.call("GET /v1/peers/history", "history", MeshHistory.view)
+ROUTES.call("GET /v1/counters", "status", StatusReporter.counters, "counters")
+ROUTES.call("POST /v1/trails/test", "query_path", QueryPath.test)
 
 
-ROUTES = Routes[Node]()
+@ROUTES.add("GET /v1/trails")
+async def _traces(status: StatusReporter, names: Names, *, query: str = "") -> object:
+    return {"trails": [trace_json(trace, names()) for trace in await status.trails(query)]}
 
 
-@ROUTES.get("/v1/status")
-async def _status(node: Node, _parameters: Parameters) -> object:
-    return await node.status.report()
-
-
-@ROUTES.get("/v1/health")
-async def _health(node: Node, _parameters: Parameters) -> object:
-    return await node.health.report()
-
-
-@ROUTES.get("/v1/peers")
-async def _peers(node: Node, _parameters: Parameters) -> object:
-    return {"peers": await node.status.peers()}
-
-
-@ROUTES.get("/v1/counters")
-async def _counters(node: Node, _parameters: Parameters) -> object:
-    return {"counters": node.status.counters()}
-
-
-@ROUTES.get("/v1/trails")
-async def _traces(node: Node, parameters: Parameters) -> object:
-    trails = await node.status.trails(parameters.get("query", ""))
-    names = node.names()
-    return {"trails": [trace_json(trace, names) for trace in trails]}
-
-
-@ROUTES.get("/v1/peers/history")
-async def _history(node: Node, _parameters: Parameters) -> object:
-    return await node.history.view()
-
-
-@ROUTES.post("/v1/trails/test", Body)
-async def _test(node: Node, _body: Body) -> object:
-    return await node.query_path.test()
-
-
-@ROUTES.post("/v1/notify", Body)
-async def _notify(node: Node, _body: Body) -> object:
-    await node.notifier.send_test()
+@ROUTES.add("POST /v1/notify")
+async def _notify(notifier: Notifier) -> object:
+    await notifier.send_test()
     return {"sent": True}
 
 

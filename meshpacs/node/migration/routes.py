@@ -1,19 +1,16 @@
 """Routes of the admin API for the migration."""
 
-from typing import Protocol
-
 from msgspec import structs
 
-from meshpacs.node.core.routes import Body, Parameters, Routes, SendEvents
+from meshpacs.node.core.routes import Body, Routes, SendEvents
 from meshpacs.node.migration.migration import Migration
 
-
-class Node(Protocol):
-    migration: Migration
+ROUTES = Routes()
+ROUTES.call("GET /v1/migration", "migration", Migration.view)
 
 
 class StartBody(Body):
-    """See `Settings`. What is left out stays as it was for this source."""
+    """The fields of the migration's `Settings`, each of them optional."""
 
     source: str = ""
     verify: bool = False
@@ -27,38 +24,28 @@ class StartBody(Body):
     release_new: bool | None = None
 
 
-class ReleaseBody(Body):
-    studies: tuple[str, ...] | None
-    """None: all."""
+@ROUTES.add("POST /v1/migration/start")
+async def _start(migration: Migration, body: StartBody) -> object:
+    """Settings that are left out stay as they were for this source."""
+    await migration.start(**{k: v for k, v in structs.asdict(body).items() if v is not None})
+    return await migration.view()
 
 
-ROUTES = Routes[Node]()
+@ROUTES.add("POST /v1/migration/stop")
+async def _stop(migration: Migration) -> object:
+    await migration.stop()
+    return await migration.view()
 
 
-@ROUTES.get("/v1/migration")
-async def _view(node: Node, _parameters: Parameters) -> object:
-    return await node.migration.view()
+@ROUTES.add("POST /v1/migration/release")
+async def _release(migration: Migration, *, studies: tuple[str, ...] | None) -> object:
+    """With null, all studies are released."""
+    return {"released": await migration.release(studies)}
 
 
-@ROUTES.post("/v1/migration/start", StartBody)
-async def _start(node: Node, body: StartBody) -> object:
-    await node.migration.start(**{k: v for k, v in structs.asdict(body).items() if v is not None})
-    return await node.migration.view()
-
-
-@ROUTES.post("/v1/migration/stop", Body)
-async def _stop(node: Node, _body: Body) -> object:
-    await node.migration.stop()
-    return await node.migration.view()
-
-
-@ROUTES.post("/v1/migration/release", ReleaseBody)
-async def _release(node: Node, body: ReleaseBody) -> object:
-    return {"released": await node.migration.release(body.studies)}
-
-
-@ROUTES.stream("/v1/migration/report", Body)
-async def _report(node: Node, _body: Body, send_events: SendEvents) -> None:
-    async for text in await node.migration.report():
-        await send_events({"event": "progress", "text": text})
-    await send_events({"event": "exported"})
+@ROUTES.add("POST /v1/migration/report", last_event="exported")
+async def _report(migration: Migration, send: SendEvents) -> object:
+    """The `text` of the events is the CSV file."""
+    async for text in await migration.report():
+        await send({"event": "progress", "text": text})
+    return {}

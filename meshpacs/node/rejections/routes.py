@@ -1,34 +1,21 @@
 """Routes of the admin API for rejection notes."""
 
-from typing import Literal, Protocol
+from typing import Literal
 
-from meshpacs.node.core.routes import Body, Parameters, Routes
+from meshpacs.node.core.routes import Routes
 from meshpacs.node.rejections.rejections import Rejections
 
-
-class Node(Protocol):
-    rejections: Rejections
-
-
-ROUTES = Routes[Node]()
+ROUTES = Routes()
+ROUTES.call("GET /v1/rejections", "rejections", Rejections.all, "rejections")
 
 
-class DecisionBody(Body):
-    note_uid: str
-    decision: Literal["accept", "dismiss", "withdraw"]
-
-
-@ROUTES.get("/v1/rejections")
-async def _rejections(node: Node, _parameters: Parameters) -> object:
-    return {"rejections": node.rejections.all()}
-
-
-@ROUTES.post("/v1/rejections", DecisionBody)
-async def _decide(node: Node, body: DecisionBody) -> object:
-    rejections = node.rejections
+@ROUTES.add("POST /v1/rejections")
+async def _decide(
+    rejections: Rejections, *, note_uid: str, decision: Literal["accept", "dismiss", "withdraw"]
+) -> object:
     decisions = {
         "accept": rejections.accept,
         "dismiss": rejections.dismiss,
         "withdraw": rejections.withdraw,
     }
-    return {"rejections": [await decisions[body.decision](body.note_uid)]}
+    return {"rejections": [await decisions[decision](note_uid)]}

@@ -1,19 +1,7 @@
 """The route of the admin API for images in S3."""
 
-from typing import Protocol
-
-from meshpacs.node.core.routes import Parameters, Routes
+from meshpacs.node.core.routes import Routes
 from meshpacs.node.s3.service import S3Service
-from meshpacs.node.s3.views import S3View
 
-
-class Node(Protocol):
-    s3: S3Service
-
-
-ROUTES = Routes[Node]()
-
-
-@ROUTES.get("/v1/s3")
-async def _s3(node: Node, _parameters: Parameters) -> S3View:
-    return await node.s3.view()
+ROUTES = Routes()
+ROUTES.call("GET /v1/s3", "s3", S3Service.view)

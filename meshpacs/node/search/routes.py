@@ -1,20 +1,14 @@
 """The route of the admin API for the text index."""
 
-from typing import Protocol
-
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.routes import Body, Routes
+from meshpacs.node.core.routes import Routes
+
+ROUTES = Routes()
 
 
-class Node(Protocol):
-    context: NodeContext
-
-
-ROUTES = Routes[Node]()
-
-
-@ROUTES.post("/v1/reindex", Body)
-async def _reindex(node: Node, _body: Body) -> object:
-    index = node.context.archive.text
-    await node.context.executor.write(index.remove)
-    return {"pending": await node.context.executor.read(index.pending)}
+@ROUTES.add("POST /v1/reindex")
+async def _reindex(context: NodeContext) -> object:
+    """Returns `pending`, the number of studies to index."""
+    index = context.archive.text
+    await context.executor.write(index.remove)
+    return {"pending": await context.executor.read(index.pending)}

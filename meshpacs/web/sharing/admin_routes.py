@@ -1,29 +1,23 @@
 """Requests of the admin API and of the page that make, list and revoke links."""
 
-from collections.abc import Awaitable, Callable
-
-import msgspec
-from starlette.requests import Request
-from starlette.responses import JSONResponse, Response
-
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.periodic import logged
+from meshpacs.node.core.routes import Body, Routes
 from meshpacs.node.core.view_json import Json
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
-from meshpacs.web.admin_json import read_json
 from meshpacs.web.sharing.share_state import present_state
 from meshpacs.web.sharing.share_url import link_address
 from meshpacs.web.sharing.shares import MOST_USES, NewShare, Share, Shares
 
-Endpoint = Callable[[Request], Awaitable[Response]]
+ROUTES = Routes()
 
 
-class ShareBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """POST /v1/shares."""
+class ShareBody(Body):
+    """The request for a new link."""
 
     study_uid: str
     for_s: int = 48 * 3600
@@ -43,27 +37,12 @@ class ShareBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether visitors may download, save and print the images."""
 
 
-class RevokeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """POST /v1/shares/revoke."""
-
-    which: str
-    """The id of a link, or a Study Instance UID for all of its links."""
-
-
 class ShareRequests:
     """Makes, lists and revokes links."""
 
     def __init__(self, node: NodeService, shares: Shares) -> None:
         self._node = node
         self._shares = shares
-
-    def endpoints(self) -> tuple[tuple[str, str, Endpoint], ...]:
-        """Method, path and function of each request of the admin API."""
-        return (
-            ("GET", "/v1/shares", self._list),
-            ("POST", "/v1/shares", self._add),
-            ("POST", "/v1/shares/revoke", self._revoke),
-        )
 
     async def add(self, body: ShareBody, seen_at: str = "") -> Json:
         """Make a link, and say what to send. For `seen_at` see `link_address`.
@@ -135,16 +114,6 @@ class ShareRequests:
             for share in self._shares.all()
         ]
 
-    async def _list(self, _request: Request) -> Response:
-        return JSONResponse({"shares": await self.all()})
-
-    async def _add(self, request: Request) -> Response:
-        return JSONResponse(await self.add(await read_json(request, ShareBody)))
-
-    async def _revoke(self, request: Request) -> Response:
-        body = await read_json(request, RevokeBody)
-        return JSONResponse({"shares": await self.revoke(body.which)})
-
     async def revoke(self, which: str) -> list[Json]:
         """End a link, or all of a study.
 
@@ -159,3 +128,13 @@ class ShareRequests:
             with logged("removal_not_signed"):
                 await self._node.access_changes.remove(share.credential)
         return [self._json(share) for share in revoked]
+
+
+ROUTES.call("GET /v1/shares", "sharing", ShareRequests.all, "shares")
+ROUTES.call("POST /v1/shares/revoke", "sharing", ShareRequests.revoke, "shares")
+
+
+@ROUTES.add("POST /v1/shares")
+async def _add(sharing: ShareRequests, body: ShareBody) -> object:
+    """`code` asks for one, `uses` 0 is unlimited, and `through` is the meeting place."""
+    return await sharing.add(body)

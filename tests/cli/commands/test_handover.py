@@ -18,12 +18,12 @@ class FakeHandovers:
     async def offer(self, who, to):
         return replace(OFFER, name=who, successor_name=to)
 
-    async def accept(self, _who):
+    async def accept(self, who):
         return replace(
             OFFER, state=HandoverState.ACCEPTED, stoppable_until_us=1_000_036_800 * 10**6
         )
 
-    async def stop(self, _who):
+    async def stop(self, who):
         return replace(OFFER, state=HandoverState.STOPPED)
 
     def all(self):

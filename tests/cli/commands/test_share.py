@@ -3,7 +3,6 @@
 import json
 
 import pytest
-from starlette.responses import JSONResponse
 
 from tests.cli.served_node import served
 from tests.node.fake_node_service import FakeNodeService
@@ -23,20 +22,16 @@ class FakeSharing:
     def __init__(self):
         self.bodies = []
 
-    def endpoints(self):
-        return (
-            ("GET", "/v1/shares", self._list),
-            ("POST", "/v1/shares", self._add),
-            ("POST", "/v1/shares/revoke", self._list),
-        )
+    async def all(self):
+        return [SHARE]
 
-    async def _list(self, request):
-        self.bodies.append(await request.body())
-        return JSONResponse({"shares": [SHARE]})
+    async def revoke(self, which):
+        self.bodies.append(which)
+        return [SHARE]
 
-    async def _add(self, request):
-        self.bodies.append(await request.json())
-        return JSONResponse(SHARE | {"link": LINK, "local": False})
+    async def add(self, body):
+        self.bodies.append(body)
+        return SHARE | {"link": LINK, "local": False}
 
 
 @pytest.fixture
@@ -56,9 +51,7 @@ def test_a_study_is_shared_by_a_link_and_a_code(node, sharing):
     assert "Tell the code by telephone: 0815" in printed
     assert "meshpacs share revoke ab12" in printed
     (body,) = sharing.bodies
-    assert (body["study_uid"], body["for_s"], body["uses"], body["code"]) == (
-        STUDY, 7 * 86_400, 2, True,
-    )  # fmt: skip
+    assert (body.study_uid, body.for_s, body.uses, body.code) == (STUDY, 7 * 86_400, 2, True)
 
 
 def test_programs_get_the_link_as_json(node):
@@ -72,4 +65,4 @@ def test_links_are_listed_with_their_state(node):
 
 def test_a_link_is_revoked(node, sharing):
     assert node.run("share", "revoke", "ab12").output == "1 link revoked.\n"
-    assert json.loads(sharing.bodies[0]) == {"which": "ab12"}
+    assert sharing.bodies == ["ab12"]

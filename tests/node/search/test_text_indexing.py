@@ -4,7 +4,6 @@ import pytest
 
 from meshpacs.archive.text import index
 from meshpacs.dataset.attributes import Level
-from meshpacs.node.core.routes import Body
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.search.routes import ROUTES
 from meshpacs.node.search.text_indexing import TextIndexing
@@ -90,8 +89,8 @@ async def test_an_index_that_is_incomplete_or_off_gives_no_complete_answer(clini
     assert c.context.archive.text.is_current
     found = await a.find(text("lung"))
     assert (uids(found), found.complete) == (["2.25.2"], True)
-    (reindex,) = ROUTES.all
-    assert await reindex.handler(c.service, Body()) == {"pending": 2}
+    (reindex,) = ROUTES
+    assert await reindex.handler(c.service.context) == {"pending": 2}
     assert not (await a.find(text("lung"))).complete
 
     await c.stop()

@@ -1,44 +1,28 @@
 """The admin API's routes for reviews."""
 
 import base64
-from typing import Protocol
 
-from meshpacs.deidentification.views import Decisions, ReviewView
-from meshpacs.node.core.routes import Body, Parameters, Routes
+from meshpacs.deidentification.views import Decisions
+from meshpacs.node.core.routes import Routes
 from meshpacs.node.research.reviews.reviews import Reviews
 
-
-class Node(Protocol):
-    @property
-    def reviews(self) -> Reviews: ...
+ROUTES = Routes()
 
 
-class DecideBody(Body):
-    name: str
-    decisions: Decisions
+@ROUTES.add("GET /v1/reviews/show")
+async def _show(reviews: Reviews, *, name: str = "") -> object:
+    return await reviews.view(name)
 
 
-class PictureBody(Body):
-    name: str
-    series: str
-    number: int
+@ROUTES.add("POST /v1/reviews/decide")
+async def _decide(reviews: Reviews, *, name: str, decisions: Decisions) -> object:
+    """`tick` and `untick` list words, the other texts ids of series. Returns the review."""
+    await reviews.decide(name, decisions)
+    return await reviews.view(name)
 
 
-ROUTES = Routes[Node]()
-
-
-@ROUTES.get("/v1/reviews/show")
-async def _show(node: Node, parameters: Parameters) -> ReviewView:
-    return await node.reviews.view(parameters.get("name", ""))
-
-
-@ROUTES.post("/v1/reviews/decide", DecideBody)
-async def _decide(node: Node, body: DecideBody) -> ReviewView:
-    await node.reviews.decide(body.name, body.decisions)
-    return await node.reviews.view(body.name)
-
-
-@ROUTES.post("/v1/reviews/picture", PictureBody)
-async def _picture(node: Node, body: PictureBody) -> dict[str, str]:
-    file = await node.reviews.picture(body.name, body.series, body.number % 2**31)
+@ROUTES.add("POST /v1/reviews/picture")
+async def _picture(reviews: Reviews, *, name: str, series: str, number: int) -> object:
+    """Returns `jpeg`, in Base64."""
+    file = await reviews.picture(name, series, number % 2**31)
     return {"jpeg": base64.b64encode(file).decode()}

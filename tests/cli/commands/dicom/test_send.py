@@ -19,7 +19,7 @@ def test_images_that_could_not_be_sent_are_counted_with_the_reason(tmp_path, mon
         tally.fail("1.2.3", "The receiver answered A700.")
         return tally
 
-    monkeypatch.setattr("meshpacs.web.admin_api.send_studies", send)
+    monkeypatch.setattr("meshpacs.web.admin_node_routes.send_studies", send)
     with served(tmp_path / "home", FakeNodeService()) as node:
         done = node.run("dicom", "send", "VIEWER", STUDY)
         assert "VIEWER has got 2 instances." in done.stdout

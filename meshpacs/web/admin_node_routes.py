@@ -1,0 +1,227 @@
+"""Routes of the admin API that belong to no single feature, or use the DICOM server."""
+
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from typing import Literal
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.ids import SECOND
+from meshpacs.common.instances import InstanceReference
+from meshpacs.common.limits import MAX_COMMITMENT_INSTANCES, MAX_ROWS_PER_HOLDER, MAX_TTL
+from meshpacs.dataset.attributes import Level
+from meshpacs.dicom.scp.modality_worklist import Worklist
+from meshpacs.dicom.scp.study_sender import send_studies
+from meshpacs.dicom.scp.worklist_day import day_json
+from meshpacs.dicom.scu.storage_commitment import CommitmentRequests, request_commitment
+from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
+from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
+from meshpacs.node.core.view_json import Json, to_json
+from meshpacs.node.delivery import DeliveryService
+from meshpacs.node.search.study_search import find_text
+from meshpacs.node.service import NodeService
+from meshpacs.query.delivery import SubOperationCounts, is_uid
+from meshpacs.query.parser import parse_query
+from meshpacs.query.query import Ball, Everyone, Query
+from meshpacs.query.text import with_text
+from meshpacs.query.typed_search import read_search
+from meshpacs.web.admin_json import commitment_json, fetch_json, query_json
+
+REPORT_S = 24 * 3600
+"""Longest wait for a report of storage commitment: some archives check at night."""
+
+BUDGET_S = 30.0
+"""Longest time that a query may take (docs/protocol.md, 4.4)."""
+
+
+ROUTES = Routes()
+ROUTES.call("GET /v1/destinations", "delivery", DeliveryService.shared, "shared")
+ROUTES.call("POST /v1/destinations/check", "delivery", DeliveryService.check)
+
+
+class FindBody(Body):
+    keys: tuple[str, ...] = ()
+    """`Keyword=value` or `gggg,eeee=value`; a key without a value is only returned."""
+    text: str = ""
+    """A name, Patient ID, accession number or birth date, as in the search field of the page."""
+    all_text: str | None = None
+    """Words, phrases and ranges that a study has in any of its attributes (docs/text-search.md)."""
+    level: Level = Level.STUDY
+    scope: Literal["auto", "local", "mesh"] = "auto"
+    """`local`: this archive. `mesh`: all members. `auto`: all, or the neighbourhood if many."""
+    ball: int | None = None
+    """Instead of `scope`: the TTL, in hops."""
+    limit: int = MAX_ROWS_PER_HOLDER
+    """Most rows of one member."""
+    whole: bool = False
+    """All matches, however many there are, in events before the last; `limit` has no effect."""
+    budget_s: float | None = None
+    emergency: str | None = None
+    """Why restricted studies of this patient must be opened."""
+
+
+@ROUTES.add("POST /v1/find", last_event="found")
+async def _find(node: NodeService, send: SendEvents, body: FindBody) -> object:
+    """`keys` are `KEY=VALUE`, `text` is as in the page's search field, and `all_text` is a
+    [text query](text-search.md). `ball` is the TTL, `limit` the rows of each clinic, `emergency` a
+    reason. With `whole` and without `text`, all matches come in `matches` events.
+    """
+    _check_limits(body)
+    query = parse_query(body.keys, body.level, limit=body.limit)
+    if body.all_text is not None:
+        query = with_text(query, body.all_text)
+    scope = Ball(body.ball) if body.ball else Everyone() if body.scope == "mesh" else None
+    local, level = body.scope == "local", {"level": body.level}
+    budget_us = None if body.budget_s is None else int(body.budget_s * SECOND)
+    if body.text:
+        typed = read_search(body.text, query.keys, datetime.now(UTC).astimezone().date())
+        await _open_restricted(node, typed.queries, body.emergency, send)
+        result = await find_text(
+            node.finder, typed, query, scope, local_only=local, budget_us=budget_us
+        )
+        return level | query_json(result)
+    await _open_restricted(node, [query], body.emergency, send)
+    if body.whole:
+        last: Json = {}
+        async with node.finder.find_pages(
+            query, scope, local_only=local, budget_us=budget_us
+        ) as pages:
+            while (page := await pages.next()) is not None:
+                last = query_json(page)
+                await send({"event": "matches", "matches": last["matches"]})
+        return level | last | {"matches": []}
+    async with node.finder.find(query, scope, local_only=local, budget_us=budget_us) as finding:
+        async for progress in finding:
+            await send({"event": "progress", **to_json(progress)})
+        return level | query_json(await finding.result())
+
+
+def _check_limits(body: FindBody) -> None:
+    if body.ball is not None and not 1 <= body.ball <= MAX_TTL:
+        raise LocalFault(f"A TTL of {body.ball} is not possible.", f"Use 1 to {MAX_TTL}.")
+    if body.ball is not None and body.scope != "auto":
+        raise LocalFault("Both a TTL and a scope are given.", "Use only one of them.")
+    if not 1 <= body.limit <= MAX_ROWS_PER_HOLDER:
+        raise LocalFault(
+            f"A limit of {body.limit} rows is not possible.", f"Use 1 to {MAX_ROWS_PER_HOLDER}."
+        )
+    if body.budget_s is not None and not 0 < body.budget_s <= BUDGET_S:
+        raise LocalFault(f"A query cannot take {body.budget_s} s.", f"Use up to {BUDGET_S:.0f} s.")
+
+
+async def _open_restricted(
+    node: NodeService, queries: Sequence[Query], reason: str | None, send: SendEvents
+) -> None:
+    """Request emergency access, if a reason is given."""
+    if reason is not None:
+        opened = await node.emergencies.declare(queries, reason)
+        await send({"event": "emergency", **to_json(opened)})
+
+
+@ROUTES.add("POST /v1/fetch", last_event="fetched")
+async def _fetch(
+    node: NodeService,
+    send: SendEvents,
+    *,
+    study_uid: str,
+    to: str | None = None,
+    emergency: str | None = None,
+) -> object:
+    """`to` is a folder that gets the files as well, `emergency` a reason."""
+    folder = None if to is None else absolute_path(to)
+    is_name = " " in study_uid and not any(map(str.isdigit, study_uid))
+    if is_name or not is_uid(study_uid):
+        raise LocalFault(
+            f"{study_uid!r} is not a Study Instance UID.", "Copy one from `meshpacs find`."
+        )
+    query = parse_query([f"StudyInstanceUID={study_uid}"], Level.STUDY)
+    await _open_restricted(node, [query], emergency, send)
+    result: Json = {}
+    async with node.retrievals.fetch(study_uid, to=folder) as fetching:
+        async for event in fetching:
+            if isinstance(event, FetchDone):
+                result = fetch_json(event)
+            else:
+                await send({"event": "progress", **to_json(event)})
+    return result
+
+
+@ROUTES.add("POST /v1/dicom/send", last_event="sent")
+async def _send(
+    node: NodeService, send: SendEvents, *, title: str, studies: tuple[str, ...]
+) -> object:
+    """`title` is an AE that is listed here, or that another member shares."""
+
+    async def report(tally: SubOperationCounts) -> None:
+        sent = tally.completed + tally.warning
+        await send({"event": "progress", "sent": sent, "total": tally.total})
+
+    tally = await send_studies(node, title, studies, report)
+    sent = tally.completed + tally.warning
+    return {"title": title, "sent": sent, "failed": tally.failures, "reasons": dict(tally.reasons)}
+
+
+@ROUTES.add("POST /v1/dicom/commit")
+async def _commit(
+    node: NodeService,
+    requests: CommitmentRequests,
+    credentials: Callable[[], TlsCredentials | None],
+    *,
+    title: str,
+    host: str,
+    port: int,
+    calling: str,
+    study_uid: str = "",
+    references: tuple[tuple[str, str], ...] = (),
+    wait_s: float = 60.0,
+    tls: bool = False,
+) -> object:
+    """`calling` is this node's AE title. `references` are SOP Class and SOP Instance UIDs."""
+    if not 0 < wait_s <= REPORT_S:
+        raise LocalFault(
+            f"wait_s is {wait_s}, which is out of range.",
+            f"Use a number of seconds up to {REPORT_S}.",
+        )
+    instances = [InstanceReference(*each) for each in references]
+    if study_uid:
+        instances += await node.references(study_uid)
+    if not 1 <= len(instances) <= MAX_COMMITMENT_INSTANCES:
+        raise LocalFault(
+            f"{len(instances)} instances are selected.",
+            f"Name a study that is in this archive, or 1 to {MAX_COMMITMENT_INSTANCES} files.",
+        )
+    context = None
+    if tls:
+        if (own := credentials()) is None:
+            raise missing_key_error()
+        context = own.client_context(title)
+    unique = tuple(dict.fromkeys(instances))
+    uid, report = await request_commitment(
+        requests, host, port, title, calling, unique, wait_s=wait_s, tls=context
+    )
+    return commitment_json(title, uid, report)
+
+
+@ROUTES.add("GET /v1/scheduled")
+async def _scheduled(node: NodeService, *, date: str = "") -> object:
+    worklist = Worklist.of(node.context.home, node.context.config.config)
+    return await day_json(worklist, node, date)
+
+
+@ROUTES.add("POST /v1/config/reload")
+async def _reload(node: NodeService) -> object:
+    """Returns `config` of `status`."""
+    return await node.reload()
+
+
+@ROUTES.add("POST /v1/restart")
+async def _restart(node: NodeService) -> object:
+    """Returns `boot`, which `status` has until the node has restarted."""
+    node.restart()
+    return {"boot": node.context.boot}
+
+
+@ROUTES.add("POST /v1/stop")
+async def _stop(node: NodeService) -> object:
+    node.stop()
+    return {"stopping": True}
