@@ -101,6 +101,27 @@ def test_a_browser_on_another_host_gets_its_first_image_compressed(nodes, open_p
     expect(page.get_by_label("Picture 1").locator("[data-part=look]")).to_contain_text("W ")
 
 
+def test_a_notch_of_the_wheel_moves_by_one_image(nodes, open_page):
+    page = open_page(nodes[0], f"/images/{STUDY}", role="viewer")
+    picture = page.get_by_label("Picture 1")
+    picture.get_by_text("Image 5 of 10").wait_for()
+    pixels, lines, pages = range(3)
+    for deltas, mode, shown in (
+        ([100], pixels, 6),
+        ([120], pixels, 7),
+        ([-3], lines, 6),
+        ([-1], pages, 5),
+        ([10] * 9, pixels, 7),  # a touchpad
+        ([-40], pixels, 6),
+    ):
+        for delta in deltas:
+            event = "new WheelEvent('wheel', { deltaY, deltaMode })"
+            picture.evaluate(
+                f"(to, [deltaY, deltaMode]) => to.dispatchEvent({event})", [delta, mode]
+            )
+        picture.get_by_text(f"Image {shown} of 10").wait_for()
+
+
 def test_the_window_is_changed_by_dragging_and_reset_by_key(nodes, open_page):
     page = open_page(nodes[0], f"/images/{STUDY}", role="viewer")
     picture = page.get_by_label("Picture 1")

@@ -140,8 +140,8 @@ def test_a_text_belongs_to_the_image_on_which_it_was_begun(join):
     draw(page, "Text", (0.5, 0.5))
     page.keyboard.type("here?")
     page.mouse.wheel(0, 100)
-    shows(page, 6)
-    shows(other, 6)
+    shows(page, 5)
+    shows(other, 5)
     expect(other.get_by_text("here?")).to_have_count(0)
     picture(page).press("Home")
     for _ in range(3):

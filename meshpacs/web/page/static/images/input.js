@@ -3,7 +3,7 @@
 import { POINTS } from "./measurements.js";
 
 const CURSOR_STEP = 10; // CSS pixels
-const WHEEL_STEP = 40;
+const WHEEL_STEP = 40; // CSS pixels that a touchpad scrolls for one image
 const PIXELS_PER_IMAGE = 8;
 
 export class Input {
@@ -40,11 +40,13 @@ export class Input {
       this.#picture.zoomBy(Math.exp(-event.deltaY / 200));
       return;
     }
-    const isInLines = event.deltaMode === WheelEvent.DOM_DELTA_LINE;
-    this.#wheel += event.deltaY * (isInLines ? WHEEL_STEP : 1);
-    const steps = Math.trunc(this.#wheel / WHEEL_STEP);
-    this.#wheel -= steps * WHEEL_STEP;
-    this.#scroll(steps);
+    // A notch has 100 or 120 pixels, some lines or a page. So no event moves by more than one image.
+    const isInPixels = event.deltaMode === WheelEvent.DOM_DELTA_PIXEL;
+    const pixels = isInPixels ? event.deltaY : Math.sign(event.deltaY) * WHEEL_STEP;
+    this.#wheel = pixels * this.#wheel < 0 ? pixels : this.#wheel + pixels;
+    if (Math.abs(this.#wheel) < WHEEL_STEP) return;
+    this.#scroll(Math.sign(this.#wheel));
+    this.#wheel = 0;
   }
 
   #scroll(steps) {
