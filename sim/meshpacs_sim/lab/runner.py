@@ -268,8 +268,9 @@ def load(folder: Path | str) -> Run:
     tables = results.read(folder, files_of_run(folder))
     manifest.pop("tables", None)
     tree, text = read_toml(folder / SCENARIO_FILE)
-    if tree.get("workload", {}).get("kind") == "steady":
+    has_queries = not tree.get("viewers", {}).get("count")  # else other tables must stay unset
+    if has_queries and tree.get("workload", {}).get("kind") == "steady":
         tree["workload"].setdefault("gaps", "uniform")  # runs before 0.3.0 had no others
-    if "faults" not in tree:
+    if has_queries and "faults" not in tree:
         tree.setdefault("mesh", {}).setdefault("pruning", False)  # nor pruned floods
     return Run(Scenario.of(tree, str(folder / SCENARIO_FILE), text), tables, manifest)

@@ -22,7 +22,7 @@ from meshpacs_sim.lab import toml_tables
 from meshpacs_sim.lab.own_code import code_digests
 from meshpacs_sim.lab.timed_faults import Fault
 from meshpacs_sim.lab.toml_tables import InvalidValue, OneOf
-from meshpacs_sim.lab.topology import TOPOLOGIES, Meshpacs, Snap, Topology, check
+from meshpacs_sim.lab.topology import TOPOLOGIES, Meshpacs, Regular, Snap, Topology, check
 from meshpacs_sim.replication.copies_table import ENGINE_STRATEGIES, CopiesTable
 from meshpacs_sim.simulation.adversaries import ADVERSARY_TABLES, Adversaries, NoAdversaries
 from meshpacs_sim.simulation.conditions import Conditions
@@ -290,6 +290,9 @@ class Scenario:
     def _check_viewers(self) -> None:
         """Refuse tables that have no effect on viewers."""
         usual = type(self)(fidelity=self.fidelity)
+        former = Mesh(topology=Regular(), overlay="frozen")
+        if self.mesh == former:  # the default of release 0.2.0, which its results spell out
+            usual = type(self)(fidelity=self.fidelity, mesh=former)
         tables = "mesh", "search", "content", "copies", "workload", "churn", "links", "adversaries"
         for name in (*tables, "faults"):
             if getattr(self, name) != getattr(usual, name):

@@ -1,12 +1,13 @@
 """Runs with `[viewers]`: their tables, their summary and their report."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND
-from meshpacs_sim.lab import Run, Scenario, run, runner
+from meshpacs_sim.lab import Run, Scenario, run, run_folders, runner
 from meshpacs_sim.reports.report import html_of
 from meshpacs_sim.reports.result_groups import ResultFolder
 
@@ -69,3 +70,13 @@ def test_the_report_compares_strategies_and_has_no_searches() -> None:
 def test_tables_about_searches_are_refused_beside_viewers(table: dict[str, Any]) -> None:
     with pytest.raises(LocalFault, match=r"viewers\.count and a table"):
         Scenario.of({"viewers": {"count": 3}, **table})
+
+
+def test_results_of_release_0_2_0_are_loaded(tmp_path: Path) -> None:
+    run_folders.write_files(run(FEW).files(), tmp_path)
+    stored = tmp_path / "scenario.toml"
+    stored.write_text(
+        '[mesh]\nsize = 60\noverlay = "frozen"\n[mesh.topology]\nkind = "regular"\ndegree = 6\n'
+        '[workload]\nkind = "steady"\n[viewers]\ncount = 3\nstudy_mb = 10.0\n'
+    )
+    assert runner.load(tmp_path).scenario.viewers == Scenario.load(stored).viewers == FEW.viewers
