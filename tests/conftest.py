@@ -12,6 +12,7 @@ import trio
 from hypothesis import HealthCheck, settings
 
 from meshpacs.common.acting_user import NOBODY, act_for
+from meshpacs.node.core.home import select
 from tests.repeatable import RepeatableFailures
 
 # How quick a machine is says nothing about a rule: no test may fail because another program took
@@ -71,10 +72,11 @@ def _same_order_of_tasks(request):
 
 
 @pytest.fixture(autouse=True)
-def _no_acting_user():
-    """A command that a test calls in this process sets the acting user for the whole thread."""
+def _no_acting_user_or_home():
+    """A command that a test calls in this process sets the acting user and `--home` for good."""
     yield
     act_for(NOBODY)
+    select(None)
 
 
 @pytest.fixture(autouse=True, scope="session")

@@ -2,7 +2,7 @@
 
 import json
 import time
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import quote
@@ -118,6 +118,22 @@ class Client:
             Unavailable: the node stopped before the last event, so the events are no answer.
         """
         return self._events(self._send("POST", path, body, answer_s))
+
+    def follow(
+        self,
+        path: str,
+        body: Json | Iterable[bytes],
+        on_event: Callable[[Json], None] = lambda _: None,
+        *,
+        answer_s: float | None = None,
+    ) -> Json:
+        """Pass each event of a stream to `on_event`, and return the document of the last one."""
+        event: Json = {}
+        with closing(self.lines(path, body, answer_s=answer_s)) as events:
+            for event in events:
+                on_event(event)
+        del event["event"]
+        return event
 
     def _events(self, connection: "HTTPConnection") -> Generator[Json, None, None]:
         with closing(connection):

@@ -7,16 +7,8 @@ from pathlib import Path
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option_of_caller, json_option
-from meshpacs.cli.output import (
-    Json,
-    count_studies,
-    plural,
-    print_json,
-    print_list,
-    progress_text,
-    safe,
-)
+from meshpacs.cli.node_command import Answer, Output, caller_command
+from meshpacs.cli.output import Json, Lines, count_studies, listed, plural, progress_text
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.core.home import Home
 
@@ -40,9 +32,8 @@ FINDINGS = {
 @click.command()
 @click.argument("name")
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
-@json_option
-@home_option_of_caller
-def export(name: str, folder: Path, *, as_json: bool, home: Home) -> int:
+@caller_command
+def export(name: str, folder: Path, home: Home) -> Output:
     """Write a data set: DICOM files, series.csv, a MONAI datalist and Croissant.
 
     Into the FOLDER of an earlier or interrupted export, it adds what is new and removes what was
@@ -55,7 +46,7 @@ def export(name: str, folder: Path, *, as_json: bool, home: Home) -> int:
     from meshpacs.node.research.datasets.views import SeriesView
 
     client, series = Client(home), list[SeriesView]()
-    with progress_text("Asking the clinics", quiet=as_json) as tell:
+    with progress_text("Asking the clinics") as tell:
         for number, event in enumerate(client.lines("/v1/collections/export", {"name": name}), 1):
             if event["event"] == "study":
                 series += msgspec.convert(event["series"], list[SeriesView])
@@ -73,23 +64,19 @@ def export(name: str, folder: Path, *, as_json: bool, home: Home) -> int:
             lambda done, total: tell(f"{done} of {total} files"),
         )
     done = asdict(view) | {"silent": event["silent"], "exported_to": str(folder.absolute())}
-    if as_json:
-        print_json(done)
-    else:
-        click.echo(
-            f"{count_studies(view.studies)} with {view.series} series in {safe(folder)}, "
-            f"pseudonymised. {plural(view.written, 'DICOM file')} written, {view.removed} removed."
-        )
-        click.echo(f"Digest of the data set: {view.digest}")
-        _print_lists(EXPORT_NOTES, done)
-    return int(bool(view.not_fetched))
+    yield Answer(done, incomplete=view.not_fetched)
+    yield (
+        f"{count_studies(view.studies)} with {view.series} series in {folder}, "
+        f"pseudonymised. {plural(view.written, 'DICOM file')} written, {view.removed} removed."
+    )
+    yield f"Digest of the data set: {view.digest}"
+    yield from _headed_lists(EXPORT_NOTES, done)
 
 
 @click.command()
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
-@json_option
-@home_option_of_caller
-def verify(folder: Path, *, as_json: bool, home: Home) -> int:
+@caller_command
+def verify(folder: Path, home: Home) -> Output:
     """Check the digests and signatures of an exported data set.
 
     It needs no node. If one runs and has the collection, it also names the studies that were
@@ -98,7 +85,7 @@ def verify(folder: Path, *, as_json: bool, home: Home) -> int:
     from meshpacs.node.research.datasets import folder as files
     from meshpacs.node.research.datasets.lists import folder_name
 
-    with progress_text("Verifying", quiet=as_json) as tell:
+    with progress_text("Verifying") as tell:
         view = files.verify(folder, lambda done, total: tell(f"{done} of {total} files"))
     try:
         news = Client(home).post("/v1/collections/withdrawn", {"name": view.id}, answer_s=None)
@@ -108,34 +95,31 @@ def verify(folder: Path, *, as_json: bool, home: Home) -> int:
     found["withdrawn"] = sorted({*map(folder_name, news["withdrawn"])}.intersection(view.studies))
     found["has_ended"] = "" < view.until < datetime.now(UTC).astimezone().date().isoformat()
     found["is_valid"] = not any(found[key] for key in (*FINDINGS, "has_ended"))
-    if as_json:
-        print_json(found)
-    else:
-        _print_verification(found)
-    return int(not found["is_valid"])
+    yield Answer(found, incomplete=not found["is_valid"])
+    yield from _verification_lines(found)
 
 
-def _print_verification(found: Json) -> None:
+def _verification_lines(found: Json) -> Lines:
     counts = f"{count_studies(len(found['studies']))}, {plural(found['files'], 'file')}"
-    click.echo(f"{safe(found['name'])} ({found['id'][:8]}), pseudonymised: {counts}")
-    click.echo(f"Digest of the data set: {found['digest']}")
-    click.echo(f"The definition is signed by node {found['creator']}")
+    yield f"{found['name']} ({found['id'][:8]}), pseudonymised: {counts}"
+    yield f"Digest of the data set: {found['digest']}"
+    yield f"The definition is signed by node {found['creator']}"
     for each in found["signers"]:
-        release = f"Release {each['release']} of {safe(each['clinic'])}"
-        click.echo(f"{release} is signed by node {each['node']}")
-    _print_lists(FINDINGS | {"silent": EXPORT_NOTES["silent"]}, found)
+        release = f"Release {each['release']} of {each['clinic']}"
+        yield f"{release} is signed by node {each['node']}"
+    yield from _headed_lists(FINDINGS | {"silent": EXPORT_NOTES["silent"]}, found)
     if found["has_ended"]:
-        click.echo(f"The collection has ended on {found['until']}. Delete this folder.")
+        yield f"The collection has ended on {found['until']}. Delete this folder."
     if found["is_valid"]:
-        click.echo("All digests and signatures are right.")
+        yield "All digests and signatures are right."
     if not found["is_known"]:
-        click.echo("Withdrawals were not checked: no running node has this collection.")
+        yield "Withdrawals were not checked: no running node has this collection."
     elif not found["withdrawn"] and not found["silent"]:
-        click.echo("No study was withdrawn since.")
+        yield "No study was withdrawn since."
 
 
-def _print_lists(headings: dict[str, str], found: Json) -> None:
+def _headed_lists(headings: dict[str, str], found: Json) -> Lines:
     for key, heading in headings.items():
         if found[key]:
-            click.echo(f"{heading}:")
-            print_list(found[key])
+            yield f"{heading}:"
+            yield from listed(found[key])

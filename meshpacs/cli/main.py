@@ -126,7 +126,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
     except (click.Abort, KeyboardInterrupt) as error:
         # click turns Ctrl-C into `Abort`, as it does a question that was answered with no.
         if isinstance(cause := error.__cause__ or error, KeyboardInterrupt):
-            click.echo(" ".join(("Interrupted.", *getattr(cause, "__notes__", ()))), err=True)
+            _print_error(" ".join(("Interrupted.", *getattr(cause, "__notes__", ()))))
         return INTERRUPTED
     except click.ClickException as error:
         error.show()
@@ -139,22 +139,27 @@ def run(arguments: Sequence[str] | None = None) -> int:
         fault = only_fault(error)
         if fault is None:
             raise
-        from meshpacs.node.core.home import typable
-
-        what, mend = typable(fault.what), typable(fault.mend)
-        click.secho(f"meshpacs: {what}", err=True, fg="red")
-        if mend:
-            click.echo(f"  {mend}", err=True)
+        _print_error(f"meshpacs: {fault.what}", "red")
+        if fault.mend:
+            _print_error(f"  {fault.mend}")
         if as_json:
-            _print_json_error(what, mend)
+            _print_json_error(fault.what, fault.mend)
         return FAILED
     return result if isinstance(result, int) else 0
+
+
+def _print_error(words: str, style: str = "") -> None:
+    from meshpacs.cli.output import print_lines, warning
+
+    print_lines(warning(words, style))
 
 
 def _print_json_error(what: str, mend: str) -> None:
     import json
 
-    click.echo(json.dumps({"error": {"what": what, "mend": mend}}))
+    from meshpacs.node.core.home import typable
+
+    click.echo(json.dumps({"error": {"what": typable(what), "mend": typable(mend)}}))
 
 
 def main() -> NoReturn:

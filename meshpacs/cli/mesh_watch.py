@@ -10,7 +10,7 @@ from rich.live import Live
 from rich.text import Text
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.output import Json, clock, console, count_studies, size, text
+from meshpacs.cli.output import Json, clock, console, count_studies, is_for_script, size, text
 from meshpacs.cli.tables import Table
 from meshpacs.web.page.texts import texts_in
 
@@ -21,9 +21,9 @@ EVENTS = 8
 BLOCKS = "▁▂▃▄▅▆▇█"
 
 
-def watch_mesh(client: Client, colours: Mapping[str, str], *, as_json: bool) -> int:
+def watch_mesh(client: Client, colours: Mapping[str, str]) -> None:
     """Redraw a terminal. Anything else gets the report again when a state or an event changes."""
-    out = console()
+    out, as_json = console(), is_for_script()
     with suppress(KeyboardInterrupt):
         if out.is_terminal and not as_json:
             with Live(console=out, auto_refresh=False) as live:
@@ -37,7 +37,6 @@ def watch_mesh(client: Client, colours: Mapping[str, str], *, as_json: bool) -> 
             elif news != shown:
                 out.print(report(reading, colours, out.width), end="\n\n", soft_wrap=True)
             shown = news
-    return 0
 
 
 def _readings(client: Client) -> Iterator[Json]:

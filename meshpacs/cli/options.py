@@ -81,6 +81,7 @@ def _home_option(
 
 
 def json_option(command: Command) -> Command:
+    """Add `--json`."""
     return click.option(
         "--json",
         "as_json",

@@ -4,11 +4,16 @@ Importing this file loads no heavy library, so that `--help` stays quick.
 """
 
 import json
+import os
+import re
+import shutil
 import sys
+import textwrap
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import click
 
@@ -26,9 +31,81 @@ PIPED_COLUMNS = 160
 """Width of output that does not go to a terminal."""
 
 LISTED = 20
-"""Entries that `print_list` shows."""
+"""Entries that `listed` shows."""
 
 LEVEL_COLOURS = {"fine": "green", "degraded": "yellow", "broken": "red"}
+
+
+_UNBROKEN = re.compile(r"`[^`]*`|meshpacs [a-z][^`]*$")
+"""Commands, which stay in one line so that they can be copied."""
+
+
+class Line(NamedTuple):
+    """A line with a style, such as `bold red`, or for standard error."""
+
+    text: str
+    style: str = ""
+    err: bool = False
+
+
+class Block(Protocol):
+    """Output that lays itself out: a `Table`."""
+
+    def print(self) -> None: ...
+
+
+Printable = str | Line | Block
+
+Lines = Iterator[Printable]
+
+
+def warning(words: str, style: str = "") -> Line:
+    """Return a line for standard error."""
+    return Line(words, style, err=True)
+
+
+def print_lines(*lines: Printable, err: bool = False) -> None:
+    """Print lines without control characters, and with `--home` in the commands that they name.
+
+    Write a command that is to be typed at another clinic without backticks: it then stays as it is.
+    """
+    for each in lines:
+        line = Line(each) if isinstance(each, str) else each
+        if not isinstance(line, Line):
+            line.print()
+            continue
+        stream = sys.stderr if err or line.err else sys.stdout
+        words = safe(typable(line.text))
+        if stream.isatty():
+            words = "\n".join(map(_wrapped, words.split("\n")))
+            if line.style and not os.environ.get("NO_COLOR"):
+                colour = line.style.removeprefix("bold").strip() or None
+                words = click.style(words, fg=colour, bold="bold" in line.style or None)
+        click.echo(words, err=err or line.err)
+
+
+def _wrapped(line: str) -> str:
+    """Break a line at spaces to fit the terminal. UIDs and commands stay whole."""
+    joined = _UNBROKEN.sub(lambda found: found[0].replace(" ", "\0"), line)
+    return textwrap.fill(
+        joined,
+        shutil.get_terminal_size().columns,
+        subsequent_indent=line.removesuffix(line.lstrip()),
+        break_long_words=False,
+        break_on_hyphens=False,
+    ).replace("\0", " ")
+
+
+def ask(question: str, *lines: Printable) -> None:
+    """Show lines and a question on standard error. The command ends unless the answer is yes."""
+    print_lines(*lines, err=True)
+    click.confirm(safe(question), abort=True, err=True)
+
+
+def is_for_script() -> bool:
+    """Whether the running command was given `--json`; it then shows no progress."""
+    context = click.get_current_context(silent=True)
+    return context is not None and bool(context.params.get("as_json"))
 
 
 def console(*, to_stderr: bool = False) -> "Console":
@@ -57,26 +134,44 @@ def print_json(document: Json) -> None:
     click.echo(json.dumps(document, indent=2, ensure_ascii=False))
 
 
-def print_list(lines: Sequence[str], *, err: bool = False) -> None:
-    """Print the first lines of a list, and how many more there are."""
-    for line in lines[:LISTED]:
-        click.echo(f"  {safe(line)}", err=err)
-    if len(lines) > LISTED:
-        click.echo(f"  and {len(lines) - LISTED} more; --json shows all.", err=err)
+def listed(entries: Sequence[str], *, err: bool = False) -> Lines:
+    """Yield the first entries of a list, and how many more there are."""
+    for entry in entries[:LISTED]:
+        yield Line(f"  {entry}", err=err)
+    if len(entries) > LISTED:
+        yield Line(f"  and {len(entries) - LISTED} more; --json shows all.", err=err)
+
+
+def print_list(entries: Sequence[str], *, err: bool = False) -> None:
+    """Print what `listed` yields."""
+    print_lines(*listed(entries, err=err))
 
 
 @contextmanager
-def progress_text(description: str, *, quiet: bool) -> Iterator[Callable[[str], None]]:
-    """Show a text that can be changed on standard error, if that is a terminal."""
-    if quiet or not sys.stderr.isatty():
-        yield lambda _: None
-        return
-    from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
+def progress_bar(description: str, *, of_bytes: bool = False) -> Iterator[Callable[..., None]]:
+    """Show progress on standard error, if that is a terminal and `--json` is not given.
 
-    columns = (SpinnerColumn(), TextColumn("{task.description}"), TimeElapsedColumn())
-    with Progress(*columns, console=console(to_stderr=True), transient=True) as progress:
-        task = progress.add_task(description, total=None)
-        yield lambda changed: progress.update(task, description=changed)
+    The function that it gives takes `description`, `completed` and `total`. Until there is a total,
+    the bar only shows that work is going on.
+    """
+    if is_for_script() or not sys.stderr.isatty():
+        yield lambda **_: None
+        return
+    from rich import progress
+
+    columns = [progress.BarColumn(20), progress.TextColumn("{task.description}", markup=False)]
+    if of_bytes:
+        columns += [progress.DownloadColumn(), progress.TransferSpeedColumn()]
+    columns.append(progress.TimeElapsedColumn())
+    with progress.Progress(*columns, console=console(to_stderr=True), transient=True) as bar:
+        yield partial(bar.update, bar.add_task(description, total=None))
+
+
+@contextmanager
+def progress_text(description: str, *, quiet: bool = False) -> Iterator[Callable[[str], None]]:
+    """Show a `progress_bar` for work of unknown length, with a text that can be changed."""
+    with progress_bar(description) as update:
+        yield lambda changed: None if quiet else update(description=safe(changed))
 
 
 @contextmanager
@@ -85,7 +180,7 @@ def if_interrupted(advice: Callable[[], str]) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt as interrupt:
-        interrupt.add_note(safe(typable(advice())))
+        interrupt.add_note(advice())
         raise
 
 

@@ -10,7 +10,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshpacs.cli.output import Json, plural, print_list, progress_text, safe
+from meshpacs.cli.output import (
+    Json,
+    Lines,
+    is_for_script,
+    listed,
+    plural,
+    print_lines,
+    progress_text,
+)
 from meshpacs.common.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -74,17 +82,15 @@ def review_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return with_review
 
 
-def run_review(
-    client: "Client", name: str, options: ReviewOptions, *, as_json: bool = False
-) -> Json:
-    """Wait for a node's review, change it, and return it. It is printed unless `as_json`.
+def run_review(client: "Client", name: str, options: ReviewOptions) -> Json:
+    """Wait for a node's review, change it, and return it. It is printed unless `--json` is given.
 
     Raises:
         MeshError: its preparation has stopped, or a table is wrong.
     """
     from meshpacs.cli.review_tables import read_tables, write_tables
 
-    with progress_text("inspecting", quiet=as_json) as show_progress:
+    with progress_text("inspecting") as show_progress:
         path = f"/v1/reviews/show?name={name}"
         while not (view := client.get(path, may_take_long=True))["is_ready"]:
             if view["fault"]:
@@ -103,15 +109,12 @@ def run_review(
 
     if options.save:
         write_tables(options.save, view, picture)
-    if not as_json:
-        print_review(view)
+    if not is_for_script():
+        print_lines(*review_lines(view))
         if view["left_out"]:
-            click.echo("Left out:")
-            print_list([_left_out(each) for each in view["left_out"]])
+            print_lines("Left out:", *listed([_left_out(each) for each in view["left_out"]]))
         if options.save:
-            click.echo(
-                f"Open {safe(options.save / 'index.html')}, and apply the tables with --load."
-            )
+            print_lines(f"Open {options.save / 'index.html'}, and apply the tables with --load.")
     return view
 
 
@@ -120,14 +123,12 @@ def _left_out(row: Json) -> str:
     return f"{what} ({plural(row['instances'], 'instance')}): {REASONS[row['why']]}"
 
 
-def print_review(view: Json) -> None:
-    """Print the numbers of words and masks, and the warnings."""
+def review_lines(view: Json) -> Lines:
+    """Yield the numbers of words and masks, and the warnings."""
     unticked = [each["word"] for each in view["words"] if not each["is_ticked"]]
     some = f": {', '.join(unticked[:8])}{', …' * (len(unticked) > 8)}" if unticked else "."
-    click.echo(
-        f"Words: {len(view['words']) - len(unticked)} ticked, {len(unticked)} become X{some}"
-    )
+    yield f"Words: {len(view['words']) - len(unticked)} ticked, {len(unticked)} become X{some}"
     masked = sum(bool(each["masks"]) for each in view["series"])
-    click.echo(f"Masks: in {masked} of {len(view['series'])} series.")
+    yield f"Masks: in {masked} of {len(view['series'])} series."
     for warning in view["warnings"]:
-        click.echo(WARNINGS[warning], err=True)
+        yield warning(WARNINGS[warning])

@@ -11,10 +11,8 @@ from pathlib import Path
 from threading import Event
 from typing import Any
 
-import click
-
 from meshpacs.cli.client import Client
-from meshpacs.cli.output import Json
+from meshpacs.cli.output import Json, print_lines
 from meshpacs.cli.run_as_service import AS_ADMINISTRATOR
 from meshpacs.cli.supervisor import supervise
 from meshpacs.common import quoting
@@ -94,7 +92,7 @@ def install(home: Home, *, start: bool) -> None:
         services.install(_service_line(home.folder))
         set_installed_home(home.folder)
     if not home.has_node:
-        click.echo(FIRST_NODE)
+        print_lines(FIRST_NODE)
     elif start:
         with _manager("start") as services:
             _stop(services)
@@ -102,7 +100,7 @@ def install(home: Home, *, start: bool) -> None:
                 pass
             services.start()
         _wait_ready(home)
-        click.echo("The node runs, and starts at boot.")
+        print_lines("The node runs, and starts at boot.")
 
 
 def _require_shared_program() -> None:
@@ -194,7 +192,7 @@ def remove() -> None:
             raise LocalFault("There is no service.")
         _stop(services)
         services.delete()
-    click.echo(f"The service is removed. Images, keys and settings stay in {folder}.")
+    print_lines(f"The service is removed. Images, keys and settings stay in {folder}.")
 
 
 def status() -> tuple[Json, str]:

@@ -139,7 +139,7 @@ def test_ctrl_c_says_what_was_done_and_how_to_go_on(
     def ctrl_c(*_: object) -> None:
         raise KeyboardInterrupt
 
-    def lines(*_: object) -> Iterator[object]:
+    def lines(*_: object, **__: object) -> Iterator[object]:
         yield {"event": "progress", "studies": 2, "studies_total": 3, "bytes": 5000}
         ctrl_c()
 
@@ -152,7 +152,6 @@ def test_ctrl_c_says_what_was_done_and_how_to_go_on(
     monkeypatch.setattr(Client, "get", lambda _, path: view if path == "/v1/s3" else ctrl_c())
     monkeypatch.setattr("meshpacs.node.s3.setup.S3Setup.move_back", lambda _: None)
     monkeypatch.setattr("time.sleep", ctrl_c)
-    monkeypatch.setattr("meshpacs.node.core.home._selected", [])
     assert run([*command.split(), "--home", str(create_home(tmp_path).folder)]) == INTERRUPTED
     assert capsys.readouterr().err.splitlines()[-1].startswith(f"Interrupted. {words}".strip())
 

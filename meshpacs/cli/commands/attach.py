@@ -6,8 +6,9 @@ from urllib.parse import urlencode
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option_of_caller, json_option
-from meshpacs.cli.output import Json, person_name, print_json, safe
+from meshpacs.cli.main import FAILED
+from meshpacs.cli.node_command import Answer, Output, caller_command
+from meshpacs.cli.output import Json, person_name, warning
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
 from meshpacs.node.core.home import Home
@@ -24,17 +25,10 @@ COMMANDS = {"Studies": {"attach": "Add a PDF document or a photo to a study or a
     "--patient", default="", metavar="PATIENT_ID", help="Add them as a new study of this patient."
 )
 @click.option("--title", help="What the files are called. Default: their names.")
-@json_option
-@home_option_of_caller
+@caller_command
 def attach(
-    files: tuple[Path, ...],
-    *,
-    study: str,
-    patient: str,
-    title: str | None,
-    as_json: bool,
-    home: Home,
-) -> int:
+    files: tuple[Path, ...], *, study: str, patient: str, title: str | None, home: Home
+) -> Output:
     """Add PDF, JPEG or PNG FILES to a study or a patient, also of another clinic.
 
         meshpacs attach referral.pdf --study 1.2.826.0.1.17
@@ -55,16 +49,13 @@ def attach(
             if len(files) == 1:
                 raise
             refused.append({"name": str(file), "what": fault.what, "mend": fault.mend})
-            click.echo(safe(f"{file} was not attached: {fault.what} {fault.mend}"), err=True)
+            yield warning(f"{file} was not attached: {fault.what} {fault.mend}")
             continue
         attached.append({"name": str(file), **done})
         target = {"study": done["study_uid"]}  # the others join a new study
-        if not as_json:
-            whose = f"{person_name(done['patient_name'])} ({done['patient_id']})"
-            click.echo(safe(f"{file} is in the study {done['study_uid']} of {whose}."))
-    if as_json:
-        print_json({"attached": attached, "refused": refused})
-    return 0 if not refused else 1 if attached else 2
+        whose = f"{person_name(done['patient_name'])} ({done['patient_id']})"
+        yield f"{file} is in the study {done['study_uid']} of {whose}."
+    yield Answer({"attached": attached, "refused": refused}, refused, 0 if attached else FAILED)
 
 
 def _send(client: Client, file: Path, parameters: dict[str, str]) -> Json:
@@ -73,6 +64,4 @@ def _send(client: Client, file: Path, parameters: dict[str, str]) -> Json:
             content = opened.read(MAX_ATTACHMENT_BYTES + 1)  # the node refuses a larger one
     except OSError as error:
         raise LocalFault(f"{file} cannot be read: {error.strerror}.") from error
-    (done,) = client.lines(f"/v1/attach?{urlencode(parameters, errors='replace')}", [content])
-    del done["event"]
-    return done
+    return client.follow(f"/v1/attach?{urlencode(parameters, errors='replace')}", [content])

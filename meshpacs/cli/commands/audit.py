@@ -5,8 +5,8 @@ from urllib.parse import urlencode
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import clock, console, plural, print_json, text
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import clock, plural
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
 
@@ -24,9 +24,8 @@ def audit() -> None:
 @click.option(
     "--everywhere", is_flag=True, help="Also ask the other clinics about this patient or study."
 )
-@json_option
-@home_option
-def who(patient: str, study: str, *, everywhere: bool, as_json: bool, home: Home) -> None:
+@node_command
+def who(patient: str, study: str, *, everywhere: bool, home: Home) -> Output:
     """List who has opened, deleted or changed studies.
 
     meshpacs audit who --patient 4711
@@ -42,32 +41,27 @@ def who(patient: str, study: str, *, everywhere: bool, as_json: bool, home: Home
     if everywhere:
         query += "&everywhere="
     document = Client(home).get(f"/v1/access?{query}", may_take_long=True)  # years are read
-    if as_json:
-        print_json(document)
-        return
+    yield Answer(document)
     at = ("Clinic",) if everywhere else ()
     listing = Table("Time", *at, "User", "From", "Event", "Patient", "Study", "Detail")
     for each in document["accesses"]:
         place = ", ".join(filter(None, (each["clinic"], each["address"])))
         listing.add_row(
             clock(each["at_us"]),
-            *([text(each["record_of"])] if everywhere else ()),
-            text(each["user"]),
-            text(place),
-            text(each["event"] + (" (refused)" if each["failed"] else "")),
-            text("^^^".join(filter(None, (each["patient_id"], each["issuer"])))),
+            *([each["record_of"]] if everywhere else ()),
+            each["user"],
+            place,
+            each["event"] + (" (refused)" if each["failed"] else ""),
+            "^^^".join(filter(None, (each["patient_id"], each["issuer"]))),
             each["study_uid"],
             each["detail"],
         )
-    if document["accesses"]:
-        listing.print()
-    else:
-        click.echo("The audit log has no such entry.")
+    yield listing if document["accesses"] else "The audit log has no such entry."
     for clinic in document["clinics"]:
         if clinic["state"] != "answered":
-            console().print(text(f"{clinic['name']} {NO_ACCESSES[clinic['state']]}"))
+            yield f"{clinic['name']} {NO_ACCESSES[clinic['state']]}"
         elif clinic["truncated"]:
-            console().print(text(f"{clinic['name']} has older entries, which are not shown."))
+            yield f"{clinic['name']} has older entries, which are not shown."
 
 
 NO_ACCESSES = {
@@ -79,26 +73,22 @@ NO_ACCESSES = {
 
 
 @audit.command()
-@json_option
-@home_option
-def check(*, as_json: bool, home: Home) -> int:
+@node_command
+def check(home: Home) -> Output:
     """Check that no entry was removed or changed. Exits with 1 if one was.
 
     Once a day all clinics get a digest of the audit log. Those are compared, too, so that a log
     which was written anew is found.
     """
     checked = Client(home).get("/v1/access/check", may_take_long=True)
-    if as_json:
-        print_json(checked)
-    else:
-        for at_us in checked["broken_us"]:
-            click.echo(f"Before the entry of {clock(at_us)} something was removed or changed.")
-        for at_us in checked["lost_us"]:
-            click.echo(
-                f"Entries before {clock(at_us)} are not those of which the other clinics have the "
-                "digest. They were removed, changed, or lost with a disk."
-            )
-        entries = plural(checked["entries"], "entry", "entries")
-        digests = plural(checked["found"], "daily digest", "daily digests")
-        click.echo(f"{entries}, {digests} found, digest {checked['digest']}")
-    return int(bool(checked["broken_us"] or checked["lost_us"]))
+    yield Answer(checked, incomplete=checked["broken_us"] or checked["lost_us"])
+    for at_us in checked["broken_us"]:
+        yield f"Before the entry of {clock(at_us)} something was removed or changed."
+    for at_us in checked["lost_us"]:
+        yield (
+            f"Entries before {clock(at_us)} are not those of which the other clinics have the "
+            "digest. They were removed, changed, or lost with a disk."
+        )
+    entries = plural(checked["entries"], "entry", "entries")
+    digests = plural(checked["found"], "daily digest", "daily digests")
+    yield f"{entries}, {digests} found, digest {checked['digest']}"

@@ -5,8 +5,8 @@ from datetime import date, datetime, time
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import day, plural, print_json
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import day, plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"away": "Announce that this node will be off for some days."}}
@@ -37,9 +37,8 @@ def parse_day(text: str, today: date) -> date | None:
     help="The first day on which the node runs again, such as 2027-01-07, 7.1.2027 or '7 January'.",
 )
 @click.option("--off", is_flag=True, help="The node is not away, or is back earlier.")
-@json_option
-@home_option
-def away(until: str | None, *, off: bool, as_json: bool, home: Home) -> None:
+@node_command
+def away(until: str | None, *, off: bool, home: Home) -> Output:
     """Tell the other clinics that this node will be off, for example during a vacation.
 
         meshpacs away --until 2027-01-07
@@ -59,14 +58,12 @@ def away(until: str | None, *, off: bool, as_json: bool, home: Home) -> None:
             )
         until_us = round(datetime.combine(back, time()).astimezone().timestamp() * 1_000_000)
     view = Client(home).post("/v1/away", {"until_us": until_us})
-    if as_json:
-        print_json(view)
-        return
+    yield Answer(view)
     if until_us:
-        click.echo(f"This node is away until {day(until_us)}. From then on it is expected again.")
+        yield f"This node is away until {day(until_us)}. From then on it is expected again."
     else:
-        click.echo("This node is not away.")
+        yield "This node is not away."
     if view["told"]:
-        click.echo(f"{plural(view['told'], 'clinic')} heard it now, and will tell the others.")
+        yield f"{plural(view['told'], 'clinic')} heard it now, and will tell the others."
     else:
-        click.echo("No other clinic is connected: they hear it as soon as one is.")
+        yield "No other clinic is connected: they hear it as soon as one is."

@@ -5,8 +5,8 @@ from typing import Any
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import plural, print_json, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import ask, plural
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
@@ -38,28 +38,24 @@ def case() -> None:
 @frame_option
 @review_options
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@json_option
-@home_option
-def publish(*, review: ReviewOptions, yes: bool, as_json: bool, home: Home, **draft: Any) -> None:
+@node_command
+def publish(*, review: ReviewOptions, yes: bool, home: Home, **draft: Any) -> Output:
     """Review a study of this clinic, and publish it pseudonymised.
 
     It replaces an earlier case of this study. With --save, nothing is published yet.
     """
     client = Client(home)
     name = client.post("/v1/cases/prepare", {"case": draft}, answer_s=None)["review"]
-    view = run_review(client, name, review, as_json=as_json)
+    view = run_review(client, name, review)
     if review.save:
-        if as_json:
-            print_json(view)
+        yield Answer(view)
         return
     instances = plural(view["instances"], "instance")
     if not yes and view["instances"]:
-        click.confirm(f"Publish {instances} to {safe(draft['community'])}?", abort=True, err=True)
+        ask(f"Publish {instances} to {draft['community']}?")
     done = client.post("/v1/cases/publish", {"review": name}, answer_s=None)
-    if as_json:
-        print_json(done)
-    else:
-        click.echo(f"Published {instances} to {safe(done['community'])} as {done['study_uid']}.")
+    yield Answer(done)
+    yield f"Published {instances} to {done['community']} as {done['study_uid']}."
 
 
 @case.command()
@@ -68,17 +64,10 @@ def publish(*, review: ReviewOptions, yes: bool, as_json: bool, home: Home, **dr
 @frame_option
 @click.option("--community", default="", metavar="NAME", help="Only in this one.")
 @click.option("--after", default="", metavar="PLACE", help="Continue an earlier list.")
-@json_option
-@home_option
+@node_command
 def find(
-    words: tuple[str, ...],
-    like: tuple[str, str] | None,
-    frame: int,
-    *,
-    as_json: bool,
-    home: Home,
-    **more: str,
-) -> int:
+    words: tuple[str, ...], like: tuple[str, str] | None, frame: int, home: Home, **more: str
+) -> Output:
     """Find the cases with WORDS, the newest or most similar first.
 
     WORDS are written as for `meshpacs find --text`. Exits with 1 if a clinic has not answered.
@@ -86,53 +75,44 @@ def find(
     body = {"text": " ".join(words), "like": like and (*like, frame), **more}
     found = Client(home).post("/v1/cases/find", body, answer_s=None)
     silent = found["not_answered"]
-    if as_json:
-        print_json(found)
-        return int(bool(silent))
+    yield Answer(found, incomplete=silent)
     table = Table("Diagnosis", "Modality", "Clinic", "Community", *["Similarity"] * bool(like))
     for each in found["cases"]:
         about = [each[key] for key in ("diagnosis", "modality", "clinic", "community")]
         table.add_row(*about, *([f"{each['similarity']:.2f}"] if like else ()))
-    table.print()
+    yield table
     if found["after"]:
-        click.echo(f"There are more: add --after={safe(found['after'])}")
+        yield f"There are more: add --after={found['after']}"
     if found["not_compared"]:
-        click.echo(f"Not compared, for lack of a picture: {plural(found['not_compared'], 'case')}.")
+        yield f"Not compared, for lack of a picture: {plural(found['not_compared'], 'case')}."
     asked = len(found["asked"])
-    click.echo(
+    yield (
         f"{plural(len(found['cases']), 'case')}; {asked - len(silent)} of "
-        f"{plural(asked, 'clinic')} answered{', not ' * bool(silent)}{safe(', '.join(silent))}"
+        f"{plural(asked, 'clinic')} answered{', not ' * bool(silent)}{', '.join(silent)}"
     )
-    return int(bool(silent))
 
 
 @case.command("list")
-@json_option
-@home_option
-def list_(*, as_json: bool, home: Home) -> None:
+@node_command
+def list_(home: Home) -> Output:
     """List the cases that this clinic has published."""
     found = Client(home).get("/v1/cases", may_take_long=True)
-    if as_json:
-        print_json(found)
-        return
+    yield Answer(found)
     table = Table("Community", "Diagnosis", "Study UID")
     for each in found["cases"]:
         diagnosis = each["diagnosis"] or "(not in the backup: publish it again)"
         table.add_row(each["community"], diagnosis, each["original"] or each["study_uid"])
-    table.print()
+    yield table
     if not found["cases"]:
-        click.echo("This clinic has published no case.")
+        yield "This clinic has published no case."
 
 
 @case.command()
 @click.argument("community")
 @click.argument("study_uid")
-@json_option
-@home_option
-def withdraw(*, as_json: bool, home: Home, **which: str) -> None:
+@node_command
+def withdraw(home: Home, **which: str) -> Output:
     """Withdraw a case of this clinic. The other clinics delete it."""
     done = Client(home).post("/v1/cases/withdraw", which, answer_s=None)
-    if as_json:
-        print_json(done)
-    else:
-        click.echo("Withdrawn. The other clinics delete the case once they can be reached.")
+    yield Answer(done)
+    yield "Withdrawn. The other clinics delete the case once they can be reached."

@@ -6,12 +6,12 @@ import click
 
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.datasets import export, verify
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, count_studies, plural, print_json, progress_text, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, Lines, ask, count_studies, plural, progress_text
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.cli.tables import Table
 from meshpacs.common.errors import LocalFault
-from meshpacs.node.core.home import Home, typable
+from meshpacs.node.core.home import Home
 
 COMMANDS = {
     "Research and teaching": {
@@ -32,9 +32,8 @@ STATUSES = {
 
 @click.command()
 @click.argument("query", nargs=-1, required=True)
-@json_option
-@home_option
-def count(query: tuple[str, ...], *, as_json: bool, home: Home) -> int:
+@node_command
+def count(query: tuple[str, ...], home: Home) -> Output:
     """Count the patients that match QUERY at each other clinic.
 
         meshpacs count 'pneumothorax Modality:CT SliceThickness:..2 StudyDate:2018..2024'
@@ -45,25 +44,22 @@ def count(query: tuple[str, ...], *, as_json: bool, home: Home) -> int:
     found = Client(home).post("/v1/count", {"query": " ".join(query)}, answer_s=FIND_S)
     clinics = found["clinics"]
     answered = [each for each in clinics if each["status"] == "answered"]
-    if as_json:
-        print_json(found)
-        return int(len(answered) < len(clinics))
+    yield Answer(found, incomplete=len(answered) < len(clinics))
     width = max((len(each["clinic"]) for each in clinics), default=0)
     for each in clinics:
         told = _status(each)
         if each in answered:
             told = f"about {each['patients']} patients" if each["patients"] else "fewer than 10"
             told += ", so far: its text index is being filled" if each["is_partial"] else ""
-        click.echo(f"{safe(each['clinic']):{width}}  {told}")
+        yield f"{each['clinic']:{width}}  {told}"
     left = (
         f"; {plural(min(e['left'] for e in answered), 'count')} left this month" if answered else ""
     )
-    click.echo(f"{len(answered)} of {plural(len(clinics), 'clinic')} answered{left}")
-    return int(len(answered) < len(clinics))
+    yield f"{len(answered)} of {plural(len(clinics), 'clinic')} answered{left}"
 
 
 def _status(source: Json) -> str:
-    reason = f": {safe(source['reason'])}" if source["reason"] else ""
+    reason = f": {source['reason']}" if source["reason"] else ""
     return STATUSES.get(source["status"], str(source["status"])) + reason
 
 
@@ -87,11 +83,8 @@ collection.add_command(verify)
 @click.option("--purpose", default="", help="What the studies are for.")
 @click.option("--permit", default="", help="The ethics approval or other legal basis.")
 @click.option("--until", default="", metavar="DATE", help="It is deleted after this day.")
-@json_option
-@home_option
-def new(
-    sources: tuple[str, ...], community: tuple[str, ...], *, as_json: bool, home: Home, **texts: str
-) -> None:
+@node_command
+def new(sources: tuple[str, ...], community: tuple[str, ...], home: Home, **texts: str) -> Output:
     """Ask clinics for the studies that match QUERY, or form a community.
 
     \b
@@ -102,45 +95,40 @@ def new(
     if bool(sources) == bool(community) or (community and texts["query"]):
         raise click.UsageError("Give a QUERY and --from, or else --community.")
     body = {"clinics": sources or community, "community": bool(community), **texts}
-    _print(Client(home).post("/v1/collections/new", body, answer_s=FIND_S), as_json=as_json)
+    yield from _answer(Client(home).post("/v1/collections/new", body, answer_s=FIND_S))
 
 
 @collection.command("list")
-@json_option
-@home_option
-def list_(*, as_json: bool, home: Home) -> None:
+@node_command
+def list_(home: Home) -> Output:
     """List the collections, and the requests to this clinic."""
     found = Client(home).get("/v1/collections")
-    if as_json:
-        print_json(found)
-        return
+    yield Answer(found)
     table = Table("Collection", "Id", "Kind", "Of", "Until", "State")
     for each in found["collections"]:
         fetched, studies = (sum(s[key] for s in each["sources"]) for key in ("fetched", "studies"))
         state = _own_state(each["own"]) if each["own"] else f"{fetched} of {studies} fetched"
         kind = "community" if each["community"] else "project"
         table.add_row(each["name"], each["id"][:8], kind, each["creator"], each["until"], state)
-    table.print()
+    yield table
     if not found["collections"]:
-        click.echo("This node has no collection, and nobody asks for one.")
+        yield "This node has no collection, and nobody asks for one."
 
 
 @collection.command()
 @click.argument("name")
-@json_option
-@home_option
-def show(name: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def show(name: str, home: Home) -> Output:
     """Show what each clinic has decided, and what has been fetched."""
-    _print(_act(Client(home), name, "ask"), as_json=as_json)
+    yield from _answer(_act(Client(home), name, "ask"))
 
 
 @collection.command()
 @click.argument("name")
-@json_option
-@home_option
-def accept(name: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def accept(name: str, home: Home) -> Output:
     """Take part in the community NAME."""
-    _print(_act(Client(home), name, "accept"), as_json=as_json)
+    yield from _answer(_act(Client(home), name, "accept"))
 
 
 @collection.command()
@@ -148,11 +136,10 @@ def accept(name: str, *, as_json: bool, home: Home) -> None:
 @click.option("--again", is_flag=True, help="Prepare anew, with the studies that match now.")
 @click.option("--all", "everything", is_flag=True, help="Also those that are released or left out.")
 @review_options
-@json_option
-@home_option
+@node_command
 def review(
-    name: str, *, again: bool, everything: bool, review: ReviewOptions, as_json: bool, home: Home
-) -> None:
+    name: str, *, again: bool, everything: bool, review: ReviewOptions, home: Home
+) -> Output:
     """Prepare the new matches of a project, and review what would leave the clinic."""
     client = Client(home)
     own = _act(client, name, "progress")["own"]
@@ -160,64 +147,57 @@ def review(
     if not is_prepared:
         _act(client, name, "prepare_all" if everything else "prepare")
     if not is_prepared or own["work"] == "preparing":
-        own = _wait(client, name, "preparing", quiet=as_json)["own"]
-    reviewed = run_review(client, own["review"], review, as_json=as_json)
-    if as_json:
-        print_json(reviewed)
-    elif not reviewed["instances"]:
-        click.echo("Nothing would leave.")
+        own = _wait(client, name, "preparing")["own"]
+    reviewed = run_review(client, own["review"], review)
+    yield Answer(reviewed)
+    if not reviewed["instances"]:
+        yield "Nothing would leave."
     else:
-        click.echo(typable(f"Then: `meshpacs collection release {safe(name)}`."))
+        yield f"Then: `meshpacs collection release {name}`."
 
 
 @collection.command()
 @click.argument("name")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@json_option
-@home_option
-def release(name: str, *, yes: bool, as_json: bool, home: Home) -> None:
+@node_command
+def release(name: str, *, yes: bool, home: Home) -> Output:
     """Release the reviewed studies. The reader then fetches them by itself."""
     client = Client(home)
     view = _act(client, name, "progress")
     work = view["own"] and view["own"]["work"]
     if work == "reviewing" and not yes:
-        question = f"Release them to {safe(view['creator'])}? Exports cannot be recalled."
-        click.confirm(question, abort=True, err=True)
+        ask(f"Release them to {view['creator']}? Exports cannot be recalled.")
     if work != "releasing":
         _act(client, name, "release")
-    _wait(client, name, "releasing", quiet=as_json)
-    _print(_act(client, name, "show"), as_json=as_json)
+    _wait(client, name, "releasing")
+    yield from _answer(_act(client, name, "show"))
 
 
 @collection.command()
 @click.argument("name")
 @click.option("--reason", required=True, help="The asker reads it.")
-@json_option
-@home_option
-def decline(name: str, reason: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def decline(name: str, reason: str, home: Home) -> Output:
     """Take no part in a collection, and withdraw all that this clinic has released."""
-    _print(_act(Client(home), name, "decline", reason=reason), as_json=as_json)
+    yield from _answer(_act(Client(home), name, "decline", reason=reason))
 
 
 @collection.command()
 @click.argument("name")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@json_option
-@home_option
-def end(name: str, *, yes: bool, as_json: bool, home: Home) -> None:
+@node_command
+def end(name: str, *, yes: bool, home: Home) -> Output:
     """Delete a collection that this node has created, here and at its clinics.
 
     A clinic can also delete a project whose laboratory has left the mesh.
     """
     if not yes:
-        click.confirm(f"Delete {safe(name)} with its studies and labels?", abort=True, err=True)
+        ask(f"Delete {name} with its studies and labels?")
     ended = Client(home).post("/v1/collections/end", {"name": name}, answer_s=None)
-    if as_json:
-        print_json(ended)
-        return
-    click.echo(f"{safe(name)} is deleted here.")
+    yield Answer(ended)
+    yield f"{name} is deleted here."
     if ended["not_told"]:
-        click.echo(f"It is deleted at {safe(', '.join(ended['not_told']))} once they answer.")
+        yield f"It is deleted at {', '.join(ended['not_told'])} once they answer."
 
 
 def _act(client: Client, name: str, action: str, **more: str) -> Json:
@@ -225,9 +205,9 @@ def _act(client: Client, name: str, action: str, **more: str) -> Json:
     return client.post("/v1/collections/one", body, answer_s=None)
 
 
-def _wait(client: Client, name: str, work: str, *, quiet: bool) -> Json:
+def _wait(client: Client, name: str, work: str) -> Json:
     """Show the progress of work, which also goes on without this command."""
-    with progress_text(work.capitalize(), quiet=quiet) as tell:
+    with progress_text(work.capitalize()) as tell:
         while (view := _act(client, name, "progress"))["own"]["work"] == work:
             tell(f"{view['own']['done']} of {view['own']['total']}")
             time.sleep(POLL_S)
@@ -248,15 +228,13 @@ def _own_state(own: Json) -> str:
     return ", ".join(filter(None, parts))
 
 
-def _print(view: Json, *, as_json: bool) -> None:
-    if as_json:
-        print_json(view)
-        return
+def _answer(view: Json) -> Output:
+    yield Answer(view)
     kind = "community" if view["community"] else "project"
-    click.echo(f"{safe(view['name'])} ({view['id'][:8]}), a {kind} of {safe(view['creator'])}")
+    yield f"{view['name']} ({view['id'][:8]}), a {kind} of {view['creator']}"
     for key in ("purpose", "permit", "query", "until"):
         if view[key]:
-            click.echo(f"  {key:8} {safe(view[key])}")
+            yield f"  {key:8} {view[key]}"
     rows = [("this clinic", _own_state(view["own"]))] if view["own"] else []
     for each in view["sources"]:
         parts = [_status(each)] if each["status"] != "open" else []
@@ -265,26 +243,26 @@ def _print(view: Json, *, as_json: bool) -> None:
             parts += [] if view["community"] else [f"{each['fetched']} fetched"]
             parts += [f"{each['withdrawn']} withdrawn"] if each["withdrawn"] else []
         parts += ["no answer now"] if each["is_silent"] and each["status"] != "unasked" else []
-        rows.append((safe(each["clinic"]), ", ".join(parts) or "accepted"))
+        rows.append((each["clinic"], ", ".join(parts) or "accepted"))
     for clinic, state in rows:
-        click.echo(f"{clinic:{max(len(name) for name, _ in rows)}}  {state}")
+        yield f"{clinic:{max(len(name) for name, _ in rows)}}  {state}"
     if view["own"]:
-        _print_own(view, view["own"])
+        yield from _own_lines(view, view["own"])
     if view["failure"]:
-        click.echo(safe(view["failure"]))
+        yield view["failure"]
 
 
-def _print_own(view: Json, own: Json) -> None:
-    name = safe(view["name"])
+def _own_lines(view: Json, own: Json) -> Lines:
+    name = view["name"]
     if own["unconfirmed"]:
-        click.echo(f"No confirmation of deletions yet from {safe(', '.join(own['unconfirmed']))}.")
+        yield f"No confirmation of deletions yet from {', '.join(own['unconfirmed'])}."
     if view["community"] and own["decision"] == "waiting":
-        click.echo(typable(f"Next: `meshpacs collection accept {name}`, or decline."))
+        yield f"Next: `meshpacs collection accept {name}`, or decline."
     if own["new_studies"] and own["decision"] != "declined":
         if own["rare_words"]:
-            words = safe(", ".join(own["rare_words"]))
-            click.echo(f"Check the query: these words are rare here, or in a name: {words}.")
+            words = ", ".join(own["rare_words"])
+            yield f"Check the query: these words are rare here, or in a name: {words}."
         matches = f"{count_studies(own['new_studies'])} of {plural(own['new_patients'], 'patient')}"
-        click.echo(typable(f"Not released: {matches}. Next: `meshpacs collection review {name}`."))
+        yield f"Not released: {matches}. Next: `meshpacs collection review {name}`."
     if own["is_partial"]:
-        click.echo("The text index is still being filled, so more may match.")
+        yield "The text index is still being filled, so more may match."

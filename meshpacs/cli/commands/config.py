@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import print_json
+from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.run_as_service import act_for_caller
 from meshpacs.cli.tables import Table
 from meshpacs.common.errors import LocalFault
-from meshpacs.node.core.home import Home, typable
+from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
     from meshpacs.node.core.config import Value
@@ -34,9 +33,8 @@ def config() -> None:
 
 @config.command()
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False), required=False)
-@json_option
-@home_option
-def check(file: Path | None, *, as_json: bool, home: Home) -> None:
+@node_command
+def check(file: Path | None, home: Home) -> Output:
     """Check config.toml, or another FILE, and show all settings.
 
     It starts nothing. If a setting is wrong, it says which and exits with 2.
@@ -52,24 +50,21 @@ def check(file: Path | None, *, as_json: bool, home: Home) -> None:
         for field, setting in SETTINGS.items()
     }
     if loaded.copies_cache_gib == inf:  # JSON has no such number
-        values["copies.cache_gib"] = None if as_json else "no limit"
-    if as_json:
-        print_json({"file": str(path), "values": values})
-        return
+        values["copies.cache_gib"] = None
+    yield Answer({"file": str(path), "values": values})
     listing = Table("", "")
     for key, value in values.items():
         text = ", ".join(value) if isinstance(value, tuple) else str(value)
-        listing.add_row(key, text or EMPTY.get(key, "(none)"))
-    listing.print()
-    click.echo(f"{path} has no errors.")
+        listing.add_row(key, "no limit" if value is None else text or EMPTY.get(key, "(none)"))
+    yield listing
+    yield f"{path} has no errors."
 
 
 @config.command("set")
 @click.argument("settings", nargs=-1, required=True, metavar="KEY=VALUE...")
 @click.option("--restart", is_flag=True, help="Restart the node if a setting needs that.")
-@json_option
-@home_option
-def set_(settings: tuple[str, ...], *, restart: bool, as_json: bool, home: Home) -> None:
+@node_command
+def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
     """Change settings in config.toml, all or none. Its comments stay.
 
         meshpacs config set copies.least=3 backup.folder=/media/disk/north
@@ -92,14 +87,12 @@ def set_(settings: tuple[str, ...], *, restart: bool, as_json: bool, home: Home)
     if restarted := bool(waiting and restart):
         restart_node(home)
         waiting = []
-    if as_json:
-        print_json({"changed": changed, "waits_for_restart": waiting, "restarted": restarted})
-        return
-    click.echo(f"Changed: {', '.join(changed)}." if changed else "Nothing has changed.")
+    yield Answer({"changed": changed, "waits_for_restart": waiting, "restarted": restarted})
+    yield f"Changed: {', '.join(changed)}." if changed else "Nothing has changed."
     if restarted:
-        click.echo("The node has restarted.")
+        yield "The node has restarted."
     if waiting:
-        click.echo(typable(f"Used after `meshpacs restart`: {', '.join(waiting)}."))
+        yield f"Used after `meshpacs restart`: {', '.join(waiting)}."
 
 
 def _values(settings: tuple[str, ...]) -> dict[str, "Value"]:

@@ -3,8 +3,8 @@
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, clock, console, plural, print_json, print_list, safe, text
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, Line, Lines, clock, listed, plural
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home, typable
 
@@ -23,11 +23,8 @@ COMMANDS = {
     help="Use the newer or the first versions of the study's images.",
 )
 @click.option("--remove", is_flag=True, help="Remove the inactive versions for ever.")
-@json_option
-@home_option
-def conflicts(
-    study_uid: str | None, *, use: str | None, remove: bool, as_json: bool, home: Home
-) -> int:
+@node_command
+def conflicts(study_uid: str | None, *, use: str | None, remove: bool, home: Home) -> Output:
     """List duplicate instances whose contents differ, and choose the active version.
 
     The first version is active until you decide; the others are kept as inactive versions.
@@ -50,48 +47,43 @@ def conflicts(
             done = client.post("/v1/conflicts/use", body, answer_s=None)
             other = "first" if use == "newer" else "newer"
             said = f"The {use} versions are active. `--use {other}` changes that."
-        if as_json:
-            print_json(done)
-        else:
-            click.echo(said)
-        return 0
+        yield Answer(done)
+        yield said
+        return
     document = client.get("/v1/conflicts")
-    if as_json:
-        print_json(document)
-    else:
-        show(document["studies"], sum(not each["kept_bytes"] for each in document["conflicts"]))
-    return int(bool(document["conflicts"]))
+    yield Answer(document, incomplete=document["conflicts"])
+    lost = sum(not each["kept_bytes"] for each in document["conflicts"])
+    yield from conflict_lines(document["studies"], lost)
 
 
-def show(studies: list[Json], lost: int = 0) -> None:
-    """Print the versions of each study side by side. `lost` images have none that is used."""
+def conflict_lines(studies: list[Json], lost: int = 0) -> Lines:
+    """Yield the versions of each study side by side. `lost` images have none that is used."""
     if lost:
-        what = (
-            f"The disk has lost the active version of {plural(lost, 'image')}; another one is kept."
+        yield (
+            f"The disk has lost the active version of {plural(lost, 'image')}; another one is "
+            "kept. `meshpacs status` names the studies. Fetch or send them again, then choose."
         )
-        mend = "`meshpacs status` names the studies. Fetch or send them again, then choose."
-        click.echo(f"{what} {typable(mend)}")
     elif not studies:
-        console().print("No conflicts: no duplicate instances differ.", style="green")
+        yield Line("No conflicts: no duplicate instances differ.", "green")
     corrected = [study for study in studies if not study["undecided"] and not study["kept"]]
     if corrected:
         withdraw = typable("`meshpacs conflicts` STUDY_UID --use first").replace("`", "")
-        click.echo(f"Corrected studies; to withdraw a correction: {withdraw}")
-        print_list([correction(study) for study in reversed(corrected)])
-        click.echo()
+        yield f"Corrected studies; to withdraw a correction: {withdraw}"
+        yield from listed([correction(study) for study in reversed(corrected)])
+        yield ""
     for study in (each for each in studies if each not in corrected):
-        click.echo(f"Study {safe(study['study_uid'])}")
+        yield f"Study {study['study_uid']}"
         for sentence in sentences(study):
-            click.echo(f"  {sentence}")
+            yield f"  {sentence}"
         if study["differences"]:
             listing = Table("Attribute", "Active", "Inactive")
             for each in study["differences"]:
-                listing.add_row(each["keyword"], text(each["used"]), text(each["other"]))
-            listing.print()
+                listing.add_row(each["keyword"], each["used"], each["other"])
+            yield listing
         for option, meaning in choices(study):
-            command = typable(f"`meshpacs conflicts {safe(study['study_uid'])}").lstrip("`")
-            click.echo(f"  {command} {option}   {meaning}")
-        click.echo()
+            command = typable(f"`meshpacs conflicts {study['study_uid']}").lstrip("`")
+            yield f"  {command} {option}   {meaning}"
+        yield ""
 
 
 def correction(study: Json) -> str:
@@ -108,7 +100,7 @@ def correction(study: Json) -> str:
 
 def sentences(study: Json) -> list[str]:
     """Say which versions were received, and which is active."""
-    source = f"{safe(study['origin'])}, {clock(study['arrived_us'])}"
+    source = f"{study['origin']}, {clock(study['arrived_us'])}"
     lines = []
     if study["undecided"]:
         images = plural(study["undecided"], "image")

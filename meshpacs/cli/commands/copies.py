@@ -1,23 +1,24 @@
 """`meshpacs copies`: shows which clinics hold copies of which studies."""
 
-from contextlib import closing
 from urllib.parse import quote
 
 import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.commands.copies_disk import export_copies, import_copies
-from meshpacs.cli.options import CommandWithOthers, home_option, json_option
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import CommandWithOthers
 from meshpacs.cli.output import (
     Json,
+    Line,
+    Lines,
+    ask,
     clock,
-    console,
     count_studies,
     day,
     duration,
+    listed,
     plural,
-    print_json,
-    print_list,
     progress_text,
     size,
     text,
@@ -54,9 +55,8 @@ STATE_COLOURS = {
 
 @click.command("remove")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@json_option
-@home_option
-def remove_copies(*, yes: bool, as_json: bool, home: Home) -> int:
+@node_command
+def remove_copies(*, yes: bool, home: Home) -> Output:
     """Delete the studies of other clinics from this archive, before it leaves the mesh.
 
     Run it after a founder has retired this clinic, and before that founder revokes it. A study is
@@ -64,44 +64,31 @@ def remove_copies(*, yes: bool, as_json: bool, home: Home) -> int:
     1 if a study stays.
     """
     client = Client(home)
-    if not yes:
-        *_, look = client.lines("/v1/copies/remove", {})
-        if look["studies"]:
-            question = f"Delete {count_studies(look['studies'])} of other clinics here?"
-            click.confirm(question, abort=True, err=True)
-    done: Json = {}
-    with (
-        closing(client.lines("/v1/copies/remove", {"confirmed": True})) as events,
-        progress_text("asking the holders", quiet=as_json) as show_progress,
-    ):
-        for done in events:
-            show_progress(
-                f"{done.get('done', done['studies'])} of {count_studies(done['studies'])}"
-            )
-    del done["event"]
-    if as_json:
-        print_json(done)
-        return int(bool(done["kept"]))
-    click.echo(
-        f"{count_studies(done['removed'])} of other clinics deleted ({size(done['bytes'])})."
-    )
+    if not yes and (count := client.follow("/v1/copies/remove", {})["studies"]):
+        ask(f"Delete {count_studies(count)} of other clinics here?")
+    with progress_text("asking the holders") as show:
+
+        def report(event: Json) -> None:
+            show(f"{event.get('done', event['studies'])} of {count_studies(event['studies'])}")
+
+        done = client.follow("/v1/copies/remove", {"confirmed": True}, report)
+    yield Answer(done, incomplete=done["kept"])
+    yield f"{count_studies(done['removed'])} of other clinics deleted ({size(done['bytes'])})."
     if done["kept"]:
-        click.echo(f"Still here: {count_studies(len(done['kept']))}. Repeat the command later.")
-        print_list([f"{uid}: {why}" for uid, why in done["kept"].items()])
+        yield f"Still here: {count_studies(len(done['kept']))}. Repeat the command later."
+        yield from listed([f"{uid}: {why}" for uid, why in done["kept"].items()])
     if done["hidden"]:
-        click.echo(
+        yield (
             f"Hidden copies of {count_studies(done['hidden'])} are here; see "
             "`meshpacs erase --list`."
         )
-    return int(bool(done["kept"]))
 
 
 @click.command(cls=CommandWithOthers, others=(export_copies, import_copies, remove_copies))
 @click.argument("study", required=False)
 @click.option("--popular", is_flag=True, help="List the most used studies of all clinics.")
-@json_option
-@home_option
-def copies(study: str | None, *, popular: bool, as_json: bool, home: Home) -> None:
+@node_command
+def copies(study: str | None, *, popular: bool, home: Home) -> Output:
     """Show how many studies have copies at other clinics, or the state of one STUDY.
 
     STUDY is a Study Instance UID, as `meshpacs find` shows it. All clinics are asked what they
@@ -114,49 +101,38 @@ def copies(study: str | None, *, popular: bool, as_json: bool, home: Home) -> No
         raise click.UsageError("Give either a STUDY or --popular.")
     which = f"?study={quote(study)}" if study else "/popular" if popular else ""
     document = Client(home).get(f"/v1/copies{which}")
-    if as_json:
-        print_json(document)
-    elif popular:
-        show_popular(document)
-    elif study:
-        show_study(document)
-    else:
-        show(document)
+    yield Answer(document)
+    yield from (popular_lines if popular else study_lines if study else overview_lines)(document)
 
 
-def show(view: Json) -> None:
-    """Print totals, and a line for each other clinic."""
-    out = console()
+def overview_lines(view: Json) -> Lines:
+    """Yield totals, and a line for each other clinic."""
     if not view["on"]:
-        out.print(
-            "This node neither gives nor takes copies. `meshpacs status` says how to change that."
-        )
+        yield "This node neither gives nor takes copies. `meshpacs status` says how to change that."
         return
     least, most = view["least"], view["most"]
     more = f", and up to {most} if many use it" if most > least else ""
-    out.print(f"{plural(least, 'clinic')} shall hold each study{more}.")
-    out.print(f"This clinic is the coordinator of {count_studies(view['studies'])}.")
+    yield f"{plural(least, 'clinic')} shall hold each study{more}."
+    yield f"This clinic is the coordinator of {count_studies(view['studies'])}."
     if view["popular"]:
-        out.print(f"  More copies for {view['popular']} of them: `meshpacs copies --popular`.")
+        yield f"  More copies for {view['popular']} of them: `meshpacs copies --popular`."
     if view["lost"]:
-        out.print(f"  {view['lost']} may be lost: `meshpacs health` names them.", style="red")
+        yield Line(f"  {view['lost']} may be lost: `meshpacs health` names them.", "red")
     if view["only_here"]:
-        out.print(f"  {view['only_here']} exist only once.", style="yellow")
+        yield Line(f"  {view['only_here']} exist only once.", "yellow")
     if view["owed"]:
         ready = "" if view["ready_s"] is None else f", ready in {duration(view['ready_s'] * 10**6)}"
-        out.print(
-            f"  {view['owed']} lack copies: {size(view['owed_bytes'])}{ready}.", style="yellow"
-        )
+        yield Line(f"  {view['owed']} lack copies: {size(view['owed_bytes'])}{ready}.", "yellow")
         if (view["ready_s"] or 0) > SLOW_S:
-            out.print("  `meshpacs copies export` brings them on a portable disk.")
+            yield "  `meshpacs copies export` brings them on a portable disk."
     held = count_studies(view["held"])
-    out.print(
+    yield (
         f"It keeps {held} of other clinics: {size(view['held_bytes'])} of"
         f" {size(view['offered_bytes'])}."
     )
-    _show_cache(view["cache"])
+    yield from _cache_lines(view["cache"])
     if not view["members"]:
-        out.print("There is no other clinic yet.")
+        yield "There is no other clinic yet."
         return
     listing = Table(
         "Clinic", "State", "Our studies there", "Their studies here", "Free space",
@@ -166,30 +142,29 @@ def show(view: Json) -> None:
         state, colour = _state(member)
         free = member["offered_bytes"] - member["used_bytes"]
         listing.add_row(
-            text(member["name"]),
+            member["name"],
             text(state, colour),
             str(member["holds"]),
             str(member["held_for_it"]),
             size(max(free, 0)) if member["offered_bytes"] else "–",
         )
-    listing.print()
+    yield listing
 
 
-def _show_cache(cache: Json) -> None:
-    most, out = cache["most_bytes"], console()
+def _cache_lines(cache: Json) -> Lines:
+    most = cache["most_bytes"]
     limit = ", without a limit (copies.cache_gib)" if most is None else f" of {size(most)}"
-    out.print(f"Its cache has {count_studies(cache['studies'])}: {size(cache['bytes'])}{limit}.")
+    yield f"Its cache has {count_studies(cache['studies'])}: {size(cache['bytes'])}{limit}."
     if most is not None and cache["bytes"] > most:
-        out.print(
+        yield Line(
             "  It is too full. A study stays while it is in use, has a legal hold or an open link, "
             "or until its owner confirms enough other copies.",
-            style="yellow",
+            "yellow",
         )
 
 
-def show_popular(view: Json) -> None:
-    """Print the most used studies, with their demand, their copies and the reason for these."""
-    out = console()
+def popular_lines(view: Json) -> Lines:
+    """Yield the most used studies, with their demand, their copies and the reason for these."""
     listing = Table(
         "Study", "Coordinator", "Demand", "Copies", "Cached", "Reason",
         right=("Demand", "Copies", "Cached"),
@@ -206,17 +181,17 @@ def show_popular(view: Json) -> None:
             str(study["cached"]),
             f"used by {plural(study['clinics'], 'clinic')}, last {last}: {reason}",
         )
-    listing.print()
+    yield listing
     if view["studies"]:
         days = view["half_life_days"]
-        out.print(f"Demand: the clinics that have used it. Each counts half after {days} days.")
+        yield f"Demand: the clinics that have used it. Each counts half after {days} days."
     else:
-        out.print("No use of a study is known.")
+        yield "No use of a study is known."
     if view["unheard"]:
-        out.print(text(f"No answer from {', '.join(view['unheard'])}.", "yellow"))
+        yield Line(f"No answer from {', '.join(view['unheard'])}.", "yellow")
     if view["outdated"]:
         names = ", ".join(view["outdated"])
-        out.print(text(f"The studies of {names} are missing: that needs version 0.3.0 there."))
+        yield f"The studies of {names} are missing: that needs version 0.3.0 there."
 
 
 def _state(member: Json) -> tuple[str, str]:
@@ -239,18 +214,15 @@ def _state(member: Json) -> tuple[str, str]:
     return "online", "green"
 
 
-def show_study(view: Json) -> None:
-    """Print the state of one study: owners, decisions, holders, and what is planned."""
-    out = console()
+def study_lines(view: Json) -> Lines:
+    """Yield the state of one study: owners, decisions, holders, and what is planned."""
     wanted = f" {plural(view['wanted'], 'clinic')} shall hold it." if view["wanted"] else ""
     if view["instances"]:
-        out.print(f"{plural(view['instances'], 'image')}, {size(view['bytes'])}.{wanted}")
+        yield f"{plural(view['instances'], 'image')}, {size(view['bytes'])}.{wanted}"
     if view["used_by"]:
-        out.print(
-            f"Used by {plural(view['used_by'], 'clinic')}: its demand is {view['demand']:.1f}."
-        )
+        yield f"Used by {plural(view['used_by'], 'clinic')}: its demand is {view['demand']:.1f}."
     if view["erased"]:
-        out.print(f"Erased from it: {plural(view['erased'], 'image')} (`meshpacs erase --list`).")
+        yield f"Erased from it: {plural(view['erased'], 'image')} (`meshpacs erase --list`)."
     owners = [f"{each['name']} ({plural(each['instances'], 'image')})" for each in view["owners"]]
     for label, names in (
         ("Owned by", owners),
@@ -262,24 +234,21 @@ def show_study(view: Json) -> None:
         ("Copies are allowed at", view["allowed"]),
     ):
         if names:
-            out.print(text(f"{label} {', '.join(names)}."))
+            yield f"{label} {', '.join(names)}."
     listing = Table("Clinic", "Copy", "Images", "Confirmed", "Lease until", right=("Images",))
     for copy in view["copies"]:
         listing.add_row(
-            text(copy["name"] or copy["node"][:8]),
+            copy["name"] or copy["node"][:8],
             text(copy["state"], STATE_COLOURS.get(copy["state"], "")),
             str(copy["instances"]),
             *(clock(copy[key]) if copy[key] else "–" for key in ("confirmed_us", "until_us")),
         )
-    if view["copies"]:
-        listing.print()
-    else:
-        out.print("This node knows of no copy.")
+    yield listing if view["copies"] else "This node knows of no copy."
     if view["unheard"]:
-        out.print(text(f"No answer from {', '.join(view['unheard'])}.", "yellow"))
+        yield Line(f"No answer from {', '.join(view['unheard'])}.", "yellow")
     if view["lost"]:
-        out.print(f"Lost: {plural(view['lost'], 'image')} that no clinic has.", style="red")
+        yield Line(f"Lost: {plural(view['lost'], 'image')} that no clinic has.", "red")
     elif view["lost_at"] and not any(copy["instances"] for copy in view["copies"]):
-        out.print(text(f"It was lost at {', '.join(view['lost_at'])}.", "red"))
+        yield Line(f"It was lost at {', '.join(view['lost_at'])}.", "red")
     elif view["plan"]:
-        out.print(text(view["plan"]))
+        yield view["plan"]

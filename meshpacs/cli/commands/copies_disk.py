@@ -1,23 +1,12 @@
 """`meshpacs copies export` and `import`: bring copies to another clinic on a portable disk."""
 
-from collections import deque
-from collections.abc import Iterable, Iterator
-from contextlib import closing
 from pathlib import Path
 
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import (
-    Json,
-    console,
-    count_studies,
-    print_json,
-    progress_text,
-    safe,
-    size,
-)
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, Line, Lines, count_studies, progress_text, size, warning
 from meshpacs.node.core.home import Home
 
 FOLDER = click.Path(path_type=Path, file_okay=False)
@@ -34,9 +23,8 @@ FOLDER = click.Path(path_type=Path, file_okay=False)
     is_flag=True,
     help="Also write what other clinics would keep, or another disk has.",
 )
-@json_option
-@home_option
-def export_copies(folder: Path, member: str, *, every: bool, as_json: bool, home: Home) -> int:
+@node_command
+def export_copies(folder: Path, member: str, *, every: bool, home: Home) -> Output:
     """Write studies that need copies onto a portable disk, for one other clinic.
 
         meshpacs copies export /media/disk --for South
@@ -48,18 +36,13 @@ def export_copies(folder: Path, member: str, *, every: bool, as_json: bool, home
     from meshpacs.node.replication.disk_folder import is_on_own_disk
 
     if folder.is_dir() and is_on_own_disk(folder, home):
-        click.secho(
-            f"{folder} is on this host's own disk. Is the portable disk mounted there?",
-            err=True,
-            fg="yellow",
+        yield warning(
+            f"{folder} is on this host's own disk. Is the portable disk mounted there?", "yellow"
         )
     body = {"folder": str(folder.absolute()), "member": member, "all": every}
-    done = _run(home, "/v1/copies/export", body, "writing", quiet=as_json)
-    if as_json:
-        print_json(done)
-    else:
-        show_export(done)
-    return int(bool(done["unreadable"]))
+    done = _run(home, "/v1/copies/export", body, "writing")
+    yield Answer(done, incomplete=done["unreadable"])
+    yield from export_lines(done)
 
 
 @click.command("import")
@@ -70,9 +53,8 @@ def export_copies(folder: Path, member: str, *, every: bool, as_json: bool, home
     is_flag=True,
     help="Accept a disk from a clinic that has left the mesh.",
 )
-@json_option
-@home_option
-def import_copies(folder: Path, *, from_former: bool, as_json: bool, home: Home) -> int:
+@node_command
+def import_copies(folder: Path, *, from_former: bool, home: Home) -> Output:
     """Take the copies that another clinic has written onto a portable disk for this one.
 
         meshpacs copies import /media/disk
@@ -81,36 +63,27 @@ def import_copies(folder: Path, *, from_former: bool, as_json: bool, home: Home)
     command can be interrupted and repeated. Exits with 1 if some studies were not taken.
     """
     body = {"folder": str(folder.absolute()), "from_former_member": from_former}
-    done = _run(home, "/v1/copies/import", body, "reading", quiet=as_json)
-    if as_json:
-        print_json(done)
-    else:
-        show_import(done)
-    return int(bool(done["no_space"] or done["damaged"] or done["unusable"]))
+    done = _run(home, "/v1/copies/import", body, "reading")
+    yield Answer(done, incomplete=done["no_space"] or done["damaged"] or done["unusable"])
+    yield from import_lines(done)
 
 
-def _run(home: Home, path: str, body: Json, verb: str, *, quiet: bool) -> Json:
+def _run(home: Home, path: str, body: Json, verb: str) -> Json:
+    with progress_text("choosing studies") as show:
 
-    with closing(Client(home).lines(path, body)) as events:
-        done = deque(_with_progress(events, verb, quiet=quiet), maxlen=1).pop()  # the last event
-    del done["event"]
-    return done
-
-
-def _with_progress(events: Iterable[Json], verb: str, *, quiet: bool) -> Iterator[Json]:
-    with progress_text("choosing studies", quiet=quiet) as show_progress:
-        for event in events:
+        def report(event: Json) -> None:
             if event["event"] == "progress" and event["studies_total"]:
-                show_progress(
+                show(
                     f"{verb} {event['studies']} of {count_studies(event['studies_total'])},"
                     f" {size(event['bytes'])} of {size(event['bytes_total'])}"
                 )
-            yield event
+
+        return Client(home).follow(path, body, report)
 
 
-def show_export(done: Json) -> None:
-    """Print what is on the disk, and what is not."""
-    out, name = console(), safe(done["name"])
+def export_lines(done: Json) -> Lines:
+    """Yield what is on the disk, and what is not."""
+    name = done["name"]
     lines = [
         (done["studies"], "green", f"written for {name}: {size(done['bytes'])}."),
         (done["present"], "", "on the disk already."),
@@ -127,18 +100,17 @@ def show_export(done: Json) -> None:
     ]
     for count, colour, words in lines:
         if count:
-            out.print(f"{count_studies(count)} {words}", style=colour, markup=False)
+            yield Line(f"{count_studies(count)} {words}", colour)
     if done["no_space"]:
-        out.print(f"Raise copies.space_gib in config.toml at {name}, and repeat.", markup=False)
+        yield f"Raise copies.space_gib in config.toml at {name}, and repeat."
     if done["studies"] or done["present"]:
-        out.print(f"At {name} type `meshpacs copies import FOLDER`.", markup=False)
+        yield f"At {name} type: meshpacs copies import FOLDER"
     elif not any(count for count, _, _ in lines):
-        out.print(f"{name} lacks no study that needs a copy.", style="green", markup=False)
+        yield Line(f"{name} lacks no study that needs a copy.", "green")
 
 
-def show_import(done: Json) -> None:
-    """Print what was taken from the disk, and what was not."""
-    out = console()
+def import_lines(done: Json) -> Lines:
+    """Yield what was taken from the disk, and what was not."""
     lines = [
         (done["studies"], "green", f"copied and verified: {size(done['bytes'])}."),
         (done["held"], "", "here already."),
@@ -149,10 +121,10 @@ def show_import(done: Json) -> None:
     ]
     for count, colour, words in lines:
         if count:
-            out.print(f"{count_studies(count)} {words}", style=colour)
+            yield Line(f"{count_studies(count)} {words}", colour)
     if done["no_space"]:
-        out.print("Raise copies.space_gib in config.toml, or free space, and repeat the command.")
+        yield "Raise copies.space_gib in config.toml, or free space, and repeat the command."
     for why in done["unusable"]:
-        out.print(safe(why), style="yellow", markup=False)
+        yield Line(why, "yellow")
     if not (done["unusable"] or any(count for count, _, _ in lines)):
-        out.print("The disk has no studies.", style="yellow")
+        yield Line("The disk has no studies.", "yellow")

@@ -3,9 +3,9 @@
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, count_studies, plural, print_json, print_list, safe
-from meshpacs.node.core.home import Home, typable
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, Lines, ask, count_studies, listed, plural, print_lines
+from meshpacs.node.core.home import Home
 
 COMMANDS = {
     "Patients and corrections": {
@@ -32,8 +32,7 @@ COMMANDS = {
 @click.option("--sex", help="The right sex: F, M or O.")
 @click.option("--undo", is_flag=True, help="Show the patient as received.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@json_option
-@home_option
+@node_command
 def correct(
     study_uid: str,
     *,
@@ -47,9 +46,8 @@ def correct(
     sex: str | None,
     undo: bool,
     yes: bool,
-    as_json: bool,
     home: Home,
-) -> None:
+) -> Output:
     """Correct a wrong name, Patient ID, birth date or sex at all clinics.
 
         meshpacs correct 1.2.826.0.1.17 --name 'Muster, Eva'
@@ -69,7 +67,7 @@ def correct(
         if typed or patient or not (series or instances):
             raise click.UsageError("Use --to-study with --series or --instance, and no new values.")
         part = {"study_uid": study_uid, "series": series, "instances": instances}
-        _move(Client(home), part | {"to_study": to_study, "undo": undo}, yes=yes, as_json=as_json)
+        yield from _move(Client(home), part | {"to_study": to_study, "undo": undo}, yes=yes)
         return
     if undo == bool(typed):
         raise click.UsageError("Use --name, --patient-id, --birth-date or --sex; or only --undo.")
@@ -79,58 +77,50 @@ def correct(
         body |= {"series": series, "instances": instances}
     if not yes:
         preview = client.post("/v1/correct", body, answer_s=None)  # all images are read
-        show(preview, err=True)
+        print_lines(*_change_lines(preview), err=True)
         if preview["studies"]:
-            click.confirm("Change this at all clinics?", abort=True, err=True)
+            ask("Change this at all clinics?")
     done = client.post("/v1/correct", body | {"confirmed": True}, answer_s=None)
-    if as_json:
-        print_json(done)
-    elif yes:
-        show(done)
+    yield Answer(done)
+    if yes:
+        yield from _change_lines(done)
     elif done["studies"]:
-        click.echo(f"{count_studies(len(done['studies']))} changed.")
+        yield f"{count_studies(len(done['studies']))} changed."
 
 
-def _move(client: Client, body: Json, *, yes: bool, as_json: bool) -> None:
+def _move(client: Client, body: Json, *, yes: bool) -> Output:
     def describe(view: Json) -> str:
         images = plural(view["images"], "image")
         if body["undo"]:
             return f"{images} back to the study {body['study_uid']}"
-        return safe(f"{images} from {view['source_patient']} to {view['target_patient']}")
+        return f"{images} from {view['source_patient']} to {view['target_patient']}"
 
     if not yes:
         preview = client.post("/v1/correct/move", body, answer_s=None)
-        click.confirm(f"Move {describe(preview)} at all clinics?", abort=True, err=True)
+        ask(f"Move {describe(preview)} at all clinics?")
     done = client.post("/v1/correct/move", body | {"confirmed": True}, answer_s=None)
-    if as_json:
-        print_json(done)
-    else:
-        click.echo(f"Moved {describe(done)}.")
-        click.echo(
-            typable("`meshpacs erase --list` shows which clinics have hidden the wrong ones.")
-        )
+    yield Answer(done)
+    yield f"Moved {describe(done)}."
+    yield "`meshpacs erase --list` shows which clinics have hidden the wrong ones."
 
 
-def show(view: Json, *, err: bool = False) -> None:
-    """Print what changes in each study, and what does not."""
+def _change_lines(view: Json) -> Lines:
+    """Yield what changes in each study, and what does not."""
     if not view["studies"]:
-        click.echo("Nothing changes: the patient is shown like this already.", err=err)
+        yield "Nothing changes: the patient is shown like this already."
     for study in view["studies"]:
         day, images = study["study_date"], plural(study["images"], "image")
         date = f"{day[:4]}-{day[4:6]}-{day[6:]}" if len(day) == 8 else ""
         described = ", ".join(filter(None, (date, study["description"], images)))
-        click.echo(safe(f"Study {study['study_uid']}: {described}"), err=err)
+        yield f"Study {study['study_uid']}: {described}"
         changes = (
             f"{each['keyword']}: {each['used'] or 'empty'} (was {each['other'] or 'empty'})"
             for each in study["differences"]
         )
-        print_list(list(changes), err=err)
+        yield from listed(list(changes))
     for study in view["elsewhere"]:
         names = " or ".join(study["names"])
-        click.echo(safe(f"Only {names} can correct the study {study['study_uid']}."), err=err)
+        yield f"Only {names} can correct the study {study['study_uid']}."
     if view["differing"]:
         others = plural(view["differing"], "other study keeps", "other studies keep")
-        click.echo(
-            f"{others} another name or birth date with this Patient ID. --patient corrects all.",
-            err=err,
-        )
+        yield f"{others} another name or birth date with this Patient ID. --patient corrects all."

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import click
 
-from meshpacs.cli.options import json_option
-from meshpacs.cli.output import Json, plural, print_json, print_list, progress_text, safe
-from meshpacs.cli.review import POLL_S, REASONS, print_review, word_options
+from meshpacs.cli.node_command import Answer, Output, json_command
+from meshpacs.cli.output import Json, Lines, listed, plural, progress_text
+from meshpacs.cli.review import POLL_S, REASONS, review_lines, word_options
 
 COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies of DICOM files."}}
 
@@ -27,7 +27,7 @@ COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies 
     help="A file with the key, which gives the same pseudonyms again. It is made if it is new.",
 )
 @word_options
-@json_option
+@json_command
 def deidentify(
     source: Path,
     target: Path,
@@ -36,8 +36,7 @@ def deidentify(
     key: Path | None,
     tick: tuple[str, ...],
     untick: tuple[str, ...],
-    as_json: bool,
-) -> int:
+) -> Output:
     """Write de-identified copies of the DICOM files in IN to the folder OUT.
 
     \b
@@ -55,13 +54,10 @@ def deidentify(
 
     folder = review or Path(f"{target.resolve()}.review")
     words = {"tick": tick, "untick": untick}
-    with progress_text("inspecting", quiet=as_json) as show_progress, ungrouped():
+    with progress_text("inspecting") as show_progress, ungrouped():
         done = trio.run(_run, source, target, folder, key, words, show_progress)
-    if as_json:
-        print_json(done)
-    else:
-        _show(done)
-    return int(any(each["why"] != "not_dicom" for each in done["left_out"]))
+    yield Answer(done, incomplete=any(each["why"] != "not_dicom" for each in done["left_out"]))
+    yield from _lines(done)
 
 
 async def _run(
@@ -126,13 +122,13 @@ async def _run(
     }
 
 
-def _show(done: Json) -> None:
+def _lines(done: Json) -> Lines:
     files = plural(done["written"] + done["unchanged"], "pseudonymised file")
     earlier = f", {done['unchanged']} of them from an earlier run" if done["unchanged"] else ""
-    click.echo(f"{files} in {safe(done['written_to'])}{earlier}.")
-    print_review(done["review"])
+    yield f"{files} in {done['written_to']}{earlier}."
+    yield from review_lines(done["review"])
     if done["left_out"]:
-        click.echo(f"Left out: {plural(len(done['left_out']), 'file')}.")
-        print_list([f"{each['path']}: {REASONS[each['why']]}" for each in done["left_out"]])
-    index = safe(Path(done["review_in"], "index.html"))
-    click.echo(f"To review words and pictures, open {index}. That folder identifies patients.")
+        yield f"Left out: {plural(len(done['left_out']), 'file')}."
+        yield from listed([f"{each['path']}: {REASONS[each['why']]}" for each in done["left_out"]])
+    index = Path(done["review_in"], "index.html")
+    yield f"To review words and pictures, open {index}. That folder identifies patients."

@@ -3,8 +3,8 @@
 import click
 
 from meshpacs.cli.client import FIND_S, Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, count_studies, plural, print_json, safe, size
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, ask, count_studies, plural, size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
@@ -13,6 +13,8 @@ COMMANDS = {
         "expired": "List studies whose retention period has ended.",
     }
 }
+
+NONE_EXPIRED = "All studies must still be kept."
 
 EXPIRED_AT_ONCE = 500
 """Maximum expired studies in one request."""
@@ -24,9 +26,8 @@ EXPIRED_AT_ONCE = 500
     "--even-if-last", is_flag=True, help="Delete also images of which no other clinic has a copy."
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@json_option
-@home_option
-def delete(study_uid: str, *, even_if_last: bool, yes: bool, as_json: bool, home: Home) -> int:
+@node_command
+def delete(study_uid: str, *, even_if_last: bool, yes: bool, home: Home) -> Output:
     """Delete a study from this clinic's archive. It cannot be undone.
 
     The node first asks all clinics for their copies, and refuses if some image would be lost. The
@@ -38,18 +39,12 @@ def delete(study_uid: str, *, even_if_last: bool, yes: bool, as_json: bool, home
     body: Json = {"study_uid": study_uid, "even_if_last": even_if_last}
     if not yes:
         look = client.post("/v1/delete", body, answer_s=FIND_S)
-        for sentence in sentences(look):
-            click.echo(sentence, err=True)
         question = "Delete it from this archive?" if look["instances"] else "Give it up?"
-        click.confirm(question, abort=True, err=True)
+        ask(question, *sentences(look))
     # No time limit: after one, nobody would know whether the study is deleted.
     deleted = client.post("/v1/delete", body | {"confirmed": True}, answer_s=None)
-    if as_json:
-        print_json(deleted)
-    else:
-        for sentence in sentences(deleted):
-            click.echo(sentence)
-    return 0
+    yield Answer(deleted)
+    yield from sentences(deleted)
 
 
 def sentences(view: Json) -> list[str]:
@@ -65,11 +60,11 @@ def sentences(view: Json) -> list[str]:
     for holder in view["copies"]:
         count = holder["instances"]
         share = "all" if count == view["instances"] else count
-        lines.append(f"{safe(holder['name'])} has {share} of them.")
+        lines.append(f"{holder['name']} has {share} of them.")
     if view["last"]:
         lines.append(f"No other clinic that answered has {view['last']} of them.")
     if view["unheard"]:
-        names = ", ".join(safe(member["name"]) for member in view["unheard"])
+        names = ", ".join(member["name"] for member in view["unheard"])
         lines.append(f"No answer from {names}.")
     whole = sum(holder["instances"] == view["instances"] for holder in view["copies"])
     if whole < view["wanted"]:
@@ -83,9 +78,8 @@ def sentences(view: Json) -> list[str]:
 @click.command()
 @click.option("--erase", is_flag=True, help="Erase them all at all clinics.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@json_option
-@home_option
-def expired(*, erase: bool, yes: bool, as_json: bool, home: Home) -> int:
+@node_command
+def expired(*, erase: bool, yes: bool, home: Home) -> Output:
     """List this clinic's own studies whose retention period has ended.
 
     The time is set under [retention] in config.toml. With --erase the command exits with 1 if some
@@ -93,25 +87,20 @@ def expired(*, erase: bool, yes: bool, as_json: bool, home: Home) -> int:
     """
     client = Client(home)
     document = client.get("/v1/expired", may_take_long=True)  # the whole index is read
-    if erase and (document["studies"] or as_json):
-        return _erase_expired(client, document["studies"], yes=yes, as_json=as_json)
-    if as_json:
-        print_json(document)
-        return 0
+    if erase:
+        yield from _erase_expired(client, document["studies"], yes=yes)
+        return
+    yield Answer(document)
     for each in document["studies"]:
-        click.echo(f"{each['study_uid']}  kept until {each['kept_until']}")
+        yield f"{each['study_uid']}  kept until {each['kept_until']}"
     if not document["studies"]:
-        click.echo("All studies must still be kept.")
-    return 0
+        yield NONE_EXPIRED
 
 
-def _erase_expired(client: Client, studies: list[Json], *, yes: bool, as_json: bool) -> int:
+def _erase_expired(client: Client, studies: list[Json], *, yes: bool) -> Output:
     uids = list(dict.fromkeys(each["study_uid"] for each in studies))
     if uids and not yes:
-        question = (
-            f"Erase {count_studies(len(uids))} whose retention period has ended at all clinics?"
-        )
-        click.confirm(question, abort=True, err=True)
+        ask(f"Erase {count_studies(len(uids))} whose retention period has ended at all clinics?")
     done: Json = {"erased": [], "waiting": [], "left": {}}
     for at in range(0, len(uids), EXPIRED_AT_ONCE):
         body = {"studies": uids[at : at + EXPIRED_AT_ONCE]}
@@ -119,15 +108,12 @@ def _erase_expired(client: Client, studies: list[Json], *, yes: bool, as_json: b
         done["erased"] += some["erased"]
         done["waiting"] += some["waiting"]
         done["left"] |= some["left"]
-    if as_json:
-        print_json(done)
-    else:
-        click.echo(f"{count_studies(len(done['erased']))} erased.")
-        if done["waiting"]:
-            click.echo(
-                f"The founding clinic must approve the erasure of {len(done['waiting'])} more: "
-                "meshpacs erase expired --approve"
-            )
-        for uid, why in done["left"].items():
-            click.echo(f"{safe(uid)}: {safe(why)}")
-    return 1 if done["waiting"] or done["left"] else 0
+    yield Answer(done, incomplete=done["waiting"] or done["left"])
+    yield f"{count_studies(len(done['erased']))} erased." if uids else NONE_EXPIRED
+    if done["waiting"]:
+        yield (
+            f"The founding clinic must approve the erasure of {len(done['waiting'])} more: "
+            "meshpacs erase expired --approve"
+        )
+    for uid, why in done["left"].items():
+        yield f"{uid}: {why}"

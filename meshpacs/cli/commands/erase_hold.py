@@ -3,8 +3,8 @@
 import click
 
 from meshpacs.cli.client import FIND_S, Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, clock, day, person_name, plural, print_json, safe, size
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, Lines, ask, clock, day, person_name, plural, size
 from meshpacs.node.core.home import Home
 from meshpacs.node.erasure.views import EraseReason, HoldReason
 
@@ -14,9 +14,6 @@ COMMANDS = {
         "hold": "Put a legal hold on a study: no clinic can erase it.",
     }
 }
-
-INCOMPLETE = 1
-"""Exit code if some clinic has not erased the study yet."""
 
 STATES = {
     "applies": "applies",
@@ -54,8 +51,7 @@ RECEIPTS = {
 @click.option("--stop", is_flag=True, help="Stop an erasure: hidden copies are shown again.")
 @click.option("--approve", is_flag=True, help="Approve an erasure, as the founding clinic.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@json_option
-@home_option
+@node_command
 def erase(
     study_uid: str | None,
     *,
@@ -67,9 +63,8 @@ def erase(
     stop: bool,
     approve: bool,
     yes: bool,
-    as_json: bool,
     home: Home,
-) -> int:
+) -> Output:
     """Erase a study at all clinics. Its owner, the clinic that received it, can do so.
 
         meshpacs erase 1.2.826.0.1.17 --reason wrong-patient
@@ -95,14 +90,12 @@ def erase(
         else:
             action = "stop" if stop else "approve"
             document = client.post(f"/v1/erasures/{action}", {"which": study_uid})
-        if as_json:
-            print_json(document)
-        else:
-            for erasure in document["erasures"]:
-                _print_erasure(erasure)
-            if not document["erasures"]:
-                click.echo("This node knows of no erasure.")
-        return 0
+        yield Answer(document)
+        for erasure in document["erasures"]:
+            yield from _erasure_lines(erasure)
+        if not document["erasures"]:
+            yield "This node knows of no erasure."
+        return
     body: Json = {"study_uid": study_uid, "reason": reason}
     if series or instance:
         body |= {"series": series, "instances": instance}
@@ -110,27 +103,19 @@ def erase(
         _confirm(client.post("/v1/erase", body, answer_s=FIND_S), yes=yes)
     # No time limit: after one, nobody would know whether the study is erased.
     erased = client.post("/v1/erase", body | {"confirmed": True}, answer_s=None)
-    if as_json:
-        print_json(erased)
-    else:
-        for sentence in _sentences(erased):
-            click.echo(sentence)
     left = erased["waiting"] or erased["unheard"] or erased["unsupporting"] or erased["others"]
-    return INCOMPLETE if left else 0
+    yield Answer(erased, incomplete=left)
+    yield from _sentences(erased)
 
 
 def _confirm(look: Json, *, yes: bool) -> None:
     """Show a dry run and ask. With several patients also in spite of --yes."""
     several = len({patient["patient_id"] for patient in look["patients"]}) > 1
-    if yes and not several:
-        return
-    for sentence in _sentences(look):
-        click.echo(sentence, err=True)
-    question = "Erase it at all clinics?"
     if several:
-        click.echo("To erase the images of one patient only, name them with --series.", err=True)
-        question = "Erase the images of all these patients at all clinics?"
-    click.confirm(question, abort=True, err=True)
+        advice = "To erase the images of one patient only, name them with --series."
+        ask("Erase the images of all these patients at all clinics?", *_sentences(look), advice)
+    elif not yes:
+        ask("Erase it at all clinics?", *_sentences(look))
 
 
 def _sentences(view: Json) -> list[str]:
@@ -138,28 +123,28 @@ def _sentences(view: Json) -> list[str]:
     verb = "erased" if view["erased"] else "can be erased"
     lines = [f"{plural(view['instances'], 'instance')} {verb}, {size(view['bytes'])}."]
     if view["waiting"]:
-        approve = f"meshpacs erase {safe(view['study_uid'])} --approve"
+        approve = f"meshpacs erase {view['study_uid']} --approve"
         lines = [f"More than 20 studies in an hour: the founding clinic must approve: {approve}"]
     for patient in view["patients"]:
-        who = f"{safe(person_name(patient['name']))}, Patient ID {safe(patient['patient_id'])}"
+        who = f"{person_name(patient['name'])}, Patient ID {patient['patient_id']}"
         several = len(view["patients"]) > 1
-        lines.append(f"  {who}" + (f": series {safe(' '.join(patient['series']))}" * several))
+        lines.append(f"  {who}" + (f": series {' '.join(patient['series'])}" * several))
     if view["others"]:
-        count, owners = plural(view["others"], "instance"), ", ".join(map(safe, view["owners"]))
+        count, owners = plural(view["others"], "instance"), ", ".join(view["owners"])
         lines.append(f"{count} also received at {owners}: these stay until they are erased there.")
         if view["former_owners"]:
             lines.append("For a clinic that has left the mesh, the founding clinic can do so.")
     if view["copies"] and view["instances"]:
-        names = ", ".join(safe(holder["name"]) for holder in view["copies"])
+        names = ", ".join(holder["name"] for holder in view["copies"])
         listed = ": `meshpacs erase --list` shows who has hidden them." if view["erased"] else "."
         lines.append(f"Copies at {names}{listed}")
     if view["unheard"]:
-        names = ", ".join(safe(member["name"]) for member in view["unheard"])
+        names = ", ".join(member["name"] for member in view["unheard"])
         lines.append(f"No answer from {names}. They erase their copies when they are back.")
     if view["unsupporting"]:
-        names = ", ".join(safe(member["name"]) for member in view["unsupporting"])
+        names = ", ".join(member["name"] for member in view["unsupporting"])
         lines.append(
-            f"Ask {names} to update, or to `meshpacs delete` the copy: that version does not know "
+            f"Ask {names} to update, or to delete the copy: that version does not know "
             "this erasure."
         )
     return lines + _trace_sentences(view["traces"], done=bool(view["ids"]))
@@ -170,14 +155,14 @@ def _trace_sentences(traces: Json, *, done: bool) -> list[str]:
     lines, verb = [], "Removed" if done else "This also removes"
     if count := traces["decisions_removed"]:
         lines.append(f"{verb} the names in {plural(count, 'decision')} about matches, for good.")
-    if entries := ", ".join(map(safe, traces["entries_removed"])):
+    if entries := ", ".join(traces["entries_removed"]):
         lines.append(f"{verb} from the worklist: {entries}.")
     if count := traces["decisions_kept"]:
         lines.append(
             f"The name stays in {plural(count, 'decision')} about matches, as the patient may have "
             "further images. To remove it, take them back on the web page of either patient."
         )
-    if entries := ", ".join(map(safe, traces["entries_kept"])):
+    if entries := ", ".join(traces["entries_kept"]):
         lines.append(
             f"The name stays in the worklist: {entries}. `meshpacs schedule cancel "
             "ACCESSION_NUMBER` removes an entry."
@@ -185,31 +170,31 @@ def _trace_sentences(traces: Json, *, done: bool) -> list[str]:
     return lines
 
 
-def _print_erasure(erasure: Json) -> None:
+def _erasure_lines(erasure: Json) -> Lines:
     study = erasure["study_uid"] or "a study that was never here"
     if erasure["instances"]:
         study = f"{plural(erasure['instances'], 'instance')} of {study}"
-    click.echo(
-        f"{erasure['id']}  {clock(erasure['at_us'])}  {safe(study)}, by {safe(erasure['name'])} "
-        f"({safe(erasure['reason'])})"
+    yield (
+        f"{erasure['id']}  {clock(erasure['at_us'])}  {study}, by {erasure['name']} "
+        f"({erasure['reason']})"
     )
-    state, owner = STATES[erasure["state"]], safe(erasure["kept_by"])
+    state, owner = STATES[erasure["state"]], erasure["kept_by"]
     if erasure["state"] != "applies":
-        click.echo(f"  {RESTRICTION_STATES.get(erasure['state'], state) if owner else state}")
+        yield f"  {RESTRICTION_STATES.get(erasure['state'], state) if owner else state}"
         return
     receipts = [each for each in erasure["receipts"] if each["name"] != erasure["kept_by"]]
     if owner:
         state += f" to all clinics but its owner, {owner}"
     if erasure["held_by"]:
-        names = ", ".join(map(safe, erasure["held_by"]))
+        names = ", ".join(erasure["held_by"])
         state += f"; hidden copies are kept for the legal hold of {names}"
     elif any(each["state"] not in ("deleted", "heard") for each in receipts):
         state += f"; hidden copies are deleted on {day(erasure['delete_us'])}"
         state += ", if the owner has the study" if owner else ""
-    click.echo(f"  {state}")
+    yield f"  {state}"
     for receipt, words in RECEIPTS.items():
-        if found := [safe(each["name"]) for each in receipts if each["state"] == receipt]:
-            click.echo(f"  {words} {', '.join(found)}")
+        if found := [each["name"] for each in receipts if each["state"] == receipt]:
+            yield f"  {words} {', '.join(found)}"
 
 
 @click.command()
@@ -223,11 +208,8 @@ def _print_erasure(erasure: Json) -> None:
 )
 @click.option("--off", is_flag=True, help="End the legal hold.")
 @click.option("--list", "list_all", is_flag=True, help="List the studies on legal hold.")
-@json_option
-@home_option
-def hold(
-    study_uid: str | None, *, reason: str, off: bool, list_all: bool, as_json: bool, home: Home
-) -> int:
+@node_command
+def hold(study_uid: str | None, *, reason: str, off: bool, list_all: bool, home: Home) -> Output:
     """Put a legal hold on a study: no clinic can erase or delete it, or remove its copy.
 
         meshpacs hold 1.2.826.0.1.17 --reason legal
@@ -243,14 +225,11 @@ def hold(
     else:
         body = {"study_uid": study_uid, "reason": reason, "off": off}
         document = client.post("/v1/hold", body, answer_s=FIND_S)
-    if as_json:
-        print_json(document)
-        return 0
+    yield Answer(document)
     for held in document["holds"]:
         study = held["study_uid"] or "a study that is not here"
         words = "is not on legal hold any more" if off else "is on legal hold"
-        since = f"{safe(held['name'])}, {safe(held['reason'])}, {clock(held['at_us'])}"
-        click.echo(f"{safe(study)} {words} ({since}).")
+        since = f"{held['name']}, {held['reason']}, {clock(held['at_us'])}"
+        yield f"{study} {words} ({since})."
         if held["erased"] and not off:
-            click.echo("  Its erased images stay hidden, and are not deleted.")
-    return 0
+            yield "  Its erased images stay hidden, and are not deleted."

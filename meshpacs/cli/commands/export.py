@@ -1,21 +1,20 @@
 """`meshpacs export`: writes a patient's studies, or the clinic's own, with a DICOMDIR."""
 
-from contextlib import closing
 from pathlib import Path
 
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option_of_caller, json_option
+from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import (
     Json,
+    Lines,
     count_studies,
     if_interrupted,
     plural,
-    print_json,
     progress_text,
-    safe,
     size,
+    warning,
 )
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.node.core.home import Home
@@ -48,8 +47,7 @@ LEFT_OUT = {
 )
 @click.option("--deidentify", is_flag=True, help="De-identify them, for research or teaching.")
 @review_options
-@json_option
-@home_option_of_caller
+@caller_command
 def export(
     folder: Path,
     studies: tuple[str, ...],
@@ -60,9 +58,8 @@ def export(
     language: str,
     deidentify: bool,
     review: ReviewOptions,
-    as_json: bool,
     home: Home,
-) -> int:
+) -> Output:
     """Write studies to FOLDER: one patient's for a CD or USB stick, or the clinic's own.
 
     \b
@@ -92,7 +89,8 @@ def export(
             raise click.UsageError(
                 "--all and keys write neither a zip file nor de-identified data."
             )
-        return _export_archive(home, folder, keys, verify=verify, as_json=as_json)
+        yield from _export_archive(home, folder, keys, verify=verify)
+        return
     if verify:
         raise click.UsageError("--verify needs --all or keys.")
     if bool(studies) == bool(patient):
@@ -102,29 +100,25 @@ def export(
     body: Json = {"studies": studies, "patient": patient, "language": language}
     view: Json = {}
     if deidentify:
-        with progress_text("fetching", quiet=as_json):
+        with progress_text("fetching"):
             name = Client(home).post("/v1/export/review", body, answer_s=None)["name"]
-        view = {"review": run_review(Client(home), name, review, as_json=as_json)}
+        view = {"review": run_review(Client(home), name, review)}
         body = {"review": name, "language": language}
     if review.save:
-        if as_json:
-            print_json(view)
-        return 0
-    with progress_text("fetching", quiet=as_json) as show_progress:
+        yield Answer(view)
+        return
+    with progress_text("fetching") as show_progress:
         done = receive_medium(
             Client(home), body, folder, lambda count: show_progress(f"{size(count)} written")
         )
     done |= {"exported_to": str(folder.absolute()), **view}
-    if as_json:
-        print_json(done)
-    else:
-        _show(done)
-    return int(bool(done["missing"] or done["unheard"] or (view and view["review"]["left_out"])))
+    yield Answer(
+        done, incomplete=done["missing"] or done["unheard"] or (view and view["review"]["left_out"])
+    )
+    yield from _lines(done)
 
 
-def _export_archive(
-    home: Home, folder: Path, keys: list[str], *, verify: bool, as_json: bool
-) -> int:
+def _export_archive(home: Home, folder: Path, keys: list[str], *, verify: bool) -> Output:
     body = {"folder": str(folder.absolute()), "keys": keys, "all": not keys, "verify": verify}
     done: Json = {"studies": 0, "bytes": 0}
 
@@ -133,65 +127,60 @@ def _export_archive(
 
     with (
         if_interrupted(lambda: f"Exported: at least {so_far()}. The same command continues."),
-        closing(Client(home).lines("/v1/export/archive", body)) as events,
-        progress_text("exporting", quiet=as_json) as show_progress,
+        progress_text("exporting") as show_progress,
     ):
-        for event in events:
-            done = event
+
+        def report(event: Json) -> None:
+            done.update(event)
             show_progress(so_far())
-    del done["event"]
-    if as_json:
-        print_json(done)
-    else:
-        _show_archive(done)
-    return int(not (done["complete"] and done["studies"]))
+
+        done = Client(home).follow("/v1/export/archive", body, report)
+    yield Answer(done, incomplete=not (done["complete"] and done["studies"]))
+    yield from _archive_lines(done)
 
 
-def _show_archive(done: Json) -> None:
+def _archive_lines(done: Json) -> Lines:
     folder = Path(done["exported_to"])
     if done["studies"]:
-        click.echo(
+        yield (
             f"{count_studies(done['studies'])} with {plural(done['instances'], 'instance')} in "
-            f"{safe(folder)} ({size(done['bytes'])}). contents.csv lists them."
+            f"{folder} ({size(done['bytes'])}). contents.csv lists them."
         )
     else:
-        click.echo("No study was exported.")
+        yield "No study was exported."
     if done["unchanged"]:
-        click.echo(f"{done['unchanged']} of them: unchanged since an earlier run.")
+        yield f"{done['unchanged']} of them: unchanged since an earlier run."
     if done["parts"] > 1:
-        click.echo(f"The folder has {done['parts']} parts, each with its own DICOMDIR.")
+        yield f"The folder has {done['parts']} parts, each with its own DICOMDIR."
     if done["restricted"]:
-        click.echo(
-            f"{done['restricted']} of them: restricted. Only contents.csv says so, not the files."
-        )
+        yield f"{done['restricted']} of them: restricted. Only contents.csv says so, not the files."
     if done["others"]:
-        click.echo(f"Not exported: {count_studies(done['others'])} of other clinics.")
+        yield f"Not exported: {count_studies(done['others'])} of other clinics."
     if done["left_out"]:
-        click.echo(f"Left out, as {safe(folder / 'left-out.csv')} lists:")
+        yield f"Left out, as {folder / 'left-out.csv'} lists:"
     for kind, count in done["left_out"].items():
-        click.echo(f"  {LEFT_OUT[kind]}: instances of {count_studies(count)}")
+        yield f"  {LEFT_OUT[kind]}: instances of {count_studies(count)}"
     if not done["complete"]:
-        click.echo("The export is not complete:", err=True)
+        yield warning("The export is not complete:")
     for each in done["faults"]:
-        click.echo(f"  {safe(each['study_uid'])}: {safe(each['reason'])}", err=True)
+        yield warning(f"  {each['study_uid']}: {each['reason']}")
 
 
-def _show(done: Json) -> None:
-    click.echo(
+def _lines(done: Json) -> Lines:
+    yield (
         f"{count_studies(len(done['studies']))} with {plural(done['instances'], 'instance')} and "
-        f"{plural(done['pictures'], 'picture')} in {safe(done['exported_to'])} "
+        f"{plural(done['pictures'], 'picture')} in {done['exported_to']} "
         f"({size(done['bytes'])})."
     )
     if "review" in done:
-        click.echo("They are pseudonymised, not anonymous.")
+        yield "They are pseudonymised, not anonymous."
     if not done["can_render"]:
-        click.echo("For pictures, the node needs `pip install 'meshpacs[pixel]'`.", err=True)
+        yield warning("For pictures, the node needs `pip install 'meshpacs[pixel]'`.")
     if done["missing"]:
-        click.echo(
+        yield warning(
             f"The export lacks {plural(done['missing'], 'instance')} that no clinic which answers "
-            "has. Export again when more clinics are running.",
-            err=True,
+            "has. Export again when more clinics are running."
         )
     if done["unheard"]:
-        names = ", ".join(map(safe, done["unheard"]))
-        click.echo(f"No answer from {names}. Other clinics may have more.", err=True)
+        names = ", ".join(done["unheard"])
+        yield warning(f"No answer from {names}. Other clinics may have more.")

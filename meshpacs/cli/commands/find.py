@@ -4,24 +4,24 @@ Every answer ends with who answered, who did not, and since when (docs/protocol.
 """
 
 import re
-from collections import deque
 from collections.abc import Iterable
-from contextlib import closing
 
 import click
 
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.commands.restrict import emergency_option, show_emergency
-from meshpacs.cli.options import LEVELS, home_option, json_option
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import LEVELS
 from meshpacs.cli.output import (
     Json,
+    Line,
+    Lines,
     clock,
-    console,
     count_studies,
+    is_for_script,
     milliseconds,
     person_name,
     plural,
-    print_json,
     safe,
     text,
 )
@@ -85,7 +85,7 @@ STATUSES = {
     "unsupported": "{name} runs a version that does not support this kind of query.",
     "text-off": "{name} has switched its text index off.",
     "duplicated": "The home of {name} runs twice, and only one of the two was searched.",
-    "failed": "{name} could not search its own archive; `meshpacs status` there says why.",
+    "failed": "{name} could not search its own archive; its status says why.",
 }
 
 
@@ -115,8 +115,7 @@ STATUSES = {
     help="Show the answer after this time, even if clinics are missing; at most 30.",
 )
 @emergency_option
-@json_option
-@home_option
+@node_command
 def find(
     keys: tuple[str, ...],
     all_text: str | None,
@@ -126,10 +125,8 @@ def find(
     limit: int | None,
     wait: float | None,
     emergency: str | None,
-    *,
-    as_json: bool,
     home: Home,
-) -> int:
+) -> Output:
     """Search the archives of all clinics.
 
     TEXT is a name or its beginning, a Patient ID, an accession number or a birth date:
@@ -166,38 +163,35 @@ def find(
         body["budget_s"] = wait
     client = Client(home)
     first = body if emergency is None else body | {"emergency": emergency}
-    with closing(client.lines("/v1/find", first, answer_s=FIND_S)) as events:
-        found = deque(show_emergency(events), maxlen=1).pop()  # the last event
-    if as_json and found["truncated"] and limit is None and not words:
-        with closing(client.lines("/v1/find", body | {"whole": True}, answer_s=FIND_S)) as events:
-            matches = []
-            for found in events:
-                matches += found["matches"]
-        found["matches"] = sorted(matches, key=_reading_order)
-    del found["event"]
-    if as_json:
-        print_json(found)
-    else:
-        show(found)
-        if not found["matches"] and (advice := _advice(keys)):
-            console().print(advice, markup=False)
-    return 0 if found["complete"] and (found["matches"] or not _lost(found["report"])) else 1
+    found = client.follow("/v1/find", first, show_emergency, answer_s=FIND_S)
+    if is_for_script() and found["truncated"] and limit is None and not words:
+        found = _all_matches(client, body)
+    is_lost = not found["matches"] and _lost(found["report"])
+    yield Answer(found, incomplete=is_lost or not found["complete"])
+    yield from _found_lines(found)
+    if not found["matches"] and (advice := _advice(keys)):
+        yield advice
 
 
 @click.command()
-@json_option
-@home_option
-def reindex(*, as_json: bool, home: Home) -> None:
+@node_command
+def reindex(home: Home) -> Output:
     """Build the text index anew.
 
     The node does it in the background; `meshpacs status` shows how far it is. Until then, text
     queries say that this clinic's answer is not complete.
     """
     view = Client(home).post("/v1/reindex", {})
-    if as_json:
-        print_json(view)
-    else:
-        console().print(f"The text index was emptied; {count_studies(view['pending'])} to index.")
+    yield Answer(view)
+    yield f"The text index was emptied; {count_studies(view['pending'])} to index."
+
+
+def _all_matches(client: Client, body: Json) -> Json:
+    """Repeat a search without the limit on rows."""
+    pages: list[Json] = []
+    found = client.follow("/v1/find", body | {"whole": True}, pages.append, answer_s=FIND_S)
+    matches = [match for page in pages for match in page["matches"]]
+    return found | {"matches": sorted(matches, key=_reading_order)}
 
 
 def _advice(keys: Iterable[str]) -> str:
@@ -216,24 +210,23 @@ def _reading_order(match: Json) -> tuple[str, ...]:
     return tuple(str(match["attributes"].get(keyword, "")).casefold() for keyword in keywords)
 
 
-def show(found: Json) -> None:
-    """Print the matches, and always how complete they are."""
-    out = console()
+def _found_lines(found: Json) -> Lines:
+    """Yield the matches, and always how complete they are."""
     if found["matches"]:
-        _matches_table(found).print()
+        yield _matches_table(found)
     for number, sentence in enumerate(completeness(found["report"])):
-        out.print(sentence, style="bold" if number == 0 else "yellow", markup=False)
+        yield Line(sentence, "bold" if number == 0 else "yellow")
     if found.get("unindexed"):
-        out.print(_unindexed("This clinic", found["unindexed"]), style="yellow")
+        yield Line(_unindexed("This clinic", found["unindexed"]), "yellow")
     if found["unresolved"]:
-        out.print(
+        yield Line(
             "Clinics have different parts of a study, and not all could say which: "
             "counts with ≥ may be too low.",
-            style="yellow",
+            "yellow",
         )
     if conclusion := _conclusion(found):
         style = "green" if found["complete"] and not _lost(found["report"]) else "bold yellow"
-        out.print(conclusion, style=style, markup=False)
+        yield Line(conclusion, style)
 
 
 def _matches_table(found: Json) -> Table:
@@ -251,7 +244,7 @@ def _matches_table(found: Json) -> Table:
             cells[2].append(f"\n{safe(snippet['attribute'])}: ", style="dim")
             for part, style in (("before", ""), ("match", "bold"), ("after", "")):
                 cells[2].append(safe(snippet[part]), style=style)
-        holders = sorted(safe(holder["name"]) for holder in match["holders"])
+        holders = sorted(holder["name"] for holder in match["holders"])
         cells.append(text("\n".join(holders), "cyan"))
         if match["differing"]:
             cells[-1].append("\n(differing)", style="yellow")
@@ -301,20 +294,20 @@ def completeness(report: Json | None) -> list[str]:
 
 
 def _unindexed(name: str, count: int) -> str:
-    return f"{safe(name)} has not indexed {count_studies(count)} for this search yet."
+    return f"{name} has not indexed {count_studies(count)} for this search yet."
 
 
 def _lost(report: Json | None) -> list[str]:
     """Name the clinics that have lost studies which the search might have found."""
     return [
-        f"{safe(member['name'])} has lost images of {count_studies(member['lost'])} that may match."
+        f"{member['name']} has lost images of {count_studies(member['lost'])} that may match."
         for member in (report["members"] if report else ())
         if member.get("lost")
     ]
 
 
 def _missing(member: Json) -> str:
-    name = safe(member["name"])
+    name = str(member["name"])
     match member["status"]:
         case "unreachable" if member["since_us"]:
             return f"{name} has not been heard since {clock(member['since_us'])}."
@@ -325,7 +318,7 @@ def _missing(member: Json) -> str:
             direction = "ahead of" if member["skew_us"] > 0 else "behind"
             return f"The clock of {name} is {minutes:.0f} min {direction} ours; it cannot answer."
         case status:
-            return STATUSES.get(status, "{name}: " + safe(status)).format(name=name)
+            return STATUSES.get(status, f"{{name}}: {status}").format(name=name)
 
 
 def _conclusion(found: Json) -> str:

@@ -5,9 +5,9 @@ import sys
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import print_json
-from meshpacs.node.core.home import Home, typable
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import warning
+from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"founder": "Choose who can invite and revoke clinics."}}
 
@@ -18,22 +18,18 @@ def founder() -> None:
 
 
 @founder.command("list")
-@json_option
-@home_option
-def list_(*, as_json: bool, home: Home) -> None:
+@node_command
+def list_(home: Home) -> Output:
     """List the founders, and whether this node is one."""
     document = Client(home).get("/v1/founders")
-    if as_json:
-        print_json(document)
-        return
+    yield Answer(document)
     for each in document["founders"]:
-        click.echo(f"{each['id']}{'  this node' if each['here'] else ''}")
+        yield f"{each['id']}{'  this node' if each['here'] else ''}"
 
 
 @founder.command()
-@json_option
-@home_option
-def restore(*, as_json: bool, home: Home) -> None:
+@node_command
+def restore(home: Home) -> Output:
     """Make this node a founder, with the recovery key of one whose node is lost.
 
     Asks for the key that `meshpacs init` has printed there. Only one node may use it: if the lost
@@ -44,44 +40,34 @@ def restore(*, as_json: bool, home: Home) -> None:
     else:
         key = sys.stdin.readline().strip()
     restored = Client(home).post("/v1/founders/restore", {"recovery_key": key})
-    if as_json:
-        print_json(restored)
-        return
-    click.echo(
-        typable("This node is a founder: `meshpacs invite` and `meshpacs revoke CLINIC` work here.")
-    )
+    yield Answer(restored)
+    yield "This node is a founder: `meshpacs invite` and `meshpacs revoke CLINIC` work here."
 
 
 @founder.command()
-@json_option
-@home_option
-def request(*, as_json: bool, home: Home) -> None:
+@node_command
+def request(home: Home) -> Output:
     """Request that this node becomes a further founder.
 
     Prints a text for a founder, who accepts it with `meshpacs founder add`. Then the mesh does not
     depend on one host.
     """
     requested = Client(home).post("/v1/founders/request", {})
-    if as_json:
-        print_json(requested)
-        return
-    click.echo(requested["request"])  # alone on standard output, for scripts
-    click.echo("Type at a founder's node: meshpacs founder add REQUEST", err=True)
-    click.echo("This node's recovery key. Write it on paper; it replaces the one before:", err=True)
-    click.echo(f"  {requested['recovery_key']}", err=True)
+    yield Answer(requested)
+    yield requested["request"]  # alone on standard output, for scripts
+    yield warning("Type at a founder's node: meshpacs founder add REQUEST")
+    yield warning("This node's recovery key. Write it on paper; it replaces the one before:")
+    yield warning(f"  {requested['recovery_key']}")
 
 
 @founder.command()
 @click.argument("request_text", metavar="REQUEST")
-@json_option
-@home_option
-def add(request_text: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def add(request_text: str, home: Home) -> Output:
     """Make another node a founder. It can then invite and revoke clinics, this one too.
 
     REQUEST is the text that `meshpacs founder request` has printed there.
     """
     added = Client(home).post("/v1/founders/add", {"request": request_text})
-    if as_json:
-        print_json(added)
-    else:
-        click.echo(f"{added['id']} is a founder.")
+    yield Answer(added)
+    yield f"{added['id']} is a founder."

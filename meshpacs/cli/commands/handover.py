@@ -3,8 +3,8 @@
 import click
 
 from meshpacs.cli.client import FIND_S, Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, day, print_json, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, Lines, day
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"handover": "Give the studies of a former clinic to another one."}}
@@ -16,18 +16,10 @@ COMMANDS = {"Mesh": {"handover": "Give the studies of a former clinic to another
 @click.option("--accept", is_flag=True, help="At that clinic: become their owner.")
 @click.option("--stop", is_flag=True, help="Stop it, until seven days after it was accepted.")
 @click.option("--list", "list_all", is_flag=True, help="List all handovers.")
-@json_option
-@home_option
+@node_command
 def handover(
-    old: str | None,
-    to: str | None,
-    *,
-    accept: bool,
-    stop: bool,
-    list_all: bool,
-    as_json: bool,
-    home: Home,
-) -> None:
+    old: str | None, to: str | None, *, accept: bool, stop: bool, list_all: bool, home: Home
+) -> Output:
     """Give the studies of a retired or revoked clinic to another one, which then owns them.
 
     OLD and NEW are names, or the beginnings of ids. NEW can be the same clinic after it has
@@ -48,17 +40,16 @@ def handover(
     else:
         route = "/v1/handover/accept" if accept else "/v1/handover/stop"
         answer = client.post(route, {"who": old}, answer_s=FIND_S)
-    if as_json:
-        print_json(answer)
-    elif list_all:
+    yield Answer(answer)
+    if list_all:
         lines = [f"{day(each['offered_us'])}: {_state(each)}" for each in answer["handovers"]]
-        click.echo("\n".join(lines) or "No studies were handed over.")
+        yield "\n".join(lines) or "No studies were handed over."
     else:
-        _show(answer)
+        yield from _lines(answer)
 
 
 def _state(view: Json) -> str:
-    old, new = safe(view["name"]), safe(view["successor_name"])
+    old, new = view["name"], view["successor_name"]
     match view["state"]:
         case "offered":
             return f"The studies of {old} are offered to {new}."
@@ -71,19 +62,19 @@ def _state(view: Json) -> str:
             return f"{new} has taken over the studies of {old}."
 
 
-def _show(view: Json) -> None:
-    click.echo(_state(view))
+def _lines(view: Json) -> Lines:
+    yield _state(view)
     if view["state"] == "stopped":
         return
-    new = safe(view["successor_name"])
+    new = view["successor_name"]
     if view["state"] == "offered":
-        click.echo(f"Type at {new}: meshpacs handover {view['node'][:8]} --accept")
+        yield f"Type at {new}: meshpacs handover {view['node'][:8]} --accept"
     else:
-        click.echo(f"To get their images, type at {new}:")
-        click.echo("  meshpacs import OLD_HOME    # if the old home or a backup of it exists")
-        click.echo("  meshpacs fetch --own")
+        yield f"To get their images, type at {new}:"
+        yield "  meshpacs import OLD_HOME    # if the old home or a backup of it exists"
+        yield "  meshpacs fetch --own"
     if view["unsupporting"]:
-        click.echo(
-            f"An older version runs at {', '.join(map(safe, view['unsupporting']))}: until an "
+        yield (
+            f"An older version runs at {', '.join(view['unsupporting'])}: until an "
             f"update, {new} cannot erase, restrict or correct the copies there."
         )

@@ -3,9 +3,8 @@
 import click
 
 from meshpacs.cli.client import FIND_S, Client
-from meshpacs.cli.commands.status import EXIT_CODES, show_problems
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import console, print_json, text
+from meshpacs.cli.commands.status import EXIT_CODES, problem_lines
+from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
@@ -17,9 +16,8 @@ COMMANDS = {
 
 
 @click.command()
-@json_option
-@home_option
-def health(*, as_json: bool, home: Home) -> int:
+@node_command
+def health(home: Home) -> Output:
     """Show problems that put studies at risk, with remedies.
 
     Studies that exist only once, absent clinics, disk, clocks, certificates, and the problems of
@@ -27,28 +25,21 @@ def health(*, as_json: bool, home: Home) -> int:
     something needs attention, 2 if the node is broken or not running.
     """
     view = Client(home).get("/v1/health")
-    if as_json:
-        print_json(view)
-    else:
-        out = console()
-        show_problems(out, view)
-        for note in view["notes"]:
-            out.print(text(f"  {note['what']}"))
-            if note["mend"]:
-                out.print(text(f"    {note['mend']}"))
-    return EXIT_CODES[view["level"]]
+    yield Answer(view, code=EXIT_CODES[view["level"]])
+    yield from problem_lines(view)
+    for note in view["notes"]:
+        yield f"  {note['what']}"
+        if note["mend"]:
+            yield f"    {note['mend']}"
 
 
 @click.command()
-@json_option
-@home_option
-def notify(*, as_json: bool, home: Home) -> None:
+@node_command
+def notify(home: Home) -> Output:
     """Send a test alert to all recipients of alerts.
 
     They are set under [notify] in config.toml.
     """
     sent = Client(home).post("/v1/notify", {}, answer_s=FIND_S)
-    if as_json:
-        print_json(sent)
-    else:
-        click.echo("A test was sent to all addresses under [notify] in config.toml.")
+    yield Answer(sent)
+    yield "A test was sent to all addresses under [notify] in config.toml."

@@ -10,8 +10,8 @@ from urllib.parse import urlencode
 import click
 
 from meshpacs.cli.client import Client, NodeNotRunning
-from meshpacs.cli.options import home_option_of_caller, json_option
-from meshpacs.cli.output import Json, console, plural, print_json, print_list, progress_text, size
+from meshpacs.cli.node_command import Answer, Output, caller_command
+from meshpacs.cli.output import Json, Line, Lines, listed, plural, progress_text, size, warning
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
@@ -38,9 +38,8 @@ COUNTS = ("seen", "stored", "unchanged", "conflicts", "refused", "skipped", "lef
     help="The Issuer of Patient ID, if the images name none. Use this for CDs of other clinics: "
     "their Patient IDs can be those of other patients here.",
 )
-@json_option
-@home_option_of_caller
-def import_(paths: tuple[Path, ...], issuer: str, *, as_json: bool, home: Home) -> int:
+@caller_command
+def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     """Add images from files, folders, zip files and DICOM CDs to the archive.
 
         meshpacs import /srv/images
@@ -57,16 +56,14 @@ def import_(paths: tuple[Path, ...], issuer: str, *, as_json: bool, home: Home) 
                 f"{min(backups)} has a backup of this node. An import would revive erased studies.",
                 "Use `meshpacs restore FOLDER --archive`, and import the other files alone.",
             )
-        return _restore(home, backups.pop(), as_json=as_json)
-    summary, not_stored = import_paths(home, paths, issuer, quiet=as_json)
-    if as_json:
-        print_json({**summary, "troubled": not_stored})
-    else:
-        show(summary, not_stored)
-    if summary["stored"] or summary["unchanged"] or not_stored:
-        return int(bool(not_stored))
-    click.echo("Nothing was found to store. Check the path.", err=True)
-    return 1
+        yield from _restore(home, backups.pop())
+        return
+    summary, not_stored = import_paths(home, paths, issuer)
+    is_empty = not (summary["stored"] or summary["unchanged"] or not_stored)
+    if is_empty:
+        yield warning("Nothing was found to store. Check the path.")
+    yield Answer({**summary, "troubled": not_stored}, incomplete=not_stored or is_empty)
+    yield from import_lines(summary, not_stored)
 
 
 def _own_backup(home: Home, path: Path) -> Path | None:
@@ -82,41 +79,38 @@ def _own_backup(home: Home, path: Path) -> Path | None:
     return None
 
 
-def _restore(home: Home, folder: Path, *, as_json: bool) -> int:
+def _restore(home: Home, folder: Path) -> Output:
     """Restore instead: imported images would be new ones of this clinic, also erased ones."""
     from meshpacs.cli.commands.backup import restore_images, show_images
 
-    done = restore_images(home, folder, "", quiet=as_json)
-    if as_json:
-        counts = {
-            "stored": done["restored"],
-            "unchanged": done["present"],
-            "conflicts": 0,
-            "refused": done["damaged_images"],
-            "skipped": done["erased"] + done["deleted"],
-        }
-        rest = {
-            "left_out": counts["skipped"],
-            "bytes": done["bytes"],
-            "finished": True,
-            "troubled": [],
-        }
-        print_json({"seen": sum(counts.values()), **counts, **rest})
-    else:
-        show_images(done, "")
-    return int(bool(done["damaged_images"]))
+    done = restore_images(home, folder, "", quiet=False)
+    counts = {
+        "stored": done["restored"],
+        "unchanged": done["present"],
+        "conflicts": 0,
+        "refused": done["damaged_images"],
+        "skipped": done["erased"] + done["deleted"],
+    }
+    rest = {
+        "left_out": counts["skipped"],
+        "bytes": done["bytes"],
+        "finished": True,
+        "troubled": [],
+    }
+    yield Answer(
+        {"seen": sum(counts.values()), **counts, **rest}, incomplete=done["damaged_images"]
+    )
+    show_images(done, "")
 
 
-def import_paths(
-    home: Home, paths: tuple[Path, ...], issuer: str = "", *, quiet: bool = True
-) -> tuple[Json, list[Json]]:
+def import_paths(home: Home, paths: tuple[Path, ...], issuer: str = "") -> tuple[Json, list[Json]]:
     """Import, and return the summary and the files that were refused or are in conflict."""
     not_stored: list[Json] = []
     count = size_bytes = 0
     event: Json = {}
     with (
         _import_events(home, [path.absolute() for path in paths], issuer) as events,
-        progress_text("looking for DICOM", quiet=quiet) as show_progress,
+        progress_text("looking for DICOM") as show_progress,
     ):
         for event in events:
             if event["event"] != "file":
@@ -199,8 +193,8 @@ def _offline_events(importing: "OfflineImport") -> Iterator[Json]:
     yield {"event": "imported", **to_json(importing.summary)}
 
 
-def show(summary: Json, not_stored: list[Json]) -> None:
-    """Print the summary, then the files that were refused or are in conflict."""
+def import_lines(summary: Json, not_stored: list[Json]) -> Lines:
+    """Yield the summary, then the files that were refused or are in conflict."""
     parts = [f"{plural(summary['stored'], 'instance')} stored ({size(summary['bytes'])})"]
     left_out = summary.get("left_out", 0)
     summary = summary | {"left_out": left_out, "skipped": summary["skipped"] - left_out}
@@ -221,10 +215,10 @@ def show(summary: Json, not_stored: list[Json]) -> None:
         )
         if summary[key]
     ]
-    console().print(", ".join(parts) + ".", style="yellow" if not_stored else "green")
+    yield Line(", ".join(parts) + ".", "yellow" if not_stored else "green")
     if restricted is not None:
-        click.echo("The erasures and corrections of the old home stay in force.")
+        yield "The erasures and corrections of the old home stay in force."
     if restricted:
         patients = plural(restricted, "restricted patient")
-        click.echo(f"{patients} taken over: check `meshpacs restrict --list`.")
-    print_list([f"{file['name']}: {file['reason'] or CONFLICT}" for file in not_stored])
+        yield f"{patients} taken over: check `meshpacs restrict --list`."
+    yield from listed([f"{file['name']}: {file['reason'] or CONFLICT}" for file in not_stored])

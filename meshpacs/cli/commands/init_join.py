@@ -5,20 +5,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshpacs.cli.options import (
-    Command,
-    add_options,
-    address_options,
-    config_fields,
-    home_option,
-    json_option,
-)
-from meshpacs.cli.output import plural, print_json, safe, size
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import Command, add_options, address_options, config_fields
+from meshpacs.cli.output import Lines, plural, print_lines, size, warning
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
-from meshpacs.node.core.home import Home, typable
+from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
     from meshpacs.node.core.config import Config
@@ -72,8 +66,7 @@ def copies_options(command: Command) -> Command:
 @issuer_option
 @copies_options
 @address_options
-@json_option
-@home_option
+@node_command
 def init(
     name: str,
     mesh_name: str | None,
@@ -81,10 +74,9 @@ def init(
     issuer: str,
     copies: int,
     space: int | None,
-    as_json: bool,
     home: Home,
     **addresses: Any,
-) -> None:
+) -> Output:
     """Create a node and a new mesh. Only the first clinic does this; the others use `join`.
 
         meshpacs init --name North --mesh-listen 0.0.0.0:7117
@@ -96,28 +88,26 @@ def init(
     config = new_config(home, name, copies, space, issuer=issuer, **config_fields(addresses))
     node = found(home, config, mesh_name or name)
     _warn_of_addresses(home)
-    if as_json:
-        print_json(
-            {
-                "home": str(home.folder),
-                "node": node.node.hex(),
-                "name": node.name,
-                "mesh": node.mesh.hex(),
-                "mesh_name": node.mesh_name,
-                "issuer": node.issuer,
-                "recovery_key": node.recovery_key,
-            }
-        )
-        return
-    click.echo(f"{safe(node.name)} has founded the mesh {safe(node.mesh_name)}.")
-    click.echo(f"  mesh  {node.mesh.hex()[:8]}")
-    _explain_node(home, node)
-    click.echo("The recovery key. Write it on paper; it is not shown again:")
-    click.echo(f"  {node.recovery_key}")
-    _explain_copies(home, config)
-    _explain_page(config)
-    click.echo(typable(f"Next: `{home.start_command}` starts the node. Then, in another window,"))
-    click.echo(typable("`meshpacs invite` makes an invite for one other clinic."))
+    yield Answer(
+        {
+            "home": str(home.folder),
+            "node": node.node.hex(),
+            "name": node.name,
+            "mesh": node.mesh.hex(),
+            "mesh_name": node.mesh_name,
+            "issuer": node.issuer,
+            "recovery_key": node.recovery_key,
+        }
+    )
+    yield f"{node.name} has founded the mesh {node.mesh_name}."
+    yield f"  mesh  {node.mesh.hex()[:8]}"
+    yield from _node_lines(home, node)
+    yield "The recovery key. Write it on paper; it is not shown again:"
+    yield f"  {node.recovery_key}"
+    yield from _copies_lines(home, config)
+    yield from _page_lines(config)
+    yield f"Next: `{home.start_command}` starts the node. Then, in another window,"
+    yield "`meshpacs invite` makes an invite for one other clinic."
 
 
 @click.command()
@@ -126,8 +116,7 @@ def init(
 @issuer_option
 @copies_options
 @address_options
-@json_option
-@home_option
+@node_command
 def join(
     invite: str,
     name: str,
@@ -135,10 +124,9 @@ def join(
     issuer: str,
     copies: int,
     space: int | None,
-    as_json: bool,
     home: Home,
     **addresses: Any,
-) -> None:
+) -> Output:
     """Create a node and join a mesh with an INVITE from its founder.
 
         meshpacs join 'meshpacs:5VAz…' --name South --mesh-listen 0.0.0.0:7117
@@ -153,33 +141,31 @@ def join(
     config = new_config(home, name, copies, space, issuer=issuer, **config_fields(addresses))
     node = trio.run(join_mesh, home, invite, config)
     _warn_of_addresses(home)
-    if as_json:
-        print_json(
-            {
-                "home": str(home.folder),
-                "node": node.node.hex(),
-                "name": node.name,
-                "mesh": node.mesh.hex(),
-                "mesh_name": node.mesh_name,
-                "issuer": node.issuer,
-                "members": node.members,
-                "through": {"node": node.through.hex(), "name": node.through_name},
-            }
-        )
-        return
-    click.echo(
-        f"{safe(node.name)} has joined the mesh {safe(node.mesh_name)}, which has {node.members} "
-        f"members. {safe(node.through_name)} has admitted it."
+    yield Answer(
+        {
+            "home": str(home.folder),
+            "node": node.node.hex(),
+            "name": node.name,
+            "mesh": node.mesh.hex(),
+            "mesh_name": node.mesh_name,
+            "issuer": node.issuer,
+            "members": node.members,
+            "through": {"node": node.through.hex(), "name": node.through_name},
+        }
     )
-    _explain_node(home, node)
+    yield (
+        f"{node.name} has joined the mesh {node.mesh_name}, which has {node.members} "
+        f"members. {node.through_name} has admitted it."
+    )
+    yield from _node_lines(home, node)
     if node.role is Role.MEMBER:
-        _explain_copies(home, config)
-        _explain_page(config)
+        yield from _copies_lines(home, config)
+        yield from _page_lines(config)
     elif node.role is Role.RESEARCHER:
-        click.echo("As a researcher it finds no patients. It counts cohorts, and asks clinics for")
-        click.echo(typable("pseudonymised studies: `meshpacs count`, `meshpacs collection new`."))
-        _explain_page(config)
-    click.echo(typable(f"Next: `{home.start_command}` starts the node."))
+        yield "As a researcher it finds no patients. It counts cohorts, and asks clinics for"
+        yield "pseudonymised studies: `meshpacs count`, `meshpacs collection new`."
+        yield from _page_lines(config)
+    yield f"Next: `{home.start_command}` starts the node."
 
 
 def _warn_of_addresses(home: Home) -> None:
@@ -189,26 +175,26 @@ def _warn_of_addresses(home: Home) -> None:
 
     with suppress(LocalFault):  # a mistake in a config.toml that was there before
         if faults := [fault.what for fault in unusable_addresses(load_config(home.config))]:
-            click.secho(f"The node cannot start yet. {' '.join(faults)}", err=True, fg="yellow")
-            click.echo(f"  Free each address, or choose another in {home.config}.", err=True)
+            print_lines(warning(f"The node cannot start yet. {' '.join(faults)}", "yellow"))
+            print_lines(warning(f"  Free each address, or choose another in {home.config}."))
 
 
-def _explain_node(home: Home, node: "FoundedMesh | JoinedMesh") -> None:
-    click.echo(f"  node  {node.node.hex()[:8]} in {home.folder}")
+def _node_lines(home: Home, node: "FoundedMesh | JoinedMesh") -> Lines:
+    yield f"  node  {node.node.hex()[:8]} in {home.folder}"
     if node.issuer:
-        click.echo(f"  Issuer of Patient ID  {safe(node.issuer)}")
+        yield f"  Issuer of Patient ID  {node.issuer}"
 
 
-def _explain_page(config: "Config") -> None:
+def _page_lines(config: "Config") -> Lines:
     if config.web_listen:
         host, port = parse_address(config.web_listen, any_port=True)
         is_plain = is_loopback(host) and port
         where = f"http://{config.web_listen}" if is_plain else "shown by `meshpacs status`"
-        click.echo(typable(f"The web page's address is {where}. Its first user:"))
-        click.echo(typable("`meshpacs user add NAME --role administrator`."))
+        yield f"The web page's address is {where}. Its first user:"
+        yield "`meshpacs user add NAME --role administrator`."
 
 
-def _explain_copies(home: Home, config: "Config") -> None:
+def _copies_lines(home: Home, config: "Config") -> Lines:
     """Say what leaves this clinic, and what is stored here for others."""
     others, most = config.copies_least - 1, config.copies_most - 1
     if others > 0:
@@ -227,13 +213,12 @@ def _explain_copies(home: Home, config: "Config") -> None:
         told += f"Studies that its users fetch are cached in up to {cache}. "
     else:
         told += "This node keeps no copies for other clinics. "
-    click.echo(click.wrap_text(f"{told}To change this, edit [copies] in {home.config}.", 78))
+    yield click.wrap_text(f"{told}To change this, edit [copies] in {home.config}.", 78)
 
 
 @click.command()
-@json_option
-@home_option
-def rekey(*, as_json: bool, home: Home) -> None:
+@node_command
+def rekey(home: Home) -> Output:
     """Give this node new keys, after a backup or an old disk got lost. Stop the node first.
 
     It stays the same member. The others refuse the old keys once they have heard of the new ones.
@@ -241,7 +226,5 @@ def rekey(*, as_json: bool, home: Home) -> None:
     from meshpacs.node.core.init_join import replace_keys
 
     replace_keys(home)
-    if as_json:
-        print_json({"home": str(home.folder)})
-    else:
-        click.echo(typable("New keys. They are in use from the next `meshpacs up` on."))
+    yield Answer({"home": str(home.folder)})
+    yield "New keys. They are in use from the next `meshpacs up` on."

@@ -5,8 +5,8 @@ import re
 import click
 
 from meshpacs.cli.client import FIND_S, Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, clock, count_studies, print_json, print_list, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, Lines, ask, clock, count_studies, listed, warning
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_private, parse_address
 from meshpacs.node.core.home import Home
@@ -18,9 +18,6 @@ COMMANDS = {
         "revoke": "Remove a clinic from the mesh.",
     }
 }
-
-INCOMPLETE = 1
-"""Exit code if a clinic cannot leave yet."""
 
 UNIT_SECONDS = {"m": 60, "h": 3600, "d": 86_400}
 
@@ -51,11 +48,8 @@ def parse_duration(_ctx: click.Context, _option: click.Parameter, value: str) ->
 )
 @click.option("--local", is_flag=True, help="For another node on this same host.")
 @click.option("--withdraw", metavar="INVITE", help="Withdraw an invite that nobody has used.")
-@json_option
-@home_option
-def invite(
-    role: str, expires: int, withdraw: str | None, *, local: bool, as_json: bool, home: Home
-) -> None:
+@node_command
+def invite(role: str, expires: int, withdraw: str | None, *, local: bool, home: Home) -> Output:
     """Make an invite for one other clinic.
 
     It works once. Send it as you would send a password: whoever uses it first becomes a member.
@@ -63,31 +57,23 @@ def invite(
     """
     if withdraw is not None:
         withdrawn = Client(home).post("/v1/invite/withdraw", {"invite": withdraw})
-        if as_json:
-            print_json(withdrawn)
-        else:
-            click.echo("The invite is withdrawn: nobody can join with it.")
+        yield Answer(withdrawn)
+        yield "The invite is withdrawn: nobody can join with it."
         return
     body = {"role": role, "expires_s": expires, "local": local}
     invitation = Client(home).post("/v1/invite", body)
-    if as_json:
-        print_json(invitation)
-        return
-    click.echo(invitation["text"])  # alone on standard output, for scripts
+    yield Answer(invitation)
+    yield invitation["text"]  # alone on standard output, for scripts
     until = clock(invitation["expires_us"])
-    click.echo(
-        f"Invites one {role} to {safe(invitation['mesh_name'])}, until {until}. Type there:",
-        err=True,
-    )
+    yield warning(f"Invites one {role} to {invitation['mesh_name']}, until {until}. Type there:")
     listen = "" if local else " --mesh-listen 0.0.0.0:7117"
-    click.echo(f"  meshpacs join 'INVITE' --name NAME{listen}", err=True)
+    yield warning(f"  meshpacs join 'INVITE' --name NAME{listen}")
     hosts = [parse_address(address)[0] for address in invitation["addresses"]]
     if not local and all(map(is_private, hosts)):
-        click.echo(
+        yield warning(
             f"It leads to {' and '.join(hosts)}, which only your local network reaches. For a "
             "clinic elsewhere, first open a port of your router, or add a relay: see Clinics "
-            "behind routers in docs/connect-clinics.md.",
-            err=True,
+            "behind routers in docs/connect-clinics.md."
         )
 
 
@@ -99,9 +85,8 @@ def invite(
     is_flag=True,
     help="Exit with 0 although its restricted studies have no copies: a backup has them.",
 )
-@json_option
-@home_option
-def retire(who: str, *, yes: bool, except_restricted: bool, as_json: bool, home: Home) -> int:
+@node_command
+def retire(who: str, *, yes: bool, except_restricted: bool, home: Home) -> Output:
     """Prepare a clinic's departure: the others copy the studies that only it has.
 
     WHO is its name, or the beginning of its id, as `meshpacs peers` shows them:
@@ -115,65 +100,59 @@ def retire(who: str, *, yes: bool, except_restricted: bool, as_json: bool, home:
     if not yes:
         look = client.post("/v1/retire", {"who": who}, answer_s=FIND_S)
         if not look["retired"]:
-            question = f"Retire {safe(look['name'])}? It cannot be undone."
-            click.confirm(question, abort=True, err=True)
+            ask(f"Retire {look['name']}? It cannot be undone.")
     left = client.post("/v1/retire", {"who": who, "confirmed": True}, answer_s=FIND_S)
     is_copied = left["complete"] and not (left["only_there"] or left["unreleased"])
-    code = 0 if is_copied and (except_restricted or not left["restricted"]) else INCOMPLETE
-    if as_json:
-        print_json(left)
-        return code
-    name = safe(left["name"])
-    click.echo(f"{name} ({left['node'][:8]}) is retired.")
-    _print_only_there(left)
-    _offer_handover(left)
-    click.echo("Until it is revoked, it can delete other clinics' studies: meshpacs copies remove")
+    can_leave = is_copied and (except_restricted or not left["restricted"])
+    yield Answer(left, incomplete=not can_leave)
+    name = left["name"]
+    yield f"{name} ({left['node'][:8]}) is retired."
+    yield from _only_there_lines(left)
+    yield _offer_handover(left)
+    yield "Until it is revoked, it can delete other clinics' studies: meshpacs copies remove"
     revoke_it = f"meshpacs revoke {quoting.quote(name)}"
     if is_copied and left["restricted"]:
-        click.echo("Other clinics have all its other studies. Keep its home or a backup of it for")
-        click.echo(f"its successor to import. Then nothing is lost without it: {revoke_it}")
+        yield "Other clinics have all its other studies. Keep its home or a backup of it for"
+        yield f"its successor to import. Then nothing is lost without it: {revoke_it}"
     elif is_copied:
-        click.echo(f"Nothing is lost without it: {revoke_it}")
+        yield f"Nothing is lost without it: {revoke_it}"
     elif left["complete"] and not left["only_there"]:
-        click.echo("Keep that node running, and type this again after the release.")
+        yield "Keep that node running, and type this again after the release."
     elif not left["only_there"]:
-        click.echo("See that its node runs, and type this again. If the node is lost for ever:")
-        click.echo(f"  {revoke_it}")
+        yield "See that its node runs, and type this again. If the node is lost for ever:"
+        yield f"  {revoke_it}"
     elif left["copied"]:
-        click.echo("The other clinics copy this now. Keep that node running.")
+        yield "The other clinics copy this now. Keep that node running."
     else:
-        click.echo("It makes no copies by itself: fetch its studies at another clinic.")
-    return code
+        yield "It makes no copies by itself: fetch its studies at another clinic."
 
 
-def _print_only_there(view: Json, *, err: bool = False) -> None:
+def _only_there_lines(view: Json) -> Lines:
     """Say which studies would be lost with a member."""
-    name, count = safe(view["name"]), len(view["only_there"])
+    name, count = view["name"], len(view["only_there"])
     if count:
         least = "" if view["complete"] else "at least "
         studies = count_studies(count)
-        click.echo(f"No other clinic that answered has all of {least}{studies}:", err=err)
-        print_list(view["only_there"], err=err)
+        yield f"No other clinic that answered has all of {least}{studies}:"
+        yield from listed(view["only_there"])
     elif not view["complete"]:
-        click.echo(f"{name} did not answer completely; it may have studies alone.", err=err)
+        yield f"{name} did not answer completely; it may have studies alone."
     if view["restricted"]:
         restricted = count_studies(view["restricted"])
-        click.echo(f"{name} has restricted {restricted}, which no other clinic gets.", err=err)
+        yield f"{name} has restricted {restricted}, which no other clinic gets."
     if view["unreleased"]:
-        click.echo(
+        yield (
             f"{name} has not released {count_studies(view['unreleased'])} from its migration, of "
-            "which no other clinic gets copies.\nAsk it to run `meshpacs migrate --release`, or to "
-            "keep a backup.",
-            err=err,
+            "which no other clinic gets copies.\nAsk it to keep a backup, or to run: meshpacs "
+            "migrate --release"
         )
 
 
 @click.command()
 @click.argument("who")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@json_option
-@home_option
-def revoke(who: str, *, yes: bool, as_json: bool, home: Home) -> None:
+@node_command
+def revoke(who: str, *, yes: bool, home: Home) -> Output:
     """Remove a clinic from the mesh for ever.
 
     WHO is its name, or the beginning of its id, as `meshpacs peers` shows them:
@@ -185,16 +164,14 @@ def revoke(who: str, *, yes: bool, as_json: bool, home: Home) -> None:
     """
     client = Client(home)
     if not yes:
-        _print_only_there(client.post("/v1/retire", {"who": who}, answer_s=FIND_S), err=True)
+        look = client.post("/v1/retire", {"who": who}, answer_s=FIND_S)
         question = f"Remove {who} from the mesh? It keeps the studies that it has fetched."
-        click.confirm(question, abort=True, err=True)
+        ask(question, *_only_there_lines(look))
     revoked = client.post("/v1/revoke", {"who": who})
-    if as_json:
-        print_json(revoked)
-        return
-    click.echo(f"{safe(revoked['name'])} ({revoked['node'][:8]}) is no longer a member.")
-    _offer_handover(revoked)
+    yield Answer(revoked)
+    yield f"{revoked['name']} ({revoked['node'][:8]}) is no longer a member."
+    yield _offer_handover(revoked)
 
 
-def _offer_handover(member: Json) -> None:
-    click.echo(f"To give its studies a new owner: meshpacs handover {member['node'][:8]} --to NEW")
+def _offer_handover(member: Json) -> str:
+    return f"To give its studies a new owner: meshpacs handover {member['node'][:8]} --to NEW"

@@ -5,8 +5,8 @@ from pathlib import Path
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option_of_caller, json_option
-from meshpacs.cli.output import plural, print_json, safe
+from meshpacs.cli.node_command import Answer, Output, caller_command
+from meshpacs.cli.output import plural, print_lines, warning
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Research and teaching": {"label": "Label the series of a collection."}}
@@ -25,8 +25,7 @@ COMMANDS = {"Research and teaching": {"label": "Label the series of a collection
     help="Read a CSV file with the column series_uid, and one for each key.",
 )
 @click.option("--encoding", default="", help="Of the table, if it is not Unicode or Windows-1252.")
-@json_option
-@home_option_of_caller
+@caller_command
 def label(
     name: str,
     series_uid: str,
@@ -35,9 +34,8 @@ def label(
     remove: tuple[str, ...],
     table: Path | None,
     encoding: str,
-    as_json: bool,
     home: Home,
-) -> None:
+) -> Output:
     """Set labels of series in the collection NAME, or list them.
 
     \b
@@ -58,16 +56,15 @@ def label(
     wanted = _read(table, encoding) if table else {series_uid: typed} if series_uid else {}
     body = {"name": name, "labels": wanted}
     done = Client(home).post("/v1/collections/labels", body, answer_s=None)
-    if as_json:
-        print_json(done)
-    elif table:
+    yield Answer(done)
+    if table:
         count = sum(map(len, wanted.values()))
-        click.echo(f"{plural(count, 'label')} of {len(wanted)} series: {done['changed']} changed.")
+        yield f"{plural(count, 'label')} of {len(wanted)} series: {done['changed']} changed."
     else:
         for uid, each in done["labels"].items():
-            click.echo(safe(f"{uid}  {', '.join(map('='.join, each.items())) or 'no labels'}"))
+            yield f"{uid}  {', '.join(map('='.join, each.items())) or 'no labels'}"
         if not done["labels"]:
-            click.echo("No series has a label.")
+            yield "No series has a label."
 
 
 def _read(file: Path, encoding: str) -> dict[str, dict[str, str]]:
@@ -75,10 +72,10 @@ def _read(file: Path, encoding: str) -> dict[str, dict[str, str]]:
 
     table = read_table(file, encoding)
     if table.ignored and "path" not in table.ignored:  # else it is an exported table
-        columns = safe(", ".join(table.ignored))
-        click.echo(f"Not read, as exports have such columns already: {columns}.", err=True)
+        columns = ", ".join(table.ignored)
+        print_lines(warning(f"Not read, as exports have such columns already: {columns}."))
     texts = (text for each in table.labels.values() for pair in each.items() for text in pair)
     if table.is_guessed and (example := next((t for t in texts if not t.isascii()), "")):
-        advice = f'Read as Windows-1252. If "{safe(example)}" is wrong, repeat it with --encoding.'
-        click.echo(advice, err=True)
+        advice = f'Read as Windows-1252. If "{example}" is wrong, repeat it with --encoding.'
+        print_lines(warning(advice))
     return table.labels

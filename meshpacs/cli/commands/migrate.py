@@ -2,31 +2,33 @@
 
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option_of_caller, json_option
+from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import (
     Json,
+    ask,
     clock,
-    console,
     count_studies,
     duration,
     if_interrupted,
+    is_for_script,
     plural,
-    print_json,
+    print_lines,
+    progress_bar,
     safe,
     size,
+    warning,
 )
 from meshpacs.common import quoting
 from meshpacs.common.disk import disk_faults, remove_file, replace_file
 from meshpacs.common.errors import LocalFault
-from meshpacs.node.core.home import Home, typable
+from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"migrate": "Copy the whole archive of another PACS, and verify it."}}
 
@@ -102,8 +104,7 @@ FINDINGS = {
 @click.option("--release", is_flag=True, help="Let other clinics find and keep the studies.")
 @click.option("--release-study", multiple=True, metavar="STUDY_UID", help="The same for one.")
 @click.option("--yes", is_flag=True, help="Release without asking.")
-@json_option
-@home_option_of_caller
+@caller_command
 def migrate(
     *,
     bearer: bool,
@@ -113,10 +114,9 @@ def migrate(
     release: bool,
     release_study: tuple[str, ...],
     yes: bool,
-    as_json: bool,
     home: Home,
     **options: Any,
-) -> int:
+) -> Output:
     """Copy all studies of SOURCE, a listed AE or a DICOMweb address, the newest first.
 
     The node does the work, and continues after a restart. Without arguments the command shows the
@@ -143,7 +143,8 @@ def migrate(
         raise LocalFault(f"There is no folder {report.parent}.", "Name a file in another one.")
     client = Client(home)
     if release or release_study:
-        return _release(client, release_study, ask=not yes, as_json=as_json)
+        yield from _release(client, release_study, yes=yes)
+        return
     if bearer or "user" in body:
         body |= {"user": body.get("user", ""), "secret": _secret("Token" if bearer else "Password")}
     if starts or stop:
@@ -152,27 +153,20 @@ def migrate(
     else:
         view = client.get("/v1/migration")
     if starts and not detach:
-        view = _watch(client, view, verify=verify, quiet=as_json)
+        view = _watch(client, view, verify=verify)
         if verify and report is None:
             report = Path(time.strftime("migration-%Y%m%d-%H%M%S.csv"))
-    if not as_json:
-        for sentence in sentences(view):
-            click.echo(safe(typable(sentence)))
+    yield from sentences(view)
     if report is not None:
         _write_report(client, report)
         view["report"] = str(report.absolute())
-    if as_json:
-        print_json(view)
-    elif report is not None:
-        click.echo(safe(f"The report is in {view['report']}."))
-    if stop or detach:
-        return 0
-    if view["completeness"] == "cut_off":
-        return 1
+        yield f"The report is in {view['report']}."
     if verify:
-        return int(not (view["verification"] or {}).get("agrees"))
-    is_cut_short = starts and view["phase"] == "stopped"
-    return int(bool(view["failed"]) or is_cut_short)
+        has_failed = not (view["verification"] or {}).get("agrees")
+    else:
+        has_failed = view["failed"] or (starts and view["phase"] == "stopped")
+    is_cut_off = view["completeness"] == "cut_off"
+    yield Answer(view, incomplete=not (stop or detach) and (has_failed or is_cut_off))
 
 
 def _secret(name: str) -> str:
@@ -181,20 +175,15 @@ def _secret(name: str) -> str:
     return sys.stdin.readline().rstrip("\r\n")
 
 
-def _release(client: Client, studies: tuple[str, ...], *, ask: bool, as_json: bool) -> int:
-    if ask and not studies and (count := client.get("/v1/migration")["unreleased"]):
-        click.confirm(
+def _release(client: Client, studies: tuple[str, ...], *, yes: bool) -> Output:
+    if not (yes or studies) and (count := client.get("/v1/migration")["unreleased"]):
+        ask(
             f"Other clinics will find, fetch and keep {count_studies(count)}, except those of "
-            "restricted patients. Are the objections from the old PACS entered?",
-            abort=True,
-            err=True,
+            "restricted patients. Are the objections from the old PACS entered?"
         )
     done = client.post("/v1/migration/release", {"studies": studies or None}, answer_s=None)
-    if as_json:
-        print_json(done)
-    else:
-        click.echo(f"{count_studies(done['released'])} released.")
-    return 0
+    yield Answer(done)
+    yield f"{count_studies(done['released'])} released."
 
 
 def _write_report(client: Client, file: Path) -> None:
@@ -214,19 +203,25 @@ def _is_verifying(view: Json) -> bool:
     return view["verification"] is not None and not view["verification"]["ended_us"]
 
 
-def _watch(client: Client, view: Json, *, verify: bool, quiet: bool) -> Json:
+def _watch(client: Client, view: Json, *, verify: bool) -> Json:
     """Show the progress until the end."""
-    if not quiet:
+    if not is_for_script():
         hint = "The node goes on if you press Ctrl-C. `meshpacs migrate` shows the progress."
-        click.echo(typable(hint), err=True)
+        print_lines(warning(hint))
+    is_logged = not (is_for_script() or sys.stderr.isatty())
+    due_s = time.monotonic() + LINE_S
     ends = "following", "finished", "stopped"
     advice = "`meshpacs migrate` shows the progress, and `meshpacs migrate --stop` ends it."
     with (
         if_interrupted(lambda: f"The node goes on ({_progress(view)[1]}). {advice}"),
-        _progress_bar(quiet=quiet) as show,
+        progress_bar("") as update,
     ):
         while _is_verifying(view) if verify else view["phase"] not in ends:
-            show(view)
+            done, text = _progress(view)
+            update(completed=done, total=view["listed"] or None, description=safe(text))
+            if is_logged and time.monotonic() >= due_s:
+                due_s = time.monotonic() + LINE_S
+                print_lines(warning(text))
             time.sleep(LOOK_S)
             view = client.get("/v1/migration", may_take_long=True)
     return view
@@ -241,33 +236,7 @@ def _progress(view: Json) -> tuple[int, str]:
         text += f", {size(view['copied_bytes'])} of about {size(view['expected_bytes'])}"
     if view["remaining_us"] and not is_verifying:
         text += f", about {duration(view['remaining_us'])} left"
-    return done, safe(f"waiting: {view['obstacle']}" if view["obstacle"] else text)
-
-
-@contextmanager
-def _progress_bar(*, quiet: bool) -> Iterator[Callable[[Json], None]]:
-    due_s = time.monotonic() + LINE_S
-
-    def line(view: Json) -> None:
-        nonlocal due_s
-        if not quiet and time.monotonic() >= due_s:
-            due_s = time.monotonic() + LINE_S
-            click.echo(_progress(view)[1], err=True)
-
-    if quiet or not sys.stderr.isatty():
-        yield line
-        return
-    from rich.progress import BarColumn, Progress, TextColumn
-
-    columns = (BarColumn(20), TextColumn("{task.description}", markup=False))
-    with Progress(*columns, console=console(to_stderr=True), transient=True) as progress:
-        task = progress.add_task("", total=None)
-
-        def bar(view: Json) -> None:
-            done, text = _progress(view)
-            progress.update(task, completed=done, total=view["listed"] or None, description=text)
-
-        yield bar
+    return done, f"waiting: {view['obstacle']}" if view["obstacle"] else text
 
 
 def sentences(view: Json) -> Iterator[str]:

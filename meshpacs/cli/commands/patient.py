@@ -3,11 +3,11 @@
 import click
 
 from meshpacs.cli.client import FIND_S, Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, count_studies, day, person_name, plural, print_json, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, ask, count_studies, day, person_name, plural
 from meshpacs.cli.run_as_service import caller_name
 from meshpacs.cli.tables import Table
-from meshpacs.node.core.home import Home, typable
+from meshpacs.node.core.home import Home
 
 COMMANDS = {"Patients and corrections": {"patient": "List priors, and confirm or reject matches."}}
 
@@ -26,17 +26,14 @@ def patient() -> None:
 
 @patient.command()
 @click.argument("study_uid")
-@json_option
-@home_option
-def priors(study_uid: str, *, as_json: bool, home: Home) -> int:
+@node_command
+def priors(study_uid: str, home: Home) -> Output:
     """List the certain and the possible priors of a study, at all clinics.
 
     Exits with 1 if a clinic has not answered.
     """
     found = Client(home).post("/v1/patients/priors", {"study_uid": study_uid}, answer_s=FIND_S)
-    if as_json:
-        print_json(found)
-        return int(bool(found["missing"]))
+    yield Answer(found, incomplete=found["missing"])
     others = [each for each in found["studies"] if each["study_uid"] != study_uid]
     table = Table("Match", "Date", "Study", "Patient", "Held by", "UID")
     for each in sorted(others, key=lambda each: list(RELATIONS).index(each["relation"])):
@@ -48,16 +45,13 @@ def priors(study_uid: str, *, as_json: bool, home: Home) -> int:
             ", ".join(each["holders"]),
             each["study_uid"],
         )
-    table.print()
+    yield table
     if not others:
-        click.echo("No other study of this patient was found.")
+        yield "No other study of this patient was found."
     if any(each["relation"] == "possible" for each in others):
-        click.echo(
-            typable(f"Decide with `meshpacs patient confirm {safe(study_uid)} UID`, or reject.")
-        )
+        yield f"Decide with `meshpacs patient confirm {study_uid} UID`, or reject."
     if found["missing"]:
-        click.echo(f"There may be more at {safe(', '.join(found['missing']))}.")
-    return int(bool(found["missing"]))
+        yield f"There may be more at {', '.join(found['missing'])}."
 
 
 @patient.command()
@@ -65,11 +59,8 @@ def priors(study_uid: str, *, as_json: bool, home: Home) -> int:
 @click.argument("other_uid")
 @click.option("--undo", is_flag=True, help="Take the decision back.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@json_option
-@home_option
-def confirm(
-    study_uid: str, other_uid: str, *, undo: bool, yes: bool, as_json: bool, home: Home
-) -> None:
+@node_command
+def confirm(study_uid: str, other_uid: str, *, undo: bool, yes: bool, home: Home) -> Output:
     """Say that the patients of two studies are one person.
 
     This applies to all studies of both patients, at this clinic only. Both names and birth dates
@@ -77,39 +68,34 @@ def confirm(
     """
     if not (yes or undo):
         body = {"study_uids": [study_uid, other_uid]}
-        for each in Client(home).post("/v1/patients/match", body, answer_s=FIND_S)["patients"]:
-            click.echo(_patient(each), err=True)
-        click.confirm("Is this one person?", abort=True, err=True)
-    _decide(home, study_uid, other_uid, "undo" if undo else "confirm", as_json=as_json)
+        look = Client(home).post("/v1/patients/match", body, answer_s=FIND_S)
+        ask("Is this one person?", *map(_patient, look["patients"]))
+    yield from _decide(home, study_uid, other_uid, "undo" if undo else "confirm")
 
 
 @patient.command()
 @click.argument("study_uid")
 @click.argument("other_uid")
 @click.option("--undo", is_flag=True, help="Take the decision back.")
-@json_option
-@home_option
-def reject(study_uid: str, other_uid: str, *, undo: bool, as_json: bool, home: Home) -> None:
+@node_command
+def reject(study_uid: str, other_uid: str, *, undo: bool, home: Home) -> Output:
     """Say that the patients of two studies are two persons, so that neither is offered again."""
-    _decide(home, study_uid, other_uid, "undo" if undo else "reject", as_json=as_json)
+    yield from _decide(home, study_uid, other_uid, "undo" if undo else "reject")
 
 
-def _decide(home: Home, study_uid: str, other_uid: str, decision: str, *, as_json: bool) -> None:
+def _decide(home: Home, study_uid: str, other_uid: str, decision: str) -> Output:
     body = {"study_uids": [study_uid, other_uid], "by": caller_name(), "decision": decision}
     match = Client(home).post("/v1/patients/match", body, answer_s=FIND_S)
-    if as_json:
-        print_json(match)
-    else:
-        click.echo("\n".join([*map(_patient, match["patients"]), RELATIONS[match["relation"]]]))
+    yield Answer(match)
+    yield "\n".join([*map(_patient, match["patients"]), RELATIONS[match["relation"]]])
 
 
 @patient.command()
 @click.argument("patient_id")
 @click.argument("other")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@json_option
-@home_option
-def link(patient_id: str, other: str, *, yes: bool, as_json: bool, home: Home) -> None:
+@node_command
+def link(patient_id: str, other: str, *, yes: bool, home: Home) -> Output:
     """Say that PATIENT_ID and OTHER belong to one person.
 
         meshpacs patient link 4711 'K-88120^^^CLINIC-SOUTH'
@@ -121,55 +107,44 @@ def link(patient_id: str, other: str, *, yes: bool, as_json: bool, home: Home) -
     body: Json = {"numbers": [patient_id, other], "by": caller_name()}
     if not yes:
         look = client.post("/v1/patients/link", body, answer_s=FIND_S)
-        for each in look["patients"]:
-            click.echo(_patient(each), err=True)
-        click.confirm("Is this one person?", abort=True, err=True)
+        ask("Is this one person?", *map(_patient, look["patients"]))
     linked = client.post("/v1/patients/link", body | {"confirmed": True}, answer_s=FIND_S)
-    if as_json:
-        print_json(linked)
-    else:
-        first, second = (_patient_id(each) for each in linked["patients"])
-        click.echo(f"{first} and {second} are one person.")
+    yield Answer(linked)
+    first, second = (_patient_id(each) for each in linked["patients"])
+    yield f"{first} and {second} are one person."
 
 
 @patient.command()
 @click.argument("patient_id")
-@json_option
-@home_option
-def unlink(patient_id: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def unlink(patient_id: str, home: Home) -> Output:
     """Remove all links of PATIENT_ID."""
     body = {"number": patient_id, "by": caller_name()}
     document = Client(home).post("/v1/patients/unlink", body)
-    if as_json:
-        print_json(document)
-    else:
-        click.echo(f"Removed {plural(document['removed'], 'link')} of {safe(patient_id)}.")
+    yield Answer(document)
+    yield f"Removed {plural(document['removed'], 'link')} of {patient_id}."
 
 
 @patient.command()
-@json_option
-@home_option
-def links(*, as_json: bool, home: Home) -> None:
+@node_command
+def links(home: Home) -> Output:
     """List all linked Patient IDs, and the rejected matches."""
     document = Client(home).get("/v1/patients/links")
-    if as_json:
-        print_json(document)
-        return
+    yield Answer(document)
     for decisions, sign in ((document["links"], "="), (document["rejected"], "is not")):
         for each in decisions:
             pair = f"{_patient_id(each['first'])} {sign} {_patient_id(each['second'])}"
-            click.echo(f"{pair}  by {safe(each['by'])}, {day(each['at_us'])}")
+            yield f"{pair}  by {each['by']}, {day(each['at_us'])}"
     if not document["links"]:
-        click.echo("No Patient IDs are linked.")
+        yield "No Patient IDs are linked."
 
 
 @patient.command("opt-out")
 @click.argument("patient_id", required=False)
 @click.option("--off", is_flag=True, help="End the opt-out.")
 @click.option("--list", "listing", is_flag=True, help="List all who have opted out.")
-@json_option
-@home_option
-def opt_out(patient_id: str | None, *, off: bool, listing: bool, as_json: bool, home: Home) -> int:
+@node_command
+def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> Output:
     """Keep a patient out of this clinic's counts and collections. Treatment is not affected.
 
     Released studies are withdrawn. Exits with 1 if this clinic owns no study of the patient, and
@@ -183,25 +158,22 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, as_json: bool, 
     else:
         found = client.post("/v1/patients/opt-out", body, answer_s=None)
     views = found["patients"]
-    if as_json:
-        print_json(found)
-    else:
-        ended = "The opt-out has ended. Withdrawn studies wait for a new release."
-        click.echo("\n".join(map(_opt_out, views)) or (ended if off else "Nobody has opted out."))
     is_open = any(each["deleted"] < each["studies"] for view in views for each in view["receipts"])
     is_unknown = not listing and not any(view["studies"] or view["receipts"] for view in views)
-    return int(not off and (is_open or is_unknown))
+    yield Answer(found, incomplete=not off and (is_open or is_unknown))
+    ended = "The opt-out has ended. Withdrawn studies wait for a new release."
+    yield "\n".join(map(_opt_out, views)) or (ended if off else "Nobody has opted out.")
 
 
 def _opt_out(view: Json) -> str:
-    names = ", ".join(safe(person_name(name)) for name in view["names"])
+    names = ", ".join(person_name(name) for name in view["names"])
     who = f"{_patient_id(view['patient'])}{f' ({names})' if names else ''}"
     lines = [f"{who} has opted out of research and teaching here on {day(view['at_us'])}."]
     for each in view["receipts"]:
         done = "has confirmed" if each["deleted"] == each["studies"] else "has NOT yet confirmed"
         lines.append(
-            f"  {safe(each['reader'])} has received {count_studies(each['studies'])} for "
-            f"{safe(each['collection'])}, and {done} the deletion."
+            f"  {each['reader']} has received {count_studies(each['studies'])} for "
+            f"{each['collection']}, and {done} the deletion."
         )
     if view["receipts"]:
         lines.append("  Data sets that were exported cannot be recalled.")
@@ -209,13 +181,13 @@ def _opt_out(view: Json) -> str:
         lines.append("  Nobody has received a study from this clinic.")
     else:
         lines.append("  This clinic owns no study with this Patient ID. Check it, and its case.")
-    if owners := safe(", ".join(view["other_owners"])):
+    if owners := ", ".join(view["other_owners"]):
         lines.append(f"  It does not hold for the studies of {owners}: enter it there, too.")
     return "\n".join(lines)
 
 
 def _patient(view: Json) -> str:
-    name, born = safe(person_name(view["patient_name"])), safe(_day(view["birth_date"]))
+    name, born = person_name(view["patient_name"]), _day(view["birth_date"])
     studies = f", {count_studies(view['studies'])}" if "studies" in view else ""
     return f"{_patient_id(view)}: {name}, born {born or 'unknown'}{studies}"
 
@@ -226,4 +198,4 @@ def _day(date: str) -> str:
 
 def _patient_id(view: Json) -> str:
     number = view["number"] or "no Patient ID"
-    return safe(f"{number}^^^{view['issuer']}" if view["issuer"] else number)
+    return f"{number}^^^{view['issuer']}" if view["issuer"] else number

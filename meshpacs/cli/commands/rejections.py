@@ -3,9 +3,9 @@
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, clock, plural, print_json, print_list, safe
-from meshpacs.node.core.home import Home, typable
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, Lines, clock, listed, plural
+from meshpacs.node.core.home import Home
 
 COMMANDS = {
     "Patients and corrections": {"rejections": "List rejection notes, and decide about them."}
@@ -16,9 +16,8 @@ COMMANDS = {
 @click.option("--accept", metavar="NOTE_UID", help="Hide the note's images at all clinics.")
 @click.option("--dismiss", metavar="NOTE_UID", help="Ignore a note that waits.")
 @click.option("--withdraw", metavar="NOTE_UID", help="Show the note's images again.")
-@json_option
-@home_option
-def rejections(*, as_json: bool, home: Home, **decisions: str | None) -> int:
+@node_command
+def rejections(home: Home, **decisions: str | None) -> Output:
     """List the rejection notes (IHE IOCM) that this clinic has received, and decide about them.
 
     A note hides images at all clinics if it comes from the AE that has sent them, or from one that
@@ -35,20 +34,18 @@ def rejections(*, as_json: bool, home: Home, **decisions: str | None) -> int:
     document = client.post(path, given[0], answer_s=None) if given else client.get(path)
     notes = document["rejections"]
     waiting = any(note["state"] == "waiting" for note in notes)
-    if as_json:
-        print_json(document)
-    else:
-        for note in notes:
-            _show(note)
-        if not notes:
-            click.echo("This clinic has received no rejection notes.")
-        if waiting and not given:
-            click.echo(typable("Decide with `meshpacs rejections --accept NOTE_UID` or --dismiss."))
-    return int(waiting or any(n["state"] == "withdrawn" and n["hidden"] for n in notes))
+    not_back = any(note["state"] == "withdrawn" and note["hidden"] for note in notes)
+    yield Answer(document, incomplete=waiting or not_back)
+    for note in notes:
+        yield from _lines(note)
+    if not notes:
+        yield "This clinic has received no rejection notes."
+    if waiting and not given:
+        yield "Decide with `meshpacs rejections --accept NOTE_UID` or --dismiss."
 
 
-def _show(note: Json) -> None:
-    click.echo(safe(f"Note {note['note_uid']}: {note['state']}"))
+def _lines(note: Json) -> Lines:
+    yield f"Note {note['note_uid']}: {note['state']}"
     images, hidden = plural(note["instances"], "image"), f"{note['hidden']} hidden"
     if note["state"] == "withdrawn":
         hidden = "no longer hidden by it"
@@ -59,4 +56,4 @@ def _show(note: Json) -> None:
         f"{images} of the study {note['study_uid']}, {hidden}",
         note["why"],
     ]
-    print_list([line for line in lines if line])
+    yield from listed([line for line in lines if line])

@@ -5,26 +5,14 @@ from collections.abc import Iterator
 import click
 
 from meshpacs.cli.client import FIND_S, Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import (
-    Json,
-    clock,
-    count_studies,
-    day,
-    person_name,
-    plural,
-    print_json,
-    safe,
-)
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, clock, count_studies, day, person_name, plural, print_lines
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Privacy and retention": {"restrict": "Keep a patient's studies inside this clinic."}}
 
-INCOMPLETE = 1
-"""Exit code if some clinic may still show a study, or if one stays restricted after `--off`."""
-
 OPEN = ("waiting", "unsupporting", "other_owners", "former_owners", "still_restricted")
-"""Keys of the result whose values lead to the exit code `INCOMPLETE`."""
+"""The keys that say that a clinic may still show a study, or that one stays restricted."""
 
 
 emergency_option = click.option(
@@ -35,31 +23,30 @@ emergency_option = click.option(
 )
 
 
-def show_emergency(events: Iterator[Json]) -> Iterator[Json]:
-    """Pass events on, but print what emergency access has opened."""
-    for event in events:
-        if event["event"] != "emergency":
-            yield event
-            continue
-        if event["studies"]:
-            studies = plural(event["studies"], "restricted study", "restricted studies")
-            click.echo(f"{studies} opened until {clock(event['until_us'])}.", err=True)
-        else:
-            click.echo("No restricted study of this patient was opened.", err=True)
-        if event["unclear"]:
-            click.echo("Several restricted patients match. Add the birth date.", err=True)
-        if event["silent"]:
-            names = ", ".join(map(safe, event["silent"]))
-            click.echo(f"No answer from {names}.", err=True)
+def show_emergency(event: Json) -> None:
+    """Print what emergency access has opened, if that is what this event of a stream reports."""
+    if event["event"] == "emergency":
+        print_lines(*_emergency_lines(event), err=True)
+
+
+def _emergency_lines(opened: Json) -> Iterator[str]:
+    if opened["studies"]:
+        studies = plural(opened["studies"], "restricted study", "restricted studies")
+        yield f"{studies} opened until {clock(opened['until_us'])}."
+    else:
+        yield "No restricted study of this patient was opened."
+    if opened["unclear"]:
+        yield "Several restricted patients match. Add the birth date."
+    if opened["silent"]:
+        yield f"No answer from {', '.join(opened['silent'])}."
 
 
 @click.command()
 @click.argument("patient", required=False)
 @click.option("--off", is_flag=True, help="Let other clinics find and keep them again.")
 @click.option("--list", "list_all", is_flag=True, help="List all restricted patients.")
-@json_option
-@home_option
-def restrict(patient: str | None, *, off: bool, list_all: bool, as_json: bool, home: Home) -> int:
+@node_command
+def restrict(patient: str | None, *, off: bool, list_all: bool, home: Home) -> Output:
     """Keep the studies of a patient inside this clinic, also those received later.
 
         meshpacs restrict 4711
@@ -78,34 +65,31 @@ def restrict(patient: str | None, *, off: bool, list_all: bool, as_json: bool, h
         patients = client.get("/v1/restrictions")["patients"]
     else:
         patients = [client.post("/v1/restrict", {"patient": patient, "off": off}, answer_s=FIND_S)]
-    if as_json:
-        print_json({"patients": patients} if list_all else patients[0])
-    elif not patients:
-        click.echo("This clinic has restricted no patient.")
-    else:
-        for each in patients:
-            for sentence in _sentences(each, listed=list_all):
-                click.echo(sentence)
-    return INCOMPLETE if any(each[key] for each in patients for key in OPEN) else 0
+    is_open = any(each[key] for each in patients for key in OPEN)
+    yield Answer({"patients": patients} if list_all else patients[0], incomplete=is_open)
+    for each in patients:
+        yield from _sentences(each, listed=list_all)
+    if not patients:
+        yield "This clinic has restricted no patient."
 
 
 def _sentences(view: Json, *, listed: bool) -> list[str]:
     """Say whose studies are restricted, and which clinics may still show them."""
     number = f"{view['number']}^^^{view['issuer']}" if view["issuer"] else view["number"]
-    names = "; ".join(safe(person_name(name)) for name in view["patient_names"])
-    who = f"{safe(number)} ({names})" if names else safe(number)
+    names = "; ".join(person_name(name) for name in view["patient_names"])
+    who = f"{number} ({names})" if names else number
     studies = count_studies(view["studies"])
     if still := view["still_restricted"]:
         return [
             f"The restriction of {who} has ended, and other clinics can find {studies} again.",
             *(
                 f"  Studies stay restricted under {each}: `meshpacs restrict {each} --off`."
-                for each in map(safe, still)
+                for each in still
             ),
         ]
     if not view["restricted"]:
         return [f"Other clinics can find and keep the studies of {who} again: {studies}."]
-    by = f", since {day(view['at_us'])} by {safe(view['by'])}" if listed else ""
+    by = f", since {day(view['at_us'])} by {view['by']}" if listed else ""
     if view["absent"]:
         studies = f"{count_studies(view['studies'] - view['absent'])} in its archive"
     if any(view[key] for key in OPEN):
@@ -120,8 +104,8 @@ def _sentences(view: Json, *, listed: bool) -> list[str]:
 def _covered(view: Json) -> Iterator[str]:
     """Say what is noteworthy about the studies."""
     if view["linked"]:
-        yield f"This includes the linked Patient IDs: {', '.join(map(safe, view['linked']))}."
-    if owners := ", ".join(map(safe, view["foreign_owners"])):
+        yield f"This includes the linked Patient IDs: {', '.join(view['linked'])}."
+    if owners := ", ".join(view["foreign_owners"]):
         yield (
             f"Studies with this Patient ID that are owned by {owners} are still shown. If that is "
             "the same person, ask there to restrict them."
@@ -137,15 +121,15 @@ def _covered(view: Json) -> Iterator[str]:
             "ID^^^ISSUER."
         )
     if view["absent"]:
-        uids = ", ".join(map(safe, view["absent_studies"]))
+        uids = ", ".join(view["absent_studies"])
         yield f"Not in this archive, and restricted wherever a copy turns up: {uids}."
     for moved in view["moved"]:
-        patient = safe(moved["patient"])
+        patient = moved["patient"]
         yield (
-            f"The study {safe(moved['study_uid'])} has the Patient ID {patient} now. If that is "
+            f"The study {moved['study_uid']} has the Patient ID {patient} now. If that is "
             f"another person: `meshpacs restrict {patient} --off`."
             if patient
-            else f"The study {safe(moved['study_uid'])} has no Patient ID now."
+            else f"The study {moved['study_uid']} has no Patient ID now."
         )
 
 
@@ -169,9 +153,9 @@ def _clinics(view: Json) -> Iterator[str]:
             view["former_owners"],
             (
                 "Also received by the former member {}, so its copies are still shown. A founder "
-                "can hand its studies to this clinic: `meshpacs handover OLD --to NEW`."
+                "can hand its studies to this clinic: meshpacs handover OLD --to NEW"
             ),
         ),
     ):
         if clinics:
-            yield sentence.format(", ".join(map(safe, clinics)))
+            yield sentence.format(", ".join(clinics))

@@ -8,8 +8,9 @@ from urllib.parse import quote
 import click
 
 from meshpacs.cli.client import FIND_S, Client, NodeNotRunning
-from meshpacs.cli.options import Command, add_options, home_option, json_option
-from meshpacs.cli.output import person_name, print_json, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import Command, add_options
+from meshpacs.cli.output import person_name, print_lines, warning
 from meshpacs.cli.run_as_service import act_for_caller
 from meshpacs.cli.tables import Table
 from meshpacs.common.errors import LocalFault
@@ -53,9 +54,8 @@ def schedule() -> None:
 
 @schedule.command()
 @entry_options
-@json_option
-@home_option
-def add(*, anyway: bool, as_json: bool, home: Home, **fields: str | None) -> None:
+@node_command
+def add(*, anyway: bool, home: Home, **fields: str | None) -> Output:
     """Schedule an examination. It needs a name, a Patient ID, a modality and a description.
 
         meshpacs schedule add --name 'Muster, Eva' --patient-id 7 --modality CT --description Head
@@ -68,17 +68,14 @@ def add(*, anyway: bool, as_json: bool, home: Home, **fields: str | None) -> Non
     entry = Entry(**_given(fields))
     if not anyway:
         _check_unused(home, entry)
-    _show("Scheduled", save_entry(home, entry), as_json=as_json)
+    yield from _answer("Scheduled", save_entry(home, entry))
 
 
 @schedule.command()
 @click.argument("accession_number")
 @entry_options
-@json_option
-@home_option
-def change(
-    accession_number: str, *, anyway: bool, as_json: bool, home: Home, **fields: str | None
-) -> None:
+@node_command
+def change(accession_number: str, *, anyway: bool, home: Home, **fields: str | None) -> Output:
     """Change the given values of the entry with this ACCESSION_NUMBER."""
     from meshpacs.dicom.scp.worklist_entries import entry_of, find_entry, save_entry
 
@@ -86,35 +83,31 @@ def change(
     changed = replace(entry_of(find_entry(home, accession_number)), **_given(fields))
     if not anyway and _given(fields).keys() & IDENTIFYING:
         _check_unused(home, changed)
-    _show("Changed", save_entry(home, changed, accession_number), as_json=as_json)
+    yield from _answer("Changed", save_entry(home, changed, accession_number))
 
 
 @schedule.command()
 @click.argument("accession_number")
-@json_option
-@home_option
-def cancel(accession_number: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def cancel(accession_number: str, home: Home) -> Output:
     """Remove the entry with this ACCESSION_NUMBER from the worklist."""
     from meshpacs.dicom.scp.worklist_entries import cancel_entry
 
     home.require_node()
-    _show("Cancelled", cancel_entry(home, accession_number), as_json=as_json)
+    yield from _answer("Cancelled", cancel_entry(home, accession_number))
 
 
 @schedule.command("list")
 @click.option("--date", metavar="DATE", help="Such as 2027-01-31. Default: today.")
-@json_option
-@home_option
-def list_day(date: str | None, *, as_json: bool, home: Home) -> None:
+@node_command
+def list_day(date: str | None, home: Home) -> Output:
     """Show the examinations of a day, their status, and whether their images have arrived.
 
     Modalities report the status and the images by MPPS. With `prefetch.enabled` it also shows
     whether the priors are here.
     """
     found = Client(home).get(f"/v1/scheduled?date={quote(date or '')}", may_take_long=True)
-    if as_json:
-        print_json(found)
-        return
+    yield Answer(found)
     heads = ("Time", "Patient", "Patient ID", "Modality", "Step", "Accession", "Status", "Images")
     prefetches = any(each.get("priors") for each in found["examinations"])
     table = Table(*heads, *["Priors"] * prefetches)
@@ -131,11 +124,11 @@ def list_day(date: str | None, *, as_json: bool, home: Home) -> None:
             "; ".join(_images(step) for step in each["performed"] if step["listed"]),
             *[_priors(each.get("priors"))] * prefetches,
         )
-    table.print()
+    yield table
     if not found["examinations"]:
-        click.echo("Nothing is scheduled for this day.")
+        yield "Nothing is scheduled for this day."
     if found["unusable"]:
-        click.echo("Files of the worklist have errors: `meshpacs dicom worklist`.", err=True)
+        yield warning("Files of the worklist have errors: `meshpacs dicom worklist`.")
 
 
 def _images(step: dict[str, Any]) -> str:
@@ -166,22 +159,20 @@ def _check_unused(home: Home, typed: "Entry") -> None:
     try:
         client = Client(home)
     except NodeNotRunning:
-        click.echo("The node is off, so the Patient ID is not compared with the archive.", err=True)
+        print_lines(warning("The node is off, so the Patient ID is not compared with the archive."))
         return
     body = {name: getattr(entry, name) for name in IDENTIFYING}
-    if warning := client.post("/v1/patients/check", body, answer_s=FIND_S)["warning"]:
-        raise LocalFault(warning, "If they are right, add --anyway.")
+    if doubt := client.post("/v1/patients/check", body, answer_s=FIND_S)["warning"]:
+        raise LocalFault(doubt, "If they are right, add --anyway.")
 
 
 def _given(fields: dict[str, str | None]) -> dict[str, str]:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def _show(done: str, entry: "Entry", *, as_json: bool) -> None:
-    if as_json:
-        print_json(asdict(entry))
-        return
+def _answer(done: str, entry: "Entry") -> Output:
+    yield Answer(asdict(entry))
     day, time = entry.date, entry.time
     when = f"{day[:4]}-{day[4:6]}-{day[6:]} {time[:2]}:{time[2:4]}"
     what = f"{entry.modality} {entry.description} for {person_name(entry.patient_name)}"
-    click.echo(safe(f"{done}: {what}, {when}. Accession number: {entry.accession}"))
+    yield f"{done}: {what}, {when}. Accession number: {entry.accession}"

@@ -16,8 +16,9 @@ import click
 
 from meshpacs.cli import windows_service
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option_of_caller, json_option
-from meshpacs.cli.output import Json, print_json
+from meshpacs.cli.node_command import Answer, Output, json_command
+from meshpacs.cli.options import home_option_of_caller
+from meshpacs.cli.output import Json, print_json, print_lines
 from meshpacs.cli.run_as_service import SERVICE_USER, program
 from meshpacs.cli.systemd_unit import system_unit, user_unit
 from meshpacs.common.errors import LocalFault, MeshError
@@ -128,11 +129,13 @@ def install(*, for_user: bool, only_print: bool, no_start: bool, home: Home) -> 
     if for_user or _service_has_node():
         if manager.runs and not no_start:
             manager.call("restart", NAME)
-            click.echo("The node runs, and starts at boot.")
+            print_lines("The node runs, and starts at boot.")
     else:
-        click.echo(FIRST_NODE)
+        print_lines(FIRST_NODE)
     if for_user:
-        click.echo("To let it run while you are not logged in: `sudo loginctl enable-linger $USER`")
+        print_lines(
+            "To let it run while you are not logged in: `sudo loginctl enable-linger $USER`"
+        )
 
 
 @service.command()
@@ -160,13 +163,13 @@ def remove(*, for_user: bool, home: Home) -> None:
     if manager.runs:
         manager.call("daemon-reload")
     folder = home.folder if for_user else SERVICE_HOME
-    click.echo(f"The service is removed. Images, keys and settings stay in {folder}.")
+    print_lines(f"The service is removed. Images, keys and settings stay in {folder}.")
 
 
 @service.command()
 @user_option
-@json_option
-def status(*, for_user: bool, as_json: bool) -> int:
+@json_command
+def status(*, for_user: bool) -> Output:
     """Show whether the service is installed and runs. Exits with 1 if not."""
     if sys.platform == "win32":
         document, log = windows_service.status()
@@ -175,27 +178,25 @@ def status(*, for_user: bool, as_json: bool) -> int:
         document = _systemd_status(Manager(for_user))
         log = f"journalctl {'--user ' if for_user else ''}-u meshpacs"
         install_it = "`sudo meshpacs service install` does that."
-    if as_json:
-        print_json(document)
-    elif not document["installed"]:
-        click.echo(f"The service is not installed. {install_it}")
+    yield Answer(document, incomplete=document["state"] != "active")
+    if not document["installed"]:
+        yield f"The service is not installed. {install_it}"
     else:
         at_boot = "starts at boot" if document["at_boot"] else "does not start at boot"
-        click.echo(f"The service is {document['state']}, and {at_boot}.")
-        click.echo(f"Its log: {log}")
-    return 0 if document["state"] == "active" else 1
+        yield f"The service is {document['state']}, and {at_boot}."
+        yield f"Its log: {log}"
 
 
 @service.command(hidden=True)
 @home_option_of_caller
-def run(*, home: Home) -> None:
+def run(home: Home) -> None:
     """Be the service of Windows. Only Windows calls this."""
     windows_service.run(home)
 
 
 @service.command(hidden=True)
 @home_option_of_caller
-def access(*, home: Home) -> None:
+def access(home: Home) -> None:
     """Print the running node's address and token, for `import` and `fetch` of another user."""
     try:
         print_json(Client(home).access)
@@ -277,5 +278,5 @@ def _write_unit(path: Path, text: str) -> None:
     if path.exists() and path.read_text(encoding="utf-8") != text:
         kept = path.with_name(f"{path.name}.old")
         path.replace(kept)
-        click.echo(f"{path} had other contents. They are in {kept}.")
+        print_lines(f"{path} had other contents. They are in {kept}.")
     path.write_text(text, encoding="utf-8")

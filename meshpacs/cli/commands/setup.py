@@ -6,7 +6,8 @@ import click
 
 from meshpacs.cli.node_imports import import_node
 from meshpacs.cli.options import home_option
-from meshpacs.node.core.home import Home, typable
+from meshpacs.cli.output import print_lines, warning
+from meshpacs.node.core.home import Home
 
 COMMANDS = {"Node": {"setup": "Create a node in the browser, and run it."}}
 
@@ -20,7 +21,7 @@ From another computer, first forward the port: ssh -L {port}:127.0.0.1:{port} HO
 
 @click.command()
 @home_option
-def setup(*, home: Home) -> int:
+def setup(home: Home) -> int:
     """Create a node in the browser, and run it.
 
     Prints an address with a one-time key. There you name the clinic, found a mesh or paste an
@@ -39,7 +40,7 @@ def setup(*, home: Home) -> int:
     from meshpacs.web.setup_server import serve_setup
 
     def show(url: str) -> None:
-        click.echo(OPEN.format(url=url, port=urlsplit(url).port))
+        print_lines(OPEN.format(url=url, port=urlsplit(url).port))
 
     with home.lock():  # refuses a running node, and creates the folder
         is_done = next_step(home) is Step.DONE
@@ -50,12 +51,12 @@ def setup(*, home: Home) -> int:
         try:
             process.sessions, port = trio.run(serve_setup, home, show)
         except* KeyboardInterrupt:
-            click.echo(typable("\nInterrupted. `meshpacs setup` continues here."), err=True)
+            print_lines(warning("\nInterrupted. `meshpacs setup` continues here."))
             raise click.Abort from None
         web = load_config(home.config).web_listen
         process.web = {web: f"{web.rpartition(':')[0]}:{port}"}
     config = ConfigFile(home.config)
-    click.echo(typable(f"The node is set up, and starts. Next time, use `{home.start_command}`."))
+    print_lines(f"The node is set up, and starts. Next time, use `{home.start_command}`.")
     set_up_logs(config.config.log_level, config.config.log_format)
     trio.run(partial(serve, home, config, process=process))
     return 0

@@ -4,8 +4,9 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.commands.invite_revoke import parse_duration
-from meshpacs.cli.options import CommandWithOthers, home_option, json_option
-from meshpacs.cli.output import clock, plural, print_json, safe, text
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import CommandWithOthers
+from meshpacs.cli.output import clock, plural
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home, typable
 
@@ -21,40 +22,29 @@ STATES = {
 
 
 @click.command("list")
-@json_option
-@home_option
-def list_shares(*, as_json: bool, home: Home) -> None:
+@node_command
+def list_shares(home: Home) -> Output:
     """List the links of this clinic, and when each was opened."""
     document = Client(home).get("/v1/shares")
-    if as_json:
-        print_json(document)
-        return
-    if not document["shares"]:
-        click.echo("This clinic shares nothing.")
-        return
+    yield Answer(document)
     listing = Table("Link", "Study", "By", "Until", "State", "Opened")
     for each in document["shares"]:
         opened = plural(len(each["opened_us"]), "time")
         if each["opened_us"]:
             opened += f", last {clock(each['opened_us'][-1])}"
-        listing.add_row(
-            text(each["id"]), text(each["study_uid"]), text(each["by"]), clock(each["until_us"]),
-            STATES[each["state"]], opened,
-        )  # fmt: skip
-    listing.print()
+        until, state = clock(each["until_us"]), STATES[each["state"]]
+        listing.add_row(each["id"], each["study_uid"], each["by"], until, state, opened)
+    yield listing if document["shares"] else "This clinic shares nothing."
 
 
 @click.command("revoke")
 @click.argument("which", metavar="LINK_OR_STUDY")
-@json_option
-@home_option
-def revoke_share(which: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def revoke_share(which: str, home: Home) -> Output:
     """End a link, or all links of a study, also for those who are looking at it."""
     document = Client(home).post("/v1/shares/revoke", {"which": which})
-    if as_json:
-        print_json(document)
-    else:
-        click.echo(f"{plural(len(document['shares']), 'link')} revoked.")
+    yield Answer(document)
+    yield f"{plural(len(document['shares']), 'link')} revoked."
 
 
 @click.command(cls=CommandWithOthers, others=(list_shares, revoke_share))
@@ -71,8 +61,7 @@ def revoke_share(which: str, *, as_json: bool, home: Home) -> None:
 )
 @click.option("--download", is_flag=True, help="Visitors may download, save and print the images.")
 @click.option("--through", metavar="CLINIC", default="", help="The meeting place to use.")
-@json_option
-@home_option
+@node_command
 def share(
     study: str,
     *,
@@ -83,9 +72,8 @@ def share(
     marks: bool,
     download: bool,
     through: str,
-    as_json: bool,
     home: Home,
-) -> None:
+) -> Output:
     """Make a link that opens one STUDY in any browser, without meshpacs.
 
         meshpacs share 1.2.826.0.1.17 --for 48h
@@ -102,16 +90,14 @@ def share(
         "marks": marks, "through": through, "download": download,
     }  # fmt: skip
     shared = Client(home).post("/v1/shares", body)
-    if as_json:
-        print_json(shared)
-        return
-    click.echo(shared["link"])
-    click.echo()
+    yield Answer(shared)
+    yield shared["link"]
+    yield ""
     segno.make(shared["link"], error="l", micro=False).terminal(compact=True, border=2)
-    click.echo(f"It can be opened until {clock(shared['until_us'])}.")
+    yield f"It can be opened until {clock(shared['until_us'])}."
     if shared["local"]:
-        click.echo("No meeting place is chosen, so it opens only where this node's page does.")
+        yield "No meeting place is chosen, so it opens only where this node's page does."
     if code:
-        click.echo(f"Tell the code by telephone: {shared['code']}")
-    revoke = typable(f"`meshpacs share revoke {safe(shared['id'])}`").replace("`", "")
-    click.echo(f"To end it earlier: {revoke}")
+        yield f"Tell the code by telephone: {shared['code']}"
+    revoke = typable(f"`meshpacs share revoke {shared['id']}`").replace("`", "")
+    yield f"To end it earlier: {revoke}"

@@ -1,31 +1,27 @@
 """`meshpacs status`: shows the state of this node, as text and as an exit code."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
+from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import (
     LEVEL_COLOURS,
     Json,
+    Line,
+    Lines,
     clock,
-    console,
     count_studies,
     duration,
     milliseconds,
     plural,
-    print_json,
     size,
     text,
 )
 from meshpacs.cli.tables import Table
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.node.core.home import Home
-
-if TYPE_CHECKING:
-    from rich.console import Console
 
 COMMANDS = {
     "Monitoring and backup": {"status": "Show whether this node works, and what to do if not."}
@@ -43,43 +39,38 @@ LISTENER_TITLES = {
 
 
 @click.command()
-@json_option
-@home_option
-def status(*, as_json: bool, home: Home) -> int:
+@node_command
+def status(home: Home) -> Output:
     """Show whether this node works, and what to do if not.
 
     Exits with 0 if all is fine, 1 if something needs attention, 2 if the node is broken or not
     running.
     """
     view = Client(home).get("/v1/status")
-    if as_json:
-        print_json(view)
-    else:
-        show(view)
-    return EXIT_CODES[view["level"]]
+    yield Answer(view, code=EXIT_CODES[view["level"]])
+    yield from status_lines(view)
 
 
-def show(view: Json) -> None:
-    """Print the level, then each problem with what to do about it, then the details."""
-    out = console()
-    show_problems(out, view)
+def status_lines(view: Json) -> Lines:
+    """Yield the level, then each problem with what to do about it, then the details."""
+    yield from problem_lines(view)
     details = Table("", "")
     for title, value in _details(view):
         details.add_row(text(title, "bold"), value)
-    details.print()
+    yield details
 
 
-def show_problems(out: "Console", view: Json) -> None:
-    """Print the level, then each problem with what to do about it."""
+def problem_lines(view: Json) -> Lines:
+    """Yield the level, then each problem with what to do about it."""
     level = view["level"]
     state = f"is {level}"
     if level == "fine" and view.get("uncopied"):
         state = "works, but not all studies have their copies yet"
-    out.print(text(f"{view['name']} {state}", f"bold {LEVEL_COLOURS[level]}"))
+    yield Line(f"{view['name']} {state}", f"bold {LEVEL_COLOURS[level]}")
     for problem in view["troubles"]:
-        out.print(text(f"  {problem['what']}", LEVEL_COLOURS[problem["level"]]))
+        yield Line(f"  {problem['what']}", LEVEL_COLOURS[problem["level"]])
         if problem["mend"]:
-            out.print(text(f"    {problem['mend']}"))
+            yield f"    {problem['mend']}"
 
 
 def _details(view: Json) -> Iterator[tuple[str, str]]:

@@ -2,8 +2,8 @@
 
 import click
 
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import day, print_json, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import day
 from meshpacs.cli.run_as_service import act_for_caller
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
@@ -26,9 +26,8 @@ def token() -> None:
     show_default=True,
     help="viewer: search and retrieve. staff: also store. metrics: only /metrics.",
 )
-@json_option
-@home_option
-def add(name: str, role: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def add(name: str, role: str, home: Home) -> Output:
     """Make a token for the API client NAME and print it, alone on standard output.
 
         meshpacs token add ohif
@@ -39,44 +38,36 @@ def add(name: str, role: str, *, as_json: bool, home: Home) -> None:
 
     home.require_node()
     text = add_token(home.tokens_file, name, TokenRole(role))
-    if as_json:
-        print_json({"name": name, "role": role, "token": text})
-    else:
-        click.echo(text)
+    yield Answer({"name": name, "role": role, "token": text})
+    yield text
 
 
 @token.command("list")
-@json_option
-@home_option
-def list_(*, as_json: bool, home: Home) -> None:
+@node_command
+def list_(home: Home) -> Output:
     """List the API clients that have a token."""
     from meshpacs.web.tokens import read_tokens
 
     home.require_node()
     tokens = read_tokens(home.tokens_file)
-    if as_json:
-        keys = ("name", "role", "created_us")
-        print_json({"tokens": [{key: getattr(each, key) for key in keys} for each in tokens]})
-        return
+    keys = ("name", "role", "created_us")
+    yield Answer({"tokens": [{key: getattr(each, key) for key in keys} for each in tokens]})
     listing = Table("API client", "Role", "Since")
     for each in tokens:
         listing.add_row(each.name, each.role, day(each.created_us))
-    listing.print()
+    yield listing
     if not tokens:
-        click.echo("No API client has a token. Make one with `meshpacs token add NAME`.")
+        yield "No API client has a token. Make one with `meshpacs token add NAME`."
 
 
 @token.command()
 @click.argument("name")
-@json_option
-@home_option
-def remove(name: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def remove(name: str, home: Home) -> Output:
     """Remove the token of the API client NAME. Its next request is refused."""
     from meshpacs.web.tokens import remove_token
 
     home.require_node()
     remove_token(home.tokens_file, name)
-    if as_json:
-        print_json({"name": name})
-    else:
-        click.echo(f"{safe(name)} can no longer use DICOMweb.")
+    yield Answer({"name": name})
+    yield f"{name} can no longer use DICOMweb."

@@ -5,8 +5,8 @@ from urllib.parse import quote
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, clock, console, milliseconds, print_json, text
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, Lines, clock, milliseconds, text
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
 
@@ -18,9 +18,8 @@ COMMANDS = {
 @click.command()
 @click.argument("query", default="")
 @click.option("--test", is_flag=True, help="Send a test query, and show its path to each clinic.")
-@json_option
-@home_option
-def trails(query: str, *, test: bool, as_json: bool, home: Home) -> int:
+@node_command
+def trails(query: str, *, test: bool, home: Home) -> Output:
     """Show query traces: how recent queries reached this node, and where it sent them.
 
     A neighbour whose copy was a duplicate leaves this node out next time: the link is pruned.
@@ -32,19 +31,14 @@ def trails(query: str, *, test: bool, as_json: bool, home: Home) -> int:
         raise click.UsageError("--test sends a new query; leave QUERY out.")
     path = f"/v1/trails?query={quote(query, safe='', errors='replace')}"
     document = Client(home).post("/v1/trails/test", {}) if test else Client(home).get(path)
-    if as_json:
-        print_json(document)
-    elif test:
-        show_path(document["members"])
-    else:
-        show(document["trails"])
-    return int(test and not document["complete"])
+    yield Answer(document, incomplete=test and not document["complete"])
+    yield from _path_lines(document["members"]) if test else _trace_lines(document["trails"])
 
 
-def show_path(members: list[Json]) -> None:
-    """Print how a test query has reached each member."""
+def _path_lines(members: list[Json]) -> Lines:
+    """Yield how a test query has reached each member."""
     if not members:
-        console().print("There is no other clinic to ask.")
+        yield "There is no other clinic to ask."
     names = {member["node"]: member["name"] for member in members}
     listing = Table("Clinic", "Answer", "Came from", "Hops", "Time", right=("Hops", "Time"))
     for member in members:
@@ -56,14 +50,13 @@ def show_path(members: list[Json]) -> None:
             str(member["hops"] or "–"),
             milliseconds(member["took_us"] if is_reached else None),
         )
-    listing.print()
+    yield listing
 
 
-def show(entries: list[Json]) -> None:
-    """Print a line for each copy of a query; the query itself is named in the first."""
-    out = console()
+def _trace_lines(entries: list[Json]) -> Lines:
+    """Yield a line for each copy of a query; the query itself is named in the first."""
     if not entries:
-        out.print("No such query since this node started, or it is too old.")
+        yield "No such query since this node started, or it is too old."
         return
     listing = Table(
         "Query", "Asked by", "When", "Came from", "Hops", "Sent on to", "Not reached in time",
@@ -76,15 +69,15 @@ def show(entries: list[Json]) -> None:
             parent = step["parent"]
             pruned = f" ({step['pruned']} pruned)" if step.get("pruned") else ""
             listing.add_row(
-                *(text(cell) for cell in first_cells),
-                text(parent["name"] if parent else "here"),
+                *first_cells,
+                parent["name"] if parent else "here",
                 str(step["hops"]),
-                text((_names(step["children"]) or "nobody") + pruned),
+                (_names(step["children"]) or "nobody") + pruned,
                 text(_names(step["unreached"]), "yellow"),
                 text(duplicates, "dim"),
             )
             first_cells, duplicates = ("", "", ""), ""
-    listing.print()
+    yield listing
 
 
 def _names(members: list[Json]) -> str:

@@ -8,9 +8,9 @@ from typing import Any
 import click
 
 from meshpacs.cli.client import Client, NodeNotRunning
+from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.node_imports import import_node
-from meshpacs.cli.options import address_options, config_fields, home_option, json_option
-from meshpacs.cli.output import print_json
+from meshpacs.cli.options import address_options, config_fields, home_option
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.node.core.home import Home
@@ -65,7 +65,6 @@ def up(
     log_level: str | None,
     log_format: str | None,
     only_neighbour: tuple[NodeId, ...],
-    *,
     home: Home,
     **addresses: Any,
 ) -> int:
@@ -103,9 +102,8 @@ def up(
 
 
 @click.command()
-@json_option
-@home_option
-def down(*, as_json: bool, home: Home) -> None:
+@node_command
+def down(home: Home) -> Output:
     """Stop the node and wait until it has stopped. Does nothing if none is running."""
     pid = None
     try:
@@ -117,25 +115,20 @@ def down(*, as_json: bool, home: Home) -> None:
     else:
         stopped = True
         _wait_for_end(home, pid)
-    if as_json:
-        print_json({"stopped": stopped, "pid": pid if stopped else None})
-    else:
-        click.echo("Stopped." if stopped else f"No node is running in {home.folder}.")
+    yield Answer({"stopped": stopped, "pid": pid if stopped else None})
+    yield "Stopped." if stopped else f"No node is running in {home.folder}."
 
 
 @click.command()
-@json_option
-@home_option
-def restart(*, as_json: bool, home: Home) -> None:
+@node_command
+def restart(home: Home) -> Output:
     """Restart the running node, so that all settings take effect. Users stay signed in.
 
     If it cannot start with the changed settings, it gets the previous ones back.
     """
     restart_node(home)
-    if as_json:
-        print_json({"restarted": True})
-    else:
-        click.echo("The node has restarted.")
+    yield Answer({"restarted": True})
+    yield "The node has restarted."
 
 
 def restart_node(home: Home) -> None:

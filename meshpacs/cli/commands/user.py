@@ -4,8 +4,8 @@ import sys
 
 import click
 
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import day, print_json, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import day
 from meshpacs.cli.run_as_service import act_for_caller
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
@@ -31,9 +31,8 @@ def user() -> None:
     help="viewer: search and look at images. staff: also upload, attach, download, export, send "
     "and share. administrator: also correct patients and manage users, modalities and the mesh.",
 )
-@json_option
-@home_option
-def add(name: str, role: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def add(name: str, role: str, home: Home) -> Output:
     """Add the user NAME, and ask for a password.
 
         meshpacs user add "Eva Muster" --role staff
@@ -44,40 +43,34 @@ def add(name: str, role: str, *, as_json: bool, home: Home) -> None:
 
     home.require_node()
     added = add_user(home.users_file, name, UserRole(role), _new_password())
-    if as_json:
-        print_json({"name": added.name, "role": added.role})
-    else:
-        click.echo(f"{safe(added.name)} can sign in as {added.role}.")
+    yield Answer({"name": added.name, "role": added.role})
+    yield f"{added.name} can sign in as {added.role}."
 
 
 @user.command("list")
-@json_option
-@home_option
-def list_(*, as_json: bool, home: Home) -> None:
+@node_command
+def list_(home: Home) -> Output:
     """List the users of the web page."""
     from meshpacs.web.users import read_users
 
     home.require_node()
     users = read_users(home.users_file)
-    if as_json:
-        keys = ("name", "role", "created_us")
-        print_json({"users": [{key: getattr(each, key) for key in keys} for each in users]})
-        return
+    keys = ("name", "role", "created_us")
+    yield Answer({"users": [{key: getattr(each, key) for key in keys} for each in users]})
     listing = Table("User", "Role", "Since")
     for each in users:
         listing.add_row(each.name, each.role, day(each.created_us))
-    listing.print()
+    yield listing
     if not users:
-        click.echo("Nobody can sign in. Add a user with `meshpacs user add NAME`.")
+        yield "Nobody can sign in. Add a user with `meshpacs user add NAME`."
 
 
 @user.command()
 @click.argument("name")
 @click.option("--role", type=ROLE, help="Give the user this role.")
 @click.option("--password", is_flag=True, help="Ask for a new password.")
-@json_option
-@home_option
-def change(name: str, role: str | None, *, password: bool, as_json: bool, home: Home) -> None:
+@node_command
+def change(name: str, role: str | None, *, password: bool, home: Home) -> Output:
     """Give the user NAME another role or password."""
     from meshpacs.web.users import UserRole, change_user
 
@@ -90,26 +83,21 @@ def change(name: str, role: str | None, *, password: bool, as_json: bool, home: 
         role=None if role is None else UserRole(role),
         password=_new_password() if password else None,
     )
-    if as_json:
-        print_json({"name": changed.name, "role": changed.role})
-    else:
-        click.echo(f"{safe(changed.name)} can sign in as {changed.role}.")
+    yield Answer({"name": changed.name, "role": changed.role})
+    yield f"{changed.name} can sign in as {changed.role}."
 
 
 @user.command()
 @click.argument("name")
-@json_option
-@home_option
-def remove(name: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def remove(name: str, home: Home) -> Output:
     """Remove the user NAME, who is signed out at once."""
     from meshpacs.web.users import remove_user
 
     home.require_node()
     remove_user(home.users_file, name)
-    if as_json:
-        print_json({"name": name})
-    else:
-        click.echo(f"{safe(name)} can no longer sign in.")
+    yield Answer({"name": name})
+    yield f"{name} can no longer sign in."
 
 
 @user.command("filter")
@@ -117,17 +105,10 @@ def remove(name: str, *, as_json: bool, home: Home) -> None:
 @click.argument("title", required=False)
 @click.argument("values", nargs=-1, metavar="[KEY=VALUE]...")
 @click.option("--remove", "removing", is_flag=True, help="Remove the filter TITLE.")
-@json_option
-@home_option
+@node_command
 def filter_(
-    name: str,
-    title: str | None,
-    values: tuple[str, ...],
-    *,
-    removing: bool,
-    as_json: bool,
-    home: Home,
-) -> None:
+    name: str, title: str | None, values: tuple[str, ...], *, removing: bool, home: Home
+) -> Output:
     """List the study list's filters that the user NAME keeps, or keep one as TITLE.
 
         meshpacs user filter "Eva Muster" "CT this week" modality=CT period=week
@@ -147,16 +128,14 @@ def filter_(
             raise click.UsageError("Give either KEY=VALUE or --remove.")
         keep_filters(home.filters_file, name, title, None if removing else filters_in(values))
     kept = {each: asdict(value) for each, value in kept_filters(home.filters_file, name).items()}
-    if as_json:
-        print_json({"filters": kept})
-        return
+    yield Answer({"filters": kept})
     listing = Table("Filter", "Values")
     for each, fields in kept.items():
         keys = {"where": fields.pop("here") and "here", **fields}
         listing.add_row(each, " ".join(f"{key}={value}" for key, value in keys.items() if value))
-    listing.print()
+    yield listing
     if not kept:
-        click.echo(f"{safe(name)} keeps no filters.")
+        yield f"{name} keeps no filters."
 
 
 def _new_password() -> str:

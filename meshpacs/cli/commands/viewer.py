@@ -4,8 +4,7 @@ from pathlib import Path
 
 import click
 
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import print_json, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Modalities and users": {"viewer": "Add the OHIF viewer to the web page."}}
@@ -19,9 +18,8 @@ def viewer() -> None:
 @viewer.command()
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
 @click.option("--untried", is_flag=True, help="Accept a version that was not tried with meshpacs.")
-@json_option
-@home_option
-def add(file: Path, *, untried: bool, as_json: bool, home: Home) -> None:
+@node_command
+def add(file: Path, *, untried: bool, home: Home) -> Output:
     """Add the viewer from its npm package FILE, instead of the one that is there.
 
         npm pack @ohif/app
@@ -33,22 +31,17 @@ def add(file: Path, *, untried: bool, as_json: bool, home: Home) -> None:
 
     home.require_node()
     added = add_viewer(home.viewer, file, untried=untried)
-    if as_json:
-        print_json({"version": added.version})
-    else:
-        click.echo(f"The page has OHIF {safe(added.version)} as its full viewer.")
+    yield Answer({"version": added.version})
+    yield f"The page has OHIF {added.version} as its full viewer."
 
 
 @viewer.command()
-@json_option
-@home_option
-def remove(*, as_json: bool, home: Home) -> None:
+@node_command
+def remove(home: Home) -> Output:
     """Remove the viewer from the page."""
     from meshpacs.web.viewer_package import remove_viewer
 
     home.require_node()
     removed = remove_viewer(home.viewer)
-    if as_json:
-        print_json({"removed": removed})
-    else:
-        click.echo("The full viewer is removed." if removed else "There is no full viewer.")
+    yield Answer({"removed": removed})
+    yield "The full viewer is removed." if removed else "There is no full viewer."

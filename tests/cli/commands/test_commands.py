@@ -14,6 +14,7 @@ from click.testing import _NamedTextIOWrapper
 
 from meshpacs.cli.commands import conflicts, copies, peers, status
 from meshpacs.cli.commands.away import parse_day
+from meshpacs.cli.output import print_lines
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import QueryId
 from meshpacs.common.members import Role
@@ -333,7 +334,7 @@ def test_conflicts_are_settled_by_one_command(node: Served) -> None:
 def test_conflicts_says_what_has_come(
     study: dict[str, object], words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    conflicts.show([to_json(VERSIONS) | study])
+    print_lines(*conflicts.conflict_lines([to_json(VERSIONS) | study]))
     assert words in capsys.readouterr().out
 
 
@@ -409,7 +410,7 @@ def test_copies_lists_the_most_used_studies_and_whose_are_missing(node: Served) 
 
 
 def test_copies_that_take_weeks_can_travel_on_a_disk(capsys: pytest.CaptureFixture[str]) -> None:
-    copies.show(to_json(replace(COPIES, ready_s=149 * 86_400)))
+    print_lines(*copies.overview_lines(to_json(replace(COPIES, ready_s=149 * 86_400))))
     assert "`meshpacs copies export` brings them on a portable disk." in capsys.readouterr().out
 
 
@@ -434,13 +435,13 @@ def test_copies_says_what_is_wrong_with_a_clinic(
 ) -> None:
     view = to_json(COPIES)
     view["members"][0] |= changes
-    copies.show(view)
+    print_lines(*copies.overview_lines(view))
     assert words in capsys.readouterr().out
 
 
 def test_copies_says_if_there_are_none(capsys: pytest.CaptureFixture[str]) -> None:
-    copies.show(to_json(replace(COPIES, members=())))
-    copies.show(to_json(replace(COPIES, on=False)))
+    print_lines(*copies.overview_lines(to_json(replace(COPIES, members=()))))
+    print_lines(*copies.overview_lines(to_json(replace(COPIES, on=False))))
     shown = capsys.readouterr().out
     assert "There is no other clinic yet." in shown
     assert "neither gives nor takes copies" in shown
@@ -572,11 +573,11 @@ def test_progress_is_shown_in_a_terminal_and_not_on_standard_output(
 
 
 def test_empty_lists_say_so(capsys: pytest.CaptureFixture[str]) -> None:
-    peers.show([])
+    print_lines(*peers.peer_lines([]))
     assert "meshpacs invite" in capsys.readouterr().out
-    conflicts.show([])
+    print_lines(*conflicts.conflict_lines([]))
     assert "No conflicts" in capsys.readouterr().out
-    conflicts.show([], lost=1)
+    print_lines(*conflicts.conflict_lines([], lost=1))
     assert "lost the active version of 1 image" in capsys.readouterr().out
 
 
@@ -586,26 +587,26 @@ def test_peers_shows_problems_only_of_members_that_have_some(
     fine = replace(
         PEER, last_error="", messages_dropped=0, clock_offset_us=None, round_trip_us=1500
     )
-    peers.show([to_json(fine), to_json(replace(PEER, mend=""))])
+    print_lines(*peers.peer_lines([to_json(fine), to_json(replace(PEER, mend=""))]))
     out = capsys.readouterr().out
     assert "1.5 ms" in out
     assert out.count("connection refused") == 1
 
 
 def test_peers_shows_who_is_away(capsys: pytest.CaptureFixture[str]) -> None:
-    peers.show([to_json(replace(PEER, away_until_us=1_799_323_200_000_000))])
+    print_lines(*peers.peer_lines([to_json(replace(PEER, away_until_us=1_799_323_200_000_000))]))
     assert "Süd is away until Thursday, 2027-01-07." in capsys.readouterr().out
 
 
 def test_status_says_how_to_switch_copies_on(capsys: pytest.CaptureFixture[str]) -> None:
     for least, words in ((0, "set least = 2"), (1, "copies.least is 1"), (3, "3 clinics shall")):
-        status.show(to_json(replace(STATUS, copies_least=least)))
+        print_lines(*status.status_lines(to_json(replace(STATUS, copies_least=least))))
         assert words in " ".join(capsys.readouterr().out.split())
 
 
 def test_status_of_a_relay_says_nothing_about_copies(capsys: pytest.CaptureFixture[str]) -> None:
     select(None)  # other tests use homes with such a name
-    status.show(to_json(replace(STATUS, role=Role.RELAY)))
+    print_lines(*status.status_lines(to_json(replace(STATUS, role=Role.RELAY))))
     assert "copies" not in capsys.readouterr().out
 
 
@@ -616,7 +617,7 @@ def test_status_shows_only_details_that_exist(capsys: pytest.CaptureFixture[str]
     view["roster"] |= {"forks": [], "suspended": []}
     view["config"] |= {"refused": "", "waits_for_restart": []}
     view["founder"] = False
-    status.show(view)
+    print_lines(*status.status_lines(view))
     out = capsys.readouterr().out
     assert "It rains." in out
     assert not any(word in out for word in ("conflicts", "repaired", "fork", "not used", "restart"))
@@ -648,13 +649,15 @@ def test_erase_says_what_happens_and_asks_for_confirmation(node: Served) -> None
         "3 instances can be erased, 1.0 MB.", "1 instance also received at West",
         "Muster, Eva, Patient ID 4711",
         "Copies at Süd.", "No answer from Nord. They erase their copies when they are back.",
-        "Ask Süd to update, or to `meshpacs delete` the copy",
+        "Ask Süd to update, or to delete the copy",
     ):  # fmt: skip
         assert words in declined.stderr, words
     erased = node.run("erase", "1.2.3", "--reason", "faulty", "--yes")
     assert erased.return_value == 1  # Nord has not answered
     assert "3 instances erased" in erased.stdout
-    assert "Copies at Süd: `meshpacs erase --list` shows" in erased.stdout
+    assert (
+        f"Copies at Süd: `meshpacs erase --list --home {node.home.folder}` shows" in erased.stdout
+    )
     node.mesh.waiting = True
     waiting = node.run("erase", "1.2.3", "--reason", "faulty", "--yes")
     assert "meshpacs erase 1.2.3 --approve" in waiting.stdout

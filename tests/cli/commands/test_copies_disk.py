@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs.cli.commands import copies_disk
+from meshpacs.cli.output import print_lines
 from meshpacs.node.core.view_json import to_json
 from tests.cli.served_node import Served, run, served
 from tests.node.fake_node_service import FakeNodeService
@@ -30,7 +31,7 @@ def test_export_says_what_is_on_the_disk_and_what_to_do_next(node: Served) -> No
         "4 studies left out, because the disk is full: 8.0 MB.",
         "5 studies left out, because other clinics will keep them.",
         "6 studies left out, because another disk has them.",
-        "At Süd type `meshpacs copies import FOLDER`.",
+        "At Süd type: meshpacs copies import FOLDER",
     ):
         assert words in result.stdout
     assert result.return_value == 0
@@ -60,10 +61,16 @@ def test_too_little_space_and_an_empty_result_are_explained(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     nothing = replace(DISK_EXPORT, studies=0, present=0, removed=0, left=0, others=0, other_disks=0)
-    copies_disk.show_export(to_json(nothing))
-    copies_disk.show_export(to_json(replace(nothing, no_space=7)))
-    copies_disk.show_import(to_json(replace(DISK_IMPORT, no_space=8, unusable=("Too new.",))))
-    copies_disk.show_import(to_json(replace(DISK_IMPORT, studies=0, held=0, declined=0, erased=0)))
+    print_lines(*copies_disk.export_lines(to_json(nothing)))
+    print_lines(*copies_disk.export_lines(to_json(replace(nothing, no_space=7))))
+    print_lines(
+        *copies_disk.import_lines(to_json(replace(DISK_IMPORT, no_space=8, unusable=("Too new.",))))
+    )
+    print_lines(
+        *copies_disk.import_lines(
+            to_json(replace(DISK_IMPORT, studies=0, held=0, declined=0, erased=0))
+        )
+    )
     shown = " ".join(capsys.readouterr().out.split())
     for words in (
         "Süd lacks no study that needs a copy.",

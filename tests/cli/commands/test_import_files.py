@@ -11,6 +11,7 @@ import pytest
 
 from meshpacs.cli import client
 from meshpacs.cli.commands import import_files
+from meshpacs.cli.output import print_lines
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 from tests.cli.served_node import Served, create_home, run, served
@@ -43,14 +44,14 @@ def test_the_json_document_lists_refused_files(node: Served, tmp_path: Path) -> 
 def test_only_the_first_twenty_files_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
     summary = {"stored": 0, "bytes": 0, "unchanged": 1, "conflicts": 2, "refused": 3, "skipped": 4}
     not_stored = [{"name": f"{n}.dcm", "taken": "conflict", "reason": ""} for n in range(22)]
-    import_files.show(summary, not_stored)
+    print_lines(*import_files.import_lines(summary, not_stored))
     out = capsys.readouterr().out
     assert "1 here already, 2 in conflict, kept inactive, 3 refused, 4 skipped" in out
     assert "19.dcm: kept inactive" in out
     assert "20.dcm" not in out
     assert "and 2 more" in out
     assert "restricted" not in out
-    import_files.show(summary | {"restricted": 1}, [])
+    print_lines(*import_files.import_lines(summary | {"restricted": 1}, []))
     assert "1 restricted patient taken over" in capsys.readouterr().out
 
 

@@ -89,7 +89,7 @@ def test_the_exit_code_says_that_a_clinic_may_still_have_copies(node, fake):
         (replace(VIEW, waiting=("Ost",)), "No word yet from Ost."),
         (replace(VIEW, unsupporting=("Alt",)), "to delete their copies: Alt."),
         (replace(VIEW, other_owners=("Ost",)), "still shown, by Ost. Ask them to restrict"),
-        (replace(VIEW, former_owners=("Alt",)), "`meshpacs handover OLD --to NEW`"),
+        (replace(VIEW, former_owners=("Alt",)), "meshpacs handover OLD --to NEW\n"),
     ):
         fake.restrictions.view = view
         done = node.run("restrict", "4711")
@@ -115,7 +115,7 @@ def test_linked_ids_moved_studies_and_deleted_copies_are_named(node, fake):
         "  Not in this archive, and restricted wherever a copy turns up: 1.2.4.",
         (
             "  The study 1.2.3 has the Patient ID 04711 now. If that is another person: "
-            "`meshpacs restrict 04711 --off`."
+            f"`meshpacs restrict 04711 --off --home {node.home.folder}`."
         ),
         "  Copies deleted at Sued.",
         "  No answer from Ost. Further studies of yours there are restricted once it answers.",
@@ -127,7 +127,7 @@ def test_off_exits_with_1_if_another_restriction_covers_the_studies(node, fake):
     fake.restrictions.view = replace(VIEW, studies=0, still_restricted=("K88",))
     done = node.run("restrict", "4711", "--off")
     assert done.return_value == 1
-    assert "Studies stay restricted under K88: `meshpacs restrict K88 --off`." in done.stdout
+    assert "Studies stay restricted under K88: `meshpacs restrict K88 --off --home " in done.stdout
 
 
 def test_doubtful_numbers_are_pointed_out(node, fake):

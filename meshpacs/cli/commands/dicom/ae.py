@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from meshpacs.cli.commands.dicom.remote_ae import shared_by_others
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import print_json
+from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.run_as_service import act_for_caller
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
@@ -66,8 +65,7 @@ def ae() -> None:
 @click.option(
     "--may-reject", is_flag=True, help="Its rejection notes also hide images that others have sent."
 )
-@json_option
-@home_option
+@node_command
 def add(
     title: str,
     host: str,
@@ -79,9 +77,8 @@ def add(
     online: bool,
     incomplete_fails: bool,
     may_reject: bool,
-    as_json: bool,
     home: Home,
-) -> None:
+) -> Output:
     """Allow a modality or workstation (an AE) to connect to this node.
 
     A modality that stores images, and a workstation that receives them on port 11112:
@@ -110,55 +107,46 @@ def add(
         incomplete_fails=incomplete_fails,
         may_reject=may_reject,
     )
-    _show([entry], home, as_json=as_json)
+    yield from _answer([entry], home)
 
 
 @ae.command()
 @click.argument("title")
 @click.option("--host", help="Remove only the entry with this address.")
-@json_option
-@home_option
-def remove(title: str, host: str | None, *, as_json: bool, home: Home) -> None:
+@node_command
+def remove(title: str, host: str | None, home: Home) -> Output:
     """Remove an AE from the list. It can no longer connect."""
     from meshpacs.dicom.ae_registry import remove_ae
 
     home.require_node()
     removed = remove_ae(home.ae_registry_file, title, host)
-    if not as_json:
-        click.echo("Removed:")
-    _show(removed, home, as_json=as_json)
+    yield "Removed:"
+    yield from _answer(removed, home)
 
 
 @ae.command("list")
-@json_option
-@home_option
-def list_(*, as_json: bool, home: Home) -> None:
+@node_command
+def list_(home: Home) -> Output:
     """Show the list, and the AEs that other clinics share."""
     from meshpacs.dicom.ae_registry import read_ae_registry
 
     home.require_node()
     entries = read_ae_registry(home.ae_registry_file)
     shared = shared_by_others(home)
-    _show(entries, home, as_json=as_json, shared=shared)
-    if not entries and not as_json:
-        click.echo("No AE is listed. Only DICOM clients on this host can connect.")
+    yield from _answer(entries, home, shared=shared)
+    if not entries:
+        yield "No AE is listed. Only DICOM clients on this host can connect."
 
 
-def _show(
-    entries: Iterable["RemoteAe"],
-    home: Home,
-    *,
-    as_json: bool,
-    shared: list[dict[str, str]] | None = None,
-) -> None:
-    if as_json:
-        keys = ("title", "host", "port", "services", "tls", "prefer", *FLAGS)
-        document = {
-            "file": str(home.ae_registry_file),
-            "ae": [{key: getattr(entry, key) for key in keys} for entry in entries],
-        }
-        print_json(document if shared is None else {**document, "shared": shared})
-        return
+def _answer(
+    entries: Iterable["RemoteAe"], home: Home, *, shared: list[dict[str, str]] | None = None
+) -> Output:
+    keys = ("title", "host", "port", "services", "tls", "prefer", *FLAGS)
+    document = {
+        "file": str(home.ae_registry_file),
+        "ae": [{key: getattr(entry, key) for key in keys} for entry in entries],
+    }
+    yield Answer(document if shared is None else {**document, "shared": shared})
     listing = Table("AE title", "Address", "Services and options")
     for entry in entries:
         options = [text for name, text in FLAGS.items() if getattr(entry, name)]
@@ -167,4 +155,4 @@ def _show(
         listing.add_row(entry.title, address, ", ".join([" ".join(entry.services), *options]))
     for destination in shared or ():
         listing.add_row(destination["title"], f"reached through {destination['name']}", "")
-    listing.print()
+    yield listing

@@ -6,8 +6,8 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.commands.dicom.remote_ae import find_remote_ae, remote_ae_options
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import plural, print_json, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import plural
 from meshpacs.node.core.home import Home
 
 REQUEST_S = 200.0
@@ -38,8 +38,7 @@ REQUEST_S = 200.0
     metavar="SECONDS",
     help="How long to wait for the other archive's report.",
 )
-@json_option
-@home_option
+@node_command
 def commit(
     ae: str,
     called: str | None,
@@ -49,9 +48,8 @@ def commit(
     wait_s: int,
     *,
     use_tls: bool,
-    as_json: bool,
     home: Home,
-) -> int:
+) -> Output:
     """Ask another archive whether it has stored images.
 
         meshpacs dicom commit PACS --study 1.2.826.0.1.17
@@ -75,18 +73,14 @@ def commit(
         },
         answer_s=wait_s + REQUEST_S,
     )
-    if as_json:
-        print_json(report)
-    elif not report["reported"]:
-        click.echo(
-            f"{safe(remote.called)} has accepted the request, but not reported within {wait_s} s."
-        )
+    yield Answer(report, incomplete=report["failed"] or not report["reported"])
+    if not report["reported"]:
+        yield f"{remote.called} has accepted the request, but not reported within {wait_s} s."
     else:
         confirmed = plural(report["committed"], "instance")
-        click.echo(f"{safe(remote.called)} has confirmed {confirmed}.")
+        yield f"{remote.called} has confirmed {confirmed}."
         for instance in report["failed"]:
-            click.echo(f"not confirmed: {safe(instance['sop_uid'])}, reason {instance['reason']}")
-    return 0 if report["reported"] and not report["failed"] else 1
+            yield f"not confirmed: {instance['sop_uid']}, reason {instance['reason']}"
 
 
 def _reference(file: Path) -> tuple[str, str]:

@@ -11,8 +11,8 @@ from meshpacs.cli.commands.dicom.remote_ae import (
     remote_ae_options,
     shared_by_others,
 )
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, milliseconds, print_json, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, milliseconds
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -33,38 +33,25 @@ SHARED_CHECK_S = 60.0
     show_default=True,
     help="How often to measure.",
 )
-@json_option
-@home_option
+@node_command
 def echo(
-    ae: str,
-    called: str | None,
-    calling: str | None,
-    times: int,
-    *,
-    use_tls: bool,
-    as_json: bool,
-    home: Home,
-) -> None:
+    ae: str, called: str | None, calling: str | None, times: int, *, use_tls: bool, home: Home
+) -> Output:
     """Measure how quickly an AE answers (C-ECHO).
 
     AE is a title from `meshpacs dicom ae list`, or TITLE@HOST:PORT.
     """
     remote = find_remote_ae(ae, called, calling, home, use_tls=use_tls)
     answers = _measure(remote, times)
-    if as_json:
-        print_json({**_connection(remote, answers.tls), "took_us": answers.took_us})
-        return
+    yield Answer({**_connection(remote, answers.tls), "took_us": answers.took_us})
     for each_us in answers.took_us:
-        click.echo(f"{safe(remote.called)} answers in {milliseconds(each_us)}.")
+        yield f"{remote.called} answers in {milliseconds(each_us)}."
 
 
 @click.command()
 @remote_ae_options
-@json_option
-@home_option
-def check(
-    ae: str, called: str | None, calling: str | None, *, use_tls: bool, as_json: bool, home: Home
-) -> None:
+@node_command
+def check(ae: str, called: str | None, calling: str | None, *, use_tls: bool, home: Home) -> Output:
     """Test the connection to an AE.
 
         meshpacs dicom check VIEWER
@@ -74,17 +61,15 @@ def check(
     exits with 2. An AE that another clinic shares is tested by that clinic's node.
     """
     if _only_shared(ae, home):
-        _check_shared(ae, home, as_json=as_json)
+        yield from _check_shared(ae, home)
         return
     remote = find_remote_ae(ae, called, calling, home, use_tls=use_tls)
     answers = _measure(remote, 1)
     (took_us,) = answers.took_us
-    if as_json:
-        print_json({**_connection(remote, answers.tls), "took_us": took_us})
-        return
+    yield Answer({**_connection(remote, answers.tls), "took_us": took_us})
     over = f" over {answers.tls}" if answers.tls else ""
-    address = f"{safe(remote.host)}:{remote.port}"
-    click.echo(f"{safe(remote.called)} at {address} answers{over} in {milliseconds(took_us)}.")
+    address = f"{remote.host}:{remote.port}"
+    yield f"{remote.called} at {address} answers{over} in {milliseconds(took_us)}."
 
 
 def _connection(remote: "AeEndpoint", tls_version: str) -> Json:
@@ -115,13 +100,11 @@ def _only_shared(title: str, home: Home) -> bool:
     return any(shared["title"] == title for shared in shared_by_others(home) or ())
 
 
-def _check_shared(title: str, home: Home, *, as_json: bool) -> None:
+def _check_shared(title: str, home: Home) -> Output:
 
     began_s = time.perf_counter()
     sharing = Client(home).post("/v1/destinations/check", {"title": title}, answer_s=SHARED_CHECK_S)
     took_us = round((time.perf_counter() - began_s) * 1_000_000)
-    if as_json:
-        print_json({**sharing, "took_us": took_us})
-        return
-    through = f"reached through {safe(sharing['name'])}"
-    click.echo(f"{safe(title)} answers, {through}, in {milliseconds(took_us)}.")
+    yield Answer({**sharing, "took_us": took_us})
+    through = f"reached through {sharing['name']}"
+    yield f"{title} answers, {through}, in {milliseconds(took_us)}."

@@ -3,8 +3,8 @@
 import click
 
 from meshpacs.cli.commands.dicom.remote_ae import find_remote_ae, remote_ae_options, status_text
-from meshpacs.cli.options import LEVELS, home_option, json_option
-from meshpacs.cli.output import print_json
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import LEVELS
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
 
@@ -28,8 +28,7 @@ DEFAULT_KEYS = {
     show_default=True,
     help="Most matches to show.",
 )
-@json_option
-@home_option
+@node_command
 def find(
     ae: str,
     called: str | None,
@@ -39,9 +38,8 @@ def find(
     limit: int,
     *,
     use_tls: bool,
-    as_json: bool,
     home: Home,
-) -> int:
+) -> Output:
     """Search another DICOM archive, as a workstation does (C-FIND).
 
         meshpacs dicom find PACS 'PatientName=Meier*'
@@ -78,23 +76,21 @@ def find(
     answer = trio.run(search)
     complete = answer.status == SUCCESS and not answer.comment and not answer.cut
     rows = [readable(row) for row in answer.rows]
-    if as_json:
-        print_json(
-            {
-                "title": remote.called,
-                "status": f"{answer.status:04X}",
-                "comment": answer.comment,
-                "cut": answer.cut,
-                "rows": rows,
-            }
-        )
-        return 0 if complete else 1
+    yield Answer(
+        {
+            "title": remote.called,
+            "status": f"{answer.status:04X}",
+            "comment": answer.comment,
+            "cut": answer.cut,
+            "rows": rows,
+        },
+        incomplete=not complete,
+    )
     for row in rows:
         listing = Table("", "")
         for keyword, value in row.items():
             listing.add_row(keyword, str(value))
-        listing.print()
-        click.echo()
+        yield listing
+        yield ""
     more = ", and there are more" if answer.cut else ""
-    click.echo(f"{len(rows)} found{more}. {status_text(answer.status, answer.comment)}")
-    return 0 if complete else 1
+    yield f"{len(rows)} found{more}. {status_text(answer.status, answer.comment)}"

@@ -16,8 +16,9 @@ from meshpacs.cli.commands.dicom.remote_ae import (
     status_text,
 )
 from meshpacs.cli.main import INTERRUPTED
-from meshpacs.cli.options import LEVELS, add_options, home_option, json_option
-from meshpacs.cli.output import Json, plural, print_json, print_list, progress_text, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import LEVELS, add_options
+from meshpacs.cli.output import Json, Lines, listed, plural, print_lines, progress_text, warning
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -51,8 +52,7 @@ def selection_options(command: Command) -> Command:
     type=click.Path(path_type=Path, file_okay=False),
     help="Write the files to this folder instead of the archive, as SERIES/INSTANCE.dcm.",
 )
-@json_option
-@home_option
+@node_command
 def get(
     ae: str,
     called: str | None,
@@ -62,9 +62,8 @@ def get(
     out: Path | None,
     *,
     use_tls: bool,
-    as_json: bool,
     home: Home,
-) -> int:
+) -> Output:
     """Copy a study from another DICOM archive (C-GET).
 
         meshpacs dicom get PACS 1.2.826.0.1.17
@@ -91,7 +90,7 @@ def get(
     if out is not None:
         out.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=TEMPORARY, dir=out or home.folder) as name:
-        with _progress(quiet=as_json) as show_progress:
+        with _progress() as show_progress:
 
             async def receive(cancel: trio.Event) -> tuple[RetrieveResult, int, Path]:
                 async with open_temporary_archive(Path(name)) as spool:
@@ -114,22 +113,16 @@ def get(
         status == CANNOT_PERFORM_SUB_OPERATIONS and bool(delivered.stored)
     )
     incomplete = not_stored or delivered.refused or delivered.missing or delivered.nothing
-    if as_json:
-        print_json(
-            {
-                "title": remote.called,
-                **_counts(delivered),
-                "received": len(delivered.stored),
-                "refused": delivered.refused,
-                **stored,
-                "troubled": not_stored,
-            }
-        )
-    else:
-        _show_received(delivered, stored, not_stored)
-    if interrupted:
-        return INTERRUPTED
-    return 0 if succeeded and not incomplete else 1
+    document = {
+        "title": remote.called,
+        **_counts(delivered),
+        "received": len(delivered.stored),
+        "refused": delivered.refused,
+        **stored,
+        "troubled": not_stored,
+    }
+    yield Answer(document, incomplete or not succeeded, INTERRUPTED if interrupted else 0)
+    yield from _received_lines(delivered, stored, not_stored)
 
 
 @click.command()
@@ -140,8 +133,7 @@ def get(
     metavar="TITLE",
     help="The AE title of the receiver. Default: this node, which must be running.",
 )
-@json_option
-@home_option
+@node_command
 def move(
     ae: str,
     called: str | None,
@@ -151,9 +143,8 @@ def move(
     to: str | None,
     *,
     use_tls: bool,
-    as_json: bool,
     home: Home,
-) -> int:
+) -> Output:
     """Have another DICOM archive send a study (C-MOVE).
 
         meshpacs dicom move PACS 1.2.826.0.1.17 --to VIEWER
@@ -179,26 +170,20 @@ def move(
     destination = own_title(home) if to is None else to
     check_title(destination)
 
-    with _progress(quiet=as_json) as show_progress:
+    with _progress() as show_progress:
 
         async def have_sent(cancel: trio.Event) -> RetrieveResult:
             return await c_move(remote, order, destination, show_progress, cancel)
 
         delivered, interrupted = _run_until_ctrl_c(have_sent)
-    if as_json:
-        print_json({"title": remote.called, "to": destination, **_counts(delivered)})
-    else:
-        click.echo(_counts_text(delivered))
-        if delivered.status == MOVE_DESTINATION_UNKNOWN:
-            click.echo(
-                f"Enter {destination} at the other archive, with its address and port.", err=True
-            )
-        elif delivered.nothing:
-            click.echo(NOTHING_FOUND, err=True)
-    if interrupted:
-        return INTERRUPTED
-    complete = delivered.status == SUCCESS and not delivered.failed and not delivered.nothing
-    return 0 if complete else 1
+    incomplete = delivered.status != SUCCESS or delivered.failed or delivered.nothing
+    document = {"title": remote.called, "to": destination, **_counts(delivered)}
+    yield Answer(document, incomplete, INTERRUPTED if interrupted else 0)
+    yield _counts_text(delivered)
+    if delivered.status == MOVE_DESTINATION_UNKNOWN:
+        yield warning(f"Enter {destination} at the other archive, with its address and port.")
+    elif delivered.nothing:
+        yield warning(NOTHING_FOUND)
 
 
 def _order(words: tuple[str, ...], level: str | None) -> "RetrieveOrder":
@@ -255,7 +240,7 @@ def _run_until_ctrl_c(work: "Callable[[trio.Event], Awaitable[Result]]") -> tupl
                     if cancel.is_set():
                         raise KeyboardInterrupt
                     cancel.set()
-                    click.echo("cancelling; press Ctrl-C again to stop at once", err=True)
+                    print_lines(warning("cancelling; press Ctrl-C again to stop at once"))
 
         async with trio.open_nursery() as nursery:
             await nursery.start(handle_ctrl_c)
@@ -272,9 +257,9 @@ def _run_until_ctrl_c(work: "Callable[[trio.Event], Awaitable[Result]]") -> tupl
 
 
 @contextmanager
-def _progress(*, quiet: bool) -> "Iterator[ReportProgress]":
+def _progress() -> "Iterator[ReportProgress]":
     """Show the counts of an order on standard error, if that is a terminal."""
-    with progress_text("waiting", quiet=quiet) as show_text:
+    with progress_text("waiting") as show_text:
 
         def show(delivered: "RetrieveResult") -> None:
             received = f"{len(delivered.stored)} received, " if delivered.stored else ""
@@ -303,21 +288,21 @@ def _counts_text(delivered: "RetrieveResult") -> str:
     return f"{counts}{warnings}. {status_text(delivered.status, delivered.comment)}"
 
 
-def _show_received(delivered: "RetrieveResult", stored: Json, not_stored: list[Json]) -> None:
-    from meshpacs.cli.commands.import_files import show
+def _received_lines(delivered: "RetrieveResult", stored: Json, not_stored: list[Json]) -> Lines:
+    from meshpacs.cli.commands.import_files import import_lines
 
     received = plural(len(delivered.stored), "instance")
     if "exported" in stored:
         files = plural(stored["exported"], "file")
-        click.echo(f"{received} received; {files} in {safe(stored['exported_to'])}.")
+        yield f"{received} received; {files} in {stored['exported_to']}."
     elif stored:
-        click.echo(f"{received} received.")
-        show(stored, not_stored)
+        yield f"{received} received."
+        yield from import_lines(stored, not_stored)
     else:
-        click.echo("Nothing received.")
-    click.echo(f"The other archive reports: {_counts_text(delivered)}")
+        yield "Nothing received."
+    yield f"The other archive reports: {_counts_text(delivered)}"
     if delivered.nothing:
-        click.echo(NOTHING_FOUND, err=True)
+        yield warning(NOTHING_FOUND)
     if delivered.missing:
-        click.echo(f"{plural(delivered.missing, 'instance')} missing.")
-    print_list([f"{uid}: {reason}" for uid, reason in delivered.refused.items()])
+        yield f"{plural(delivered.missing, 'instance')} missing."
+    yield from listed([f"{uid}: {reason}" for uid, reason in delivered.refused.items()])

@@ -7,7 +7,7 @@ import click
 
 from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.options import add_options
-from meshpacs.cli.output import errors_only, safe
+from meshpacs.cli.output import errors_only
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -124,4 +124,4 @@ def shared_by_others(home: Home) -> list[dict[str, str]] | None:
 
 def status_text(status: int, comment: str) -> str:
     """Write a DIMSE status and its Error Comment as one sentence."""
-    return f"Status {status:04X}" + (f": {safe(comment.rstrip('. '))}." if comment else ".")
+    return f"Status {status:04X}" + (f": {comment.rstrip('. ')}." if comment else ".")

@@ -1,21 +1,18 @@
 """`meshpacs dicom send`: sends studies of any clinic to an AE."""
 
-from contextlib import closing
-
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, plural, print_json, print_list, progress_text, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, listed, plural, progress_text
 from meshpacs.node.core.home import Home
 
 
 @click.command()
 @click.argument("title")
 @click.argument("studies", nargs=-1, required=True, metavar="STUDY_UID…")
-@json_option
-@home_option
-def send(title: str, studies: tuple[str, ...], *, as_json: bool, home: Home) -> int:
+@node_command
+def send(title: str, studies: tuple[str, ...], home: Home) -> Output:
     """Send studies to the AE TITLE, whichever clinic has them.
 
         meshpacs dicom send VIEWER 1.2.826.0.1.17
@@ -23,21 +20,15 @@ def send(title: str, studies: tuple[str, ...], *, as_json: bool, home: Home) -> 
     The AE must be in `meshpacs dicom ae list`, with a port or shared by another clinic. Exits
     with 1 if some images could not be sent.
     """
-    body = {"title": title, "studies": studies}
-    with (
-        closing(Client(home).lines("/v1/dicom/send", body)) as events,
-        progress_text("searching", quiet=as_json) as show,
-    ):
-        done: Json = {}
-        for done in events:
-            if done["event"] == "progress" and done["total"]:
-                show(f"sent {done['sent']} of {done['total']}")
-    del done["event"]
-    if as_json:
-        print_json(done)
-    else:
-        click.echo(f"{safe(title)} has got {plural(done['sent'], 'instance')}.")
-        if done["failed"]:
-            click.echo(f"{plural(done['failed'], 'instance')} could not be sent:")
-            print_list([f"{count}: {safe(why)}" for why, count in done["reasons"].items()])
-    return 1 if done["failed"] else 0
+    with progress_text("searching") as show:
+
+        def report(event: Json) -> None:
+            if event["event"] == "progress" and event["total"]:
+                show(f"sent {event['sent']} of {event['total']}")
+
+        done = Client(home).follow("/v1/dicom/send", {"title": title, "studies": studies}, report)
+    yield Answer(done, incomplete=done["failed"])
+    yield f"{title} has got {plural(done['sent'], 'instance')}."
+    if done["failed"]:
+        yield f"{plural(done['failed'], 'instance')} could not be sent:"
+        yield from listed([f"{count}: {why}" for why, count in done["reasons"].items()])

@@ -12,8 +12,8 @@ import click
 
 from meshpacs.cli.commands.dicom.remote_ae import find_remote_ae, remote_ae_options
 from meshpacs.cli.main import INTERRUPTED
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, plural, print_json, print_list, progress_text, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, Lines, listed, plural, progress_text, warning
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -48,8 +48,7 @@ class _Result:
 @click.command()
 @remote_ae_options
 @click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True))
-@json_option
-@home_option
+@node_command
 def store(
     ae: str,
     called: str | None,
@@ -57,9 +56,8 @@ def store(
     paths: tuple[Path, ...],
     *,
     use_tls: bool,
-    as_json: bool,
     home: Home,
-) -> int:
+) -> Output:
     """Send images to an AE (C-STORE).
 
         meshpacs dicom store PACS /srv/images
@@ -81,7 +79,7 @@ def store(
     interrupted = False
     with (
         tempfile.TemporaryDirectory(prefix="meshpacs-") as name,
-        progress_text("", quiet=as_json) as show_progress,
+        progress_text("") as show_progress,
     ):
         decoders = DecoderPool()
         files = FileInstances(paths, Path(name), charset, Transcoder(decoders))
@@ -101,14 +99,11 @@ def store(
         "skipped": len(files.unsent) - len(unreadable),
         "troubled": [*result.troubled, *unreadable],
     }
-    if as_json:
-        print_json(document)
-    else:
-        _show(document, interrupted=interrupted)
     if interrupted:
-        click.echo("interrupted", err=True)
-        return INTERRUPTED
-    return 0 if set(result.statuses) <= {"0000"} and not result.reasons and not unreadable else 1
+        yield warning("interrupted")
+    incomplete = set(result.statuses) - {"0000"} or result.reasons or unreadable
+    yield Answer(document, incomplete, INTERRUPTED if interrupted else 0)
+    yield from _lines(document, interrupted=interrupted)
 
 
 async def _send(
@@ -147,16 +142,16 @@ async def _send(
             await decoders.close()
 
 
-def _show(document: Json, *, interrupted: bool) -> None:
+def _lines(document: Json, *, interrupted: bool) -> Lines:
     for status, count in document["statuses"].items():
         explanation = next(
             (text for begin, text in STATUS_TEXTS.items() if status.startswith(begin)), "refused"
         )
-        click.echo(f"{plural(count, 'instance')} {explanation} (status {status}).")
+        yield f"{plural(count, 'instance')} {explanation} (status {status})."
     for reason, count in document["reasons"].items():
-        click.echo(f"{plural(count, 'instance')} not sent: {safe(reason)}")
+        yield f"{plural(count, 'instance')} not sent: {reason}"
     if document["skipped"]:
-        click.echo(f"{plural(document['skipped'], 'file')} skipped, not DICOM.")
+        yield f"{plural(document['skipped'], 'file')} skipped, not DICOM."
     if not document["statuses"] and not document["reasons"] and not interrupted:
-        click.echo("No instances found to send.")
-    print_list([f"{file['name']}: {file['why']}" for file in document["troubled"]])
+        yield "No instances found to send."
+    yield from listed([f"{file['name']}: {file['why']}" for file in document["troubled"]])

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, clock, print_json, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, Lines, clock
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -34,9 +34,8 @@ def tls() -> None:
 @click.option(
     "--renew", is_flag=True, help="Replace the key and certificate. Other AEs need no change."
 )
-@json_option
-@home_option
-def init(hosts: tuple[str, ...], *, renew: bool, as_json: bool, home: Home) -> None:
+@node_command
+def init(hosts: tuple[str, ...], *, renew: bool, home: Home) -> Output:
     """Make this node's key and certificate.
 
     Other AEs must then trust the file authority.pem, whose place is shown.
@@ -46,7 +45,7 @@ def init(hosts: tuple[str, ...], *, renew: bool, as_json: bool, home: Home) -> N
 
     home.require_node()
     create_credentials(home, load_config(home.config), hosts, renew=renew)
-    _show_all(home, as_json=as_json)
+    yield from _all_answer(home)
 
 
 @tls.command()
@@ -59,9 +58,8 @@ def init(hosts: tuple[str, ...], *, renew: bool, as_json: bool, home: Home) -> N
     required=True,
     help="A name or address of the AE. Repeat the option for several.",
 )
-@json_option
-@home_option
-def issue(name: str, folder: Path, hosts: tuple[str, ...], *, as_json: bool, home: Home) -> None:
+@node_command
+def issue(name: str, folder: Path, hosts: tuple[str, ...], home: Home) -> Output:
     """Make a key and certificate for an AE that cannot make its own.
 
         meshpacs dicom tls issue VIEWER ./viewer --host 192.0.2.20
@@ -96,22 +94,19 @@ def issue(name: str, folder: Path, hosts: tuple[str, ...], *, as_json: bool, hom
         ) from error
     certificate = read_certificates(issued.certificate, str(chain))[0]
     _write_trusted(home, name, [certificate])
-    if as_json:
-        files = {"key": str(key), "certificate": str(chain)}
-        print_json({"name": name, **files, **_certificate_json(certificate)})
-        return
-    click.echo(f"Copy to {name}, and delete the key here:")
-    click.echo(f"  {key}")
-    click.echo(f"  {chain}")
-    click.echo(f"{name} must trust:\n  {folder / 'authority.pem'}")
+    files = {"key": str(key), "certificate": str(chain)}
+    yield Answer({"name": name, **files, **_certificate_json(certificate)})
+    yield f"Copy to {name}, and delete the key here:"
+    yield f"  {key}"
+    yield f"  {chain}"
+    yield f"{name} must trust:\n  {folder / 'authority.pem'}"
 
 
 @tls.command()
 @click.argument("name")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@json_option
-@home_option
-def trust(name: str, file: Path, *, as_json: bool, home: Home) -> None:
+@node_command
+def trust(name: str, file: Path, home: Home) -> Output:
     """Trust the certificate of another AE.
 
         meshpacs dicom tls trust CT1 ct1.crt
@@ -131,14 +126,13 @@ def trust(name: str, file: Path, *, as_json: bool, home: Home) -> None:
         what = f"{file} cannot be read: {error.strerror}."
         raise LocalFault(what, "Check its name and permissions.") from error
     _write_trusted(home, name, certificates)
-    _show_trusted([(name, certificates)], as_json=as_json)
+    yield from _trusted_answer([(name, certificates)])
 
 
 @tls.command()
 @click.argument("name")
-@json_option
-@home_option
-def remove(name: str, *, as_json: bool, home: Home) -> None:
+@node_command
+def remove(name: str, home: Home) -> Output:
     """Stop trusting the certificate of NAME. Open connections are not closed."""
     from meshpacs.common.disk import sync_folder
     from meshpacs.common.errors import LocalFault
@@ -153,16 +147,15 @@ def remove(name: str, *, as_json: bool, home: Home) -> None:
         )
     tls_key_store.trusted_file(home, name).unlink()
     sync_folder(home.dicom_tls / "trusted")
-    _show_trusted([(name, trusted[name])], as_json=as_json)
+    yield from _trusted_answer([(name, trusted[name])])
 
 
 @tls.command("list")
-@json_option
-@home_option
-def list_(*, as_json: bool, home: Home) -> None:
+@node_command
+def list_(home: Home) -> Output:
     """Show this node's certificate and the trusted ones."""
     home.require_node()
-    _show_all(home, as_json=as_json)
+    yield from _all_answer(home)
 
 
 def _check_name(name: str) -> None:
@@ -183,8 +176,8 @@ def _write_trusted(home: Home, name: str, certificates: Iterable["Certificate"])
     write_durably(trusted_file(home, name), as_pem(certificates))
 
 
-def _show_all(home: Home, *, as_json: bool) -> None:
-    """Print what `read_credentials` returns, and raise what it raises."""
+def _all_answer(home: Home) -> Output:
+    """Yield this node's certificate, its authority and the trusted certificates."""
     from meshpacs.dicom import tls_key_store
 
     credentials = tls_key_store.read_credentials(home)
@@ -193,32 +186,26 @@ def _show_all(home: Home, *, as_json: bool) -> None:
     own = _certificate_json(credentials.own)
     authority = _certificate_json(credentials.authority) if credentials.authority else None
     authority_file = str(tls_key_store.authority_file(home)) if authority else None
-    if as_json:
-        print_json(
-            {
-                "own": own,
-                "authority": authority,
-                "authority_file": authority_file,
-                "trusted": _trusted_json(credentials.trusted.items()),
-            }
-        )
-        return
-    click.echo(f"This node's certificate: {safe(own['subject'])}")
-    click.echo(f"  valid for    {safe(', '.join(own['hosts']))}")
-    click.echo(f"  valid until  {clock(own['until_us'])}")
+    trusted = _trusted_json(credentials.trusted.items())
+    yield Answer(
+        {"own": own, "authority": authority, "authority_file": authority_file, "trusted": trusted}
+    )
+    yield f"This node's certificate: {own['subject']}"
+    yield f"  valid for    {', '.join(own['hosts'])}"
+    yield f"  valid until  {clock(own['until_us'])}"
     if authority:
-        click.echo("Each other AE must trust this file, and can compare its fingerprint:")
-        click.echo(f"  {authority_file}")
-        click.echo(f"  SHA-256 {authority['sha256']}")
+        yield "Each other AE must trust this file, and can compare its fingerprint:"
+        yield f"  {authority_file}"
+        yield f"  SHA-256 {authority['sha256']}"
     if credentials.trusted:
-        click.echo("Trusted certificates:")
-        _show_trusted(credentials.trusted.items(), as_json=False)
+        yield "Trusted certificates:"
+        yield from _trusted_lines(trusted)
     else:
-        click.echo("No other certificate is trusted yet. Import each AE's certificate, or its")
-        click.echo("authority's, with `meshpacs dicom tls trust TITLE FILE`.")
-    click.echo("To accept DICOM over TLS, set dicom.tls_listen in config.toml, or start the node")
-    click.echo("with `meshpacs up --dicom-tls-listen 0.0.0.0:2762`.")
-    click.echo("To open the web page to the network, set web.listen there to 0.0.0.0:8117.")
+        yield "No other certificate is trusted yet. Import each AE's certificate, or its"
+        yield "authority's, with `meshpacs dicom tls trust TITLE FILE`."
+    yield "To accept DICOM over TLS, set dicom.tls_listen in config.toml, or start the node"
+    yield "with `meshpacs up --dicom-tls-listen 0.0.0.0:2762`."
+    yield "To open the web page to the network, set web.listen there to 0.0.0.0:8117."
 
 
 def _certificate_json(certificate: "Certificate") -> Json:
@@ -240,12 +227,14 @@ def _trusted_json(entries: Iterable[tuple[str, Sequence["Certificate"]]]) -> lis
     ]
 
 
-def _show_trusted(entries: Iterable[tuple[str, Sequence["Certificate"]]], *, as_json: bool) -> None:
+def _trusted_answer(entries: Iterable[tuple[str, Sequence["Certificate"]]]) -> Output:
     trusted = _trusted_json(entries)
-    if as_json:
-        print_json({"trusted": trusted})
-        return
+    yield Answer({"trusted": trusted})
+    yield from _trusted_lines(trusted)
+
+
+def _trusted_lines(trusted: list[Json]) -> Lines:
     for entry in trusted:
-        subject, until = safe(entry["subject"]), clock(entry["until_us"])
-        click.echo(f"  {safe(entry['name'])}: {subject}, until {until}")
-        click.echo(f"    SHA-256 {entry['sha256']}")
+        subject, until = entry["subject"], clock(entry["until_us"])
+        yield f"  {entry['name']}: {subject}, until {until}"
+        yield f"    SHA-256 {entry['sha256']}"

@@ -4,8 +4,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import errors_only, print_json, safe
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import errors_only, warning
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
 
@@ -36,9 +36,8 @@ COLUMNS = ("date", "time", "modality", "station", "step", "patient_name", "patie
 
 @click.command()
 @click.option("--title", help="Show only what the modality with this AE title gets, such as CT1.")
-@json_option
-@home_option
-def worklist(title: str | None, *, as_json: bool, home: Home) -> int:
+@node_command
+def worklist(title: str | None, home: Home) -> Output:
     """Show scheduled examinations (modality worklist).
 
     Modalities ask the node for them. They come from `meshpacs schedule`, and from *.wl and *.json
@@ -55,22 +54,19 @@ def worklist(title: str | None, *, as_json: bool, home: Home) -> int:
     with errors_only():
         found = entries.listing(title) if title else entries.everything()
     steps = [_step_json(step) for step in entries.to_do(found.steps)]
-    if as_json:
-        unusable = [{"file": str(file.file), "what": file.what} for file in found.unusable]
-        print_json({"folder": str(folder), "steps": steps, "unusable": unusable})
-        return int(bool(unusable))
+    unusable = [{"file": str(file.file), "what": file.what} for file in found.unusable]
+    yield Answer({"folder": str(folder), "steps": steps, "unusable": unusable}, incomplete=unusable)
     listing = Table(
         "Date", "Time", "Modality", "Station", "Step", "Patient", "Patient ID", "Accession"
     )
     for step in steps:
         listing.add_row(*(step[key] for key in COLUMNS))
-    listing.print()
+    yield listing
     for file in found.unusable:
-        click.echo(f"{safe(file.file)}: {safe(file.what)}", err=True)
+        yield warning(f"{file.file}: {file.what}")
     if not steps:
         start = "Nothing is scheduled in" if folder.is_dir() else "Put *.wl or *.json files into"
-        click.echo(f"{start} {folder}.")
-    return int(bool(found.unusable))
+        yield f"{start} {folder}."
 
 
 def _step_json(step: "Step") -> dict[str, str]:
