@@ -45,7 +45,7 @@ HEARTBEAT_S = 2.0
 """Longest time between two progress messages."""
 
 PROGRESS_S = 0.25
-"""Shortest time between two progress messages: the work unknown if the sender is lost."""
+"""Shortest time between two progress messages, which bounds the work that goes unreported."""
 
 SILENT_S = 20.0
 """Seconds without reading or sending after which a member counts as lost, as on bulk links."""
@@ -63,15 +63,15 @@ COMMENT_CHARACTERS = 256
 STATUS_MOST = 0xFFFF
 
 EVERY_MEMBER = "*"
-"""Entry of `dicom.shared_for`."""
+"""The entry of `dicom.shared_for` that stands for all members."""
 
 OrderHandler = Callable[[DeliveryOrder, SubOperationCounts, trio.Event], Awaitable[DeliveryResult]]
-"""Sends the ordered instances and updates the tally, until the event is set. Raises nothing."""
+"""Sends the ordered instances and updates the counts, until the event is set. Raises nothing."""
 
 
 @dataclass(frozen=True, slots=True)
 class SharedDestinationView:
-    """A AE that another member sends to (docs/protocol.md 12)."""
+    """An AE that another member sends to (docs/protocol.md 12)."""
 
     title: str
     node: NodeId
@@ -132,7 +132,7 @@ class DeliveryService:
     ) -> DeliveryResult:
         """Let another member send to an AE that it shares.
 
-        The tally follows the member's reports. Setting `stop` ends the order early.
+        `tally` follows the member's reports. Setting `stop` ends the order early.
 
         Raises:
             DeliveryRefused: a study is restricted.
@@ -281,7 +281,7 @@ class DeliveryService:
 async def send_order(
     pipe: MessageChannel, order: DeliveryOrder, tally: SubOperationCounts, stop: trio.Event
 ) -> DeliveryResult:
-    """Send an order and wait for its result. The tally follows; setting `stop` ends it early.
+    """Send an order and wait for its result. It updates `tally`; setting `stop` ends it early.
 
     Raises:
         Unavailable: the link is lost or silent, or the member's version has no delivery orders.
@@ -453,7 +453,7 @@ class _ProgressReporter:
             failed = tuple(tally.failed[start : start + MAX_FAILED_PER_MESSAGE])
             self._reported_failures += len(failed)
             self._reported_counts = (tally.total, tally.completed, tally.warning)
-            # Never more failures than are named here: the other messages add theirs.
+            # Each message counts only the failures that it names; the receiver adds them up.
             await self._send(Delivering(tally.total, tally.completed, tally.warning, failed))
             if self._reported_failures >= len(tally.failed):
                 return

@@ -43,7 +43,7 @@ GIVE_UP_US = 24 * 3600 * SECOND
 """Time from the request to the last attempt."""
 
 SHOWN = 50
-"""Requests that `status` lists. It counts all of them."""
+"""Maximum requests that `status` lists. It counts all of them."""
 
 SHOWN_GIVEN_UP_US = 7 * 24 * 3600 * SECOND
 """Time for which `status` shows a request that was given up: a week contains working days."""
@@ -138,7 +138,7 @@ class CommitmentStore(SqliteStore):
     """The requests of one node, in an SQLite file. All methods are for trio tasks."""
 
     def __init__(self, path: Path, con: sqlite3.Connection, wall: Callable[[], Micros]) -> None:
-        """Use `open`. `wall` returns Unix microseconds."""
+        """Use `open` instead. `wall` returns Unix microseconds."""
         super().__init__(path, con)
         self._wall = wall
         self.repaired = ""
@@ -397,13 +397,13 @@ class CommitmentResult(StrEnum):
     ABSENT = "absent"
     """The instance is not here, or can no longer be read."""
     OTHER_CLASS = "other class"
-    """It is here with another SOP class."""
+    """The instance is here with another SOP class."""
     IN_CONFLICT = "in conflict"
-    """It arrived with two contents, and which one is right is not decided."""
+    """The instance arrived with two contents, and which one is right is not decided."""
     NO_ROOM = "no room"
-    """It is not here, and a new C-STORE would fail: the disk is full."""
+    """The instance is not here, and a new C-STORE would fail: the disk is full."""
     FAILED = "failed"
-    """Not known: the disk is failing."""
+    """The answer is not known, because the disk is failing."""
 
 
 _READING = trio.CapacityLimiter(2)

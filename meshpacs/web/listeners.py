@@ -87,7 +87,7 @@ def ensure_certificate(home: Home, config: Config, host: str = "") -> None:
 
 
 def _addresses(config: Config) -> tuple[Sequence[str], ...]:
-    """Those of each server."""
+    """The configured addresses of each server."""
     web = (config.web_listen,) if config.web_listen else ()
     http = (config.http_listen,)
     return http, web, config.mesh_listen, config.dicom_listen, config.dicom_tls_listen

@@ -46,7 +46,7 @@ FINISH_S = 1.0
 """Seconds that open requests may take once the node stops; the whole stop takes at most 5."""
 
 SEND_BYTES = 256 * 1024
-"""Bytes that a client must take within `send_s`: a line of 35 kbit/s does so in 60 s."""
+"""Bytes that a client must take within `send_s`: a connection of 35 kbit/s does so in 60 s."""
 
 WEBSOCKET_BYTES = 128 * 1024
 """Longest message of a WebSocket. Browsers that open links send up to 80 KiB."""
@@ -127,7 +127,7 @@ class _Server:
         self._config.include_server_header = False
         self._config.websocket_max_message_size = WEBSOCKET_BYTES
         self._config.websocket_ping_interval = PING_S
-        self._config.websocket_permessage_deflate = False  # encrypted images cannot be
+        self._config.websocket_permessage_deflate = False  # encrypted images do not compress
 
     async def serve(self, stream: trio.SocketStream) -> None:
         """Serve one connection. Raises nothing."""
@@ -181,7 +181,7 @@ class _TimedStream(anyio.abc.ByteStream):
         self._stream = stream
         self._send_s = send_s
         self._socket: socket.socket | None = None
-        """Only of a connection without TLS."""
+        """The raw socket; None if the connection uses TLS."""
         if isinstance(stream, anyio.abc.SocketStream):
             self._socket = stream.extra(  # noqa: S610  # this is no Django
                 anyio.abc.SocketAttribute.raw_socket
@@ -203,7 +203,7 @@ class _TimedStream(anyio.abc.ByteStream):
                 raise anyio.BrokenResourceError
 
     async def _send_to_socket(self, sock: socket.socket, left: memoryview) -> None:
-        """Send without the steps of trio and anyio for each piece, which take longer than it."""
+        """Send directly: the overhead of trio and anyio for a piece takes longer than sending."""
         taken = 0
         with trio.move_on_after(self._send_s) as sending:
             while left:

@@ -20,7 +20,7 @@ from meshpacs.web.sessions import Sessions
 DEFAULTS = {"web": WEB_LISTEN, "mesh": MESH_LISTEN, "http": HTTP_LISTEN, "dicom": DICOM_LISTEN}
 
 PORTS_TRIED = 20
-"""Ports from a default one on that are tried, before the system chooses any."""
+"""Consecutive ports that are tried from a default one, before the system chooses any."""
 
 
 async def serve_setup(home: Home, show: Callable[[str], None]) -> tuple[Sessions, int]:

@@ -23,16 +23,14 @@ class TokenRole(StrEnum):
     """The permissions of an API client."""
 
     VIEWER = "viewer"
-    """Search and retrieve."""
+    """May search and retrieve."""
     STAFF = "staff"
-    """Also store."""
+    """May also store."""
     METRICS = "metrics"
-    """Only read metrics."""
+    """May only read metrics."""
 
 
 class Token(msgspec.Struct, frozen=True):
-    """One token."""
-
     name: str
     """The name of the API client."""
     role: TokenRole

@@ -30,11 +30,11 @@ class UserRole(StrEnum):
     """The role of a user. Each role includes the ones before it."""
 
     VIEWER = "viewer"
-    """Search and look at images."""
+    """May search and view images."""
     STAFF = "staff"
-    """Also upload, attach, download, export, send and share."""
+    """May also upload, attach, download, export, send and share."""
     ADMINISTRATOR = "administrator"
-    """Also correct patients, and manage users, modalities and the mesh."""
+    """May also correct patients, and manage users, modalities and the mesh."""
 
     def includes(self, other: "UserRole") -> bool:
         """Whether this role may do what the other one may."""
@@ -43,12 +43,10 @@ class UserRole(StrEnum):
 
 
 class User(msgspec.Struct, frozen=True):
-    """One person."""
-
     name: str
     role: UserRole
     password: str
-    """Its argon2id digest, with salt and parameters."""
+    """The password's argon2id digest, with salt and parameters."""
     created_us: int
 
     @property
@@ -67,7 +65,7 @@ def read_users(file: Path) -> tuple[User, ...]:
 
 
 def known_user(file: Path, name: str) -> User:
-    """Raises `LocalFault` if there is no such user."""
+    """The user with this name. Raises `LocalFault` if there is none."""
     return _known(list(read_users(file)), name)
 
 
@@ -166,7 +164,7 @@ def _argon2id(password: str) -> str:
 
 @cache
 def _nobody() -> str:
-    """The digest that is compared for unknown names, so that the time does not tell them."""
+    """A dummy digest for unknown names, so that the response time does not reveal them."""
     return _argon2id(secrets.token_urlsafe(32))
 
 

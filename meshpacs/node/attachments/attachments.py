@@ -43,10 +43,10 @@ COPIED = tuple(map(tag_of, (*PATIENT, *STUDY, "IssuerOfPatientID", "StudyDescrip
 STUDY_DATE = int(tag_of("StudyDate"), 16)
 
 TITLE_BYTES = 64
-"""Series Description has so many characters. Some validators count bytes."""
+"""Series Description has at most 64 characters. Some validators count bytes."""
 
 PDF_START_BYTES = 1024
-"""Readers accept a PDF file whose header is within so many bytes."""
+"""Readers accept a PDF file whose header begins within this many bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,8 +64,6 @@ class AttachedView:
 
 
 class Attachments:
-    """Adds documents and photos."""
-
     def __init__(
         self,
         finder: Finder,
@@ -198,7 +196,7 @@ def _kind(content: bytes) -> tuple[bool, bool]:
 
 
 def _plain(title: str) -> str:
-    """A title as a value of DICOM. The names of files on macOS have decomposed letters."""
+    """A title as a DICOM value. File names on macOS have decomposed letters."""
     letters = unicodedata.normalize("NFC", title).replace("\\", "/")
     words = "".join(letter if letter.isprintable() else " " for letter in letters).split()
     return " ".join(words).encode()[:TITLE_BYTES].decode(errors="ignore").rstrip()

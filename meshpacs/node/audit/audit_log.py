@@ -61,19 +61,19 @@ WRITE_S = 1.0
 """Seconds in which entries are collected before they are written."""
 
 WAITING = 50_000
-"""Entries that can wait for a hanging disk. Further ones are lost, and that is logged."""
+"""Maximum entries that wait for a hanging disk. Further ones are lost, and that is logged."""
 
 STUDIES_AT_ONCE = 100
 """Studies whose patients are looked up together."""
 
 SHOWN = 10_000
-"""Most entries that a search returns, the newest ones."""
+"""Maximum entries that a search returns, the newest ones."""
 
 BLOCK_BYTES = 256 * 1024
 """Bytes that are read at once from the end of a file."""
 
 FIRST = "0" * 64
-"""The digest in a first line."""
+"""The previous digest of the log's first line."""
 
 KEPT_US = 3 * 366 * DAY_US
 """How long entries must be kept (EU 2025/327, Article 9). Older files may be removed."""
@@ -83,7 +83,7 @@ class _Place(msgspec.Struct):
     """A line's position in the hash chain."""
 
     number: int = 0
-    """1 for the first line."""
+    """The line number, starting at 1."""
     previous: str = ""
     """The digest of the line before."""
 
@@ -179,7 +179,7 @@ class AuditLog:
     def _write(self, month: str, entries: Sequence[Entry]) -> None:
         studies = {entry.study_uid for entry in entries if entry.study_uid}
         patients = patients_of(self._executor.archive, studies)
-        # None until all is written: after an error, the files are read again.
+        # `_newest` is None during the write, so that the files are read again after an error.
         (number, previous), self._newest = self._newest or self._read_newest(), None
         lines = []
         for entry in entries:
@@ -190,7 +190,7 @@ class AuditLog:
             previous = hashlib.sha256(lines[-1]).hexdigest()
         make_folder(self._folder)
         self._folder.chmod(0o700)
-        # The newest file also after the clock was set back, so that the order of lines stays.
+        # Append to the newest file even if the clock was set back, to keep the order of lines.
         newest_file = max([f"{month}.jsonl", *(file.name for file in self._files())])
         _append(self._folder / newest_file, b"\n".join(lines) + b"\n")
         sync_folder(self._folder)
@@ -285,7 +285,7 @@ class AuditLog:
         patient_id: PatientId | None,
         is_same: Callable[[PatientId, PatientId], bool],
     ) -> tuple[list[str], Callable[[AccessView], bool]]:
-        """Texts of which each such entry has one, and the exact test."""
+        """A prefilter (texts, one of which each matching line has), and the exact test."""
 
         def is_patient(view: AccessView) -> bool:
             found = PatientId(view.patient_id, view.issuer)
@@ -431,7 +431,7 @@ def patient_of(archive: Archive, study_uid: str) -> PatientId | None:
 
 
 def patients_of(archive: Archive, studies: Collection[str]) -> dict[str, PatientId]:
-    """The Patient IDs of several studies, in few searches, as searches are slow."""
+    """The Patient IDs of several studies, batched because searches are slow."""
     found = {}
     returned = (STUDY_INSTANCE_UID, PATIENT_ID, ISSUER_OF_PATIENT_ID)
     for at in range(0, len(studies), STUDIES_AT_ONCE):

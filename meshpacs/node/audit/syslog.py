@@ -35,7 +35,7 @@ Json = dict[str, Any]
 T = TypeVar("T")
 
 WAIT_S = 60.0
-"""Seconds between two looks for new entries. Each batch needs a TLS handshake."""
+"""Poll interval in seconds for new entries. Each batch needs a TLS handshake."""
 
 BATCH_BYTES = 1024 * 1024
 """Bytes of the audit log that are sent at once."""
@@ -44,10 +44,10 @@ BATCH_S = 60.0
 """Seconds that a batch may take."""
 
 RESET_S = 1.0
-"""Seconds until the reset of a connection has arrived."""
+"""Seconds to wait for a connection reset after a batch."""
 
 AWAY_US = 3600 * SECOND
-"""How long entries may wait until that is a problem."""
+"""The age at which unsent entries become a problem."""
 
 PRIORITY = 10 * 8 + 5
 """Facility 10, severity 5: security, normal but significant (PS3.15 A.6)."""
@@ -151,8 +151,7 @@ class SyslogSender:
         try:
             closed = await _send_all(stream, data)
             if closed is not None:
-                # rsyslog only closes the connection. Its operating system then resets it if
-                # something was not read.
+                # rsyslog just closes; if data was unread, its system then resets the connection.
                 await trio.sleep(RESET_S)
                 reset = transport.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                 if reset or not isinstance(closed.__cause__, ssl.SSLEOFError):

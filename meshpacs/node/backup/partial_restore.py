@@ -45,7 +45,7 @@ log = structlog.get_logger()
 
 @dataclass(slots=True)
 class RestoredImages:
-    """The result of a restore. Numbers are of images unless they say otherwise."""
+    """The result of a restore. All counts but `studies` are of images."""
 
     made_us: Micros = 0
     """When the backup was made."""
@@ -54,13 +54,13 @@ class RestoredImages:
     restored: int = 0
     bytes: int = 0
     present: int = 0
-    """The archive had them."""
+    """Images that the archive already had."""
     deleted: int = 0
     """Left out, because they were deleted on purpose."""
     erased: int = 0
     """Left out or hidden, because they are erased, or restricted to another clinic."""
     hidden: int = 0
-    """Those of them that were restored as hidden ones."""
+    """The `erased` images that were restored as hidden ones."""
     damaged_images: int = 0
     damaged_studies: list[str] = field(default_factory=list)
 
@@ -72,7 +72,7 @@ class StudyRestore:
     backup: BackupFolder
     archive: Archive
     decisions: Callable[[], Decisions]
-    """Returns the present ones."""
+    """Returns the node's present decisions."""
     prepare: Callable[[SavedStudy], None] = lambda _: None
     """Called when manifests and correction are stored, before the images."""
     result: RestoredImages = field(default_factory=RestoredImages)
@@ -80,7 +80,7 @@ class StudyRestore:
     def run(self, study: SavedStudy, *, named: bool = False) -> bool:
         """Restore what the archive lacks of a study; returns whether images became visible.
 
-        Of a study that a user has `named`, also deleted images, and those that are damaged here.
+        If a user has `named` the study, deleted and damaged images are restored, too.
         """
         archive, result, decisions = self.archive, self.result, self.decisions()
         archive.compare_study(study.uid)  # the index outlives a lost disk of images
@@ -175,8 +175,6 @@ def restore_retained(catalog: Catalog, restore: StudyRestore) -> None:
 
 
 class Backups:
-    """Restores from backups into the running node."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -243,7 +241,7 @@ class Backups:
             await self._context.events.restored.tell(study.uid)
         if restore.result.hidden != hidden:
             await store.name_study(study.uid)
-        if store.table.notes.erasures(digest) != erasures:  # one has come meanwhile
+        if store.table.notes.erasures(digest) != erasures:  # an erasure arrived meanwhile
             await self._erased.apply()
 
     def _decisions(self) -> Decisions:

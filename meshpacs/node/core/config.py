@@ -25,9 +25,9 @@ NOTIFY_SMTP = "smtp://localhost:25"
 AE_TITLE = "MESHPACS"
 WORKLIST = "worklist"
 TITLES = 8
-"""Most AE titles of one node."""
+"""Maximum AE titles of one node."""
 PRIVATE_CLASSES = 256
-"""Most private SOP classes."""
+"""Maximum private SOP classes."""
 
 COPIES_LEAST = 2
 """How many clinics store each study in a mesh with replication."""

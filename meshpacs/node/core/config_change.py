@@ -113,10 +113,10 @@ class _Statement:
 
     start: int
     end: int
-    """The range of its lines."""
+    """The statement spans the lines from `start` to `end`."""
     table: str
     key: str
-    """With its table; empty for a header."""
+    """The key with its table; empty for a header."""
 
 
 def _with_value(text: str, key: str, value: Value) -> str:

@@ -63,7 +63,7 @@ def load_config(file: Path, flags: Mapping[str, Any] | None = None) -> Config:
 
 
 def parse_config(text: str, file: str, flags: Mapping[str, Any] | None = None) -> Config:
-    """Do the same as `load_config` with the file's text; errors mention `file`.
+    """Like `load_config`, but from the file's text; errors mention `file`.
 
     Raises:
         LocalFault: as for `load_config`.
@@ -154,7 +154,7 @@ class ConfigFile:
         """Why the last change of the file was refused."""
         self._time_and_size = self._stat()
         self.reverted = ""
-        """See `ConfigView`."""
+        """Why the last restart wrote the previous values back; empty if it did not."""
 
     @property
     def view(self) -> ConfigView:
@@ -184,7 +184,7 @@ class ConfigFile:
         )
 
     def for_restart(self) -> "ConfigFile":
-        """The same file and flags, for a new start.
+        """Load the same file with the same flags, for a restart.
 
         Raises:
             LocalFault: as for `load_config`.

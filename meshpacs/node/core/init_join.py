@@ -38,7 +38,7 @@ from meshpacs.transcoding.patient_issuer import plain_issuer
 SECRET_BYTES = 32
 
 ISSUER_NAME_CHARACTERS = 24
-"""Of the clinic's name in its default issuer, which users may have to type."""
+"""Maximum characters of the clinic's name in its default issuer, which users may have to type."""
 
 SEARCH_AFTER_S = 1.0
 """Seconds until members are also searched on the local network. Most answer before."""
@@ -62,7 +62,7 @@ class StoredIdentity:
 
     identity: Identity
     founder: FounderKey | None
-    """Only in homes of founders. `node/membership/founders.py` can add it while the node runs."""
+    """The founder's key, if any. `node/membership/founders.py` can add it while the node runs."""
     secret: bytes = field(repr=False)
     """The secret that all members share."""
     mesh: MeshId
@@ -347,7 +347,7 @@ async def _dial(invite: Invite, identity: Identity, config: Config) -> Link:
 
 
 async def _search_local_network(mesh: MeshId, config: Config) -> tuple[str, ...]:
-    """Addresses of members there."""
+    """The addresses of members on the local network."""
     _, own = local_port(config.mesh_listen)
     local_network = LocalNetwork(mesh)
     async with trio.open_nursery() as nursery:

@@ -82,7 +82,7 @@ class StudyPart:
         return not self or series_uid in self.series or sop_uid in self.instances
 
     def select(self, study_uid: str, entries: Collection[InstanceEntry]) -> list[InstanceEntry]:
-        """Those of a study's instances that are in this part.
+        """The instances of a study that are in this part.
 
         Raises:
             LocalFault: it names something that the study does not have.
@@ -195,7 +195,7 @@ class PatientCorrections:
                     of_part = f" in {', '.join((*part.series, *part.instances))}" if part else ""
                     self._audit.note(Event.CHANGED, uid, detail=f"{verb}: {what}{of_part}")
                     log.info("study_corrected", study=uid, source="staff")
-        if confirmed:  # at once, as the notes end the links of a study that has another patient
+        if confirmed:  # at once, as the notes end the share links of a study whose patient changed
             with logged("corrections_stopped"):
                 await self._corrections.publish()
         return PatientCorrectionView(
@@ -388,7 +388,7 @@ def _is_selected(patient_id: PatientId | None, part: StudyPart, record: Record) 
 
 
 def _differ(tag: int, one: Record, other: Record) -> bool:
-    """Whether two records have different values, and none is empty."""
+    """Whether two records have different, non-empty values for a tag."""
     first, second = (first_text(record, tag).strip() for record in (one, other))
     return bool(first and second) and first != second
 

@@ -30,15 +30,15 @@ from meshpacs.node.signed_notes.store import NoteStore
 log = structlog.get_logger()
 
 LOOK_S = 2.0
-"""Seconds between two looks for new corrections."""
+"""Poll interval in seconds for new corrections."""
 
 RESTART_S = 60.0
-"""Seconds until it is tried again after the disk has failed."""
+"""Seconds until a retry after a disk failure."""
 
 HOUR_S = 3600.0
 
 MOST_RULE_BYTES = 1500
-"""Of old and new values in one note; see `MOST_NOTE_BYTES`."""
+"""Maximum bytes of the old and new values in one note; see `MOST_NOTE_BYTES`."""
 
 NO_DIGEST = Digest(bytes(32))
 
@@ -131,7 +131,7 @@ class Corrections:
                     Act.CORRECT,
                     digest,
                     number=number,
-                    after_s=latest_s,  # it replaces theirs, whatever the clocks say
+                    after_s=latest_s,  # supersedes the earlier notes, whatever the clocks say
                     sealed=sealed,
                     as_founder=as_founder,
                 )
@@ -145,7 +145,7 @@ class Corrections:
         return whole
 
     def _use_notes(self) -> None:
-        """Use the notes about all studies in the archive. Runs in a worker thread."""
+        """Apply the correction notes of all studies in the archive. Runs in a worker thread."""
         archive, store = self._context.archive, self._store
         corrected = {signed.note.about for signed in store.table.notes.all(Act.CORRECT)}
         for study_uid in archive.study_uids() if corrected else ():

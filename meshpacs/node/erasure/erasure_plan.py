@@ -1,4 +1,4 @@
-"""What an erasure covers: whose instances, of which patients, and what stays for other owners."""
+"""`ErasurePlan`: the instances and patients that an erasure covers, and what other owners keep."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -34,16 +34,16 @@ class ErasurePlan:
     names: dict[NodeId, tuple[bytes, ...]]
     """The origins for which this clinic decides, with the `part_name`s; none: the whole study."""
     selected: tuple[InstanceEntry, ...]
-    """Their selected instances."""
+    """The selected instances of the origins in `names`."""
     covered: tuple[InstanceEntry, ...]
-    """Those that no other clinic owns."""
+    """The selected instances that no other clinic owns."""
     others: int
     """Selected instances that other clinics own."""
     owners: tuple[NodeId, ...]
-    """Those clinics."""
+    """The clinics that own the `others`."""
 
     def is_known_to_all(self, node: NodeId) -> bool:
-        """Whether it is of the only kind that release 0.2.0 knows."""
+        """Whether the erasure is of the only kind that release 0.2.0 knows."""
         return self.names == {node: ()}
 
 
@@ -86,7 +86,7 @@ def plan_erasure(
     own = [entry for entries in ours.values() for entry in entries]
     for owner in ownership.restricting(uid) - {*theirs, *ours}:
         if not own or not ownership.has_erased(owner, uid, own):
-            theirs[owner] = []  # it does not say which instances are its own
+            theirs[owner] = []  # a restricting owner does not say which instances are its own
     if not ours:
         raise _not_ours(context, ownership, uid, [*theirs])
     versions = [

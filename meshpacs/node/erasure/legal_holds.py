@@ -113,7 +113,7 @@ class LegalHolds:
 
     async def _hold_views(self, found: Collection[SignedNote]) -> tuple[HoldView, ...]:
         uids = await self._store.do(lambda _: self._store.table.study_uids())
-        if any(hold.note.about not in uids for hold in found):  # another clinic holds them
+        if any(hold.note.about not in uids for hold in found):  # another clinic placed the hold
             archive, digest = self._context.archive, self._store.digest
             uids |= await self._context.executor.read(
                 lambda: {digest(uid): uid for uid in archive.study_uids()}

@@ -36,8 +36,6 @@ class LastCopy(LocalFault):
 
 
 class StudyDeletion:
-    """Deletes studies from this node's archive."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -85,7 +83,7 @@ class StudyDeletion:
         even_if_last: bool = False,
         confirmed: bool = False,
     ) -> DeleteView:
-        """The same if the study still has these `entries`. Only the copies in `holdings` count."""
+        """Like `delete`, if the study still has `entries`. Only copies in `holdings` count."""
         if not entries and self._context.node not in holdings.lost_at:
             raise LocalFault(
                 f"The study {study_uid} is not in this archive.",
@@ -111,7 +109,7 @@ class StudyDeletion:
         return replace(view, wanted=await self._states.wanted(study_uid))
 
     async def holdings_at(self, study_uid: str, members: Sequence[NodeId]) -> Holdings:
-        """What these members have of a study. They are asked directly, without a query."""
+        """The instances of a study at these members, which are asked without a query."""
         answers = await self._fetcher.holdings([(study_uid, members)])
         return Holdings(
             {holder: held for (holder, _), held in answers.items() if held},

@@ -54,8 +54,6 @@ ID_CHARACTERS = 16
 
 
 class Erasures:
-    """Erasures, as the commands use them."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -69,7 +67,6 @@ class Erasures:
         audit: AuditLog,
         traces: PatientTraces,
     ) -> None:
-        """`erased` hides and deletes what is erased."""
         self._context = context
         self._exchange = exchange
         self._store = exchange.store
@@ -159,7 +156,7 @@ class Erasures:
         return replace(view, erased=not waiting, waiting=waiting, ids=ids)
 
     async def erase_expired(self, study_uids: Collection[str]) -> ExpiredErasure:
-        """Erase those of these studies whose retention period has ended.
+        """Erase the given studies whose retention period has ended.
 
         Raises:
             LocalFault: no retention period is configured, or the clock is wrong.
@@ -171,7 +168,7 @@ class Erasures:
         for uid in sorted(expired.intersection(study_uids)):
             try:
                 self._holds.check_not_held(uid)
-                await self._retention.check(uid)  # of each patient in it
+                await self._retention.check(uid)  # checks each patient in the study
                 plan = await self._context.executor.read(
                     partial(plan_erasure, self._context, self._ownership, Selection(uid))
                 )
@@ -205,11 +202,15 @@ class Erasures:
         await trio.sleep(1 - self._context.clock.wall() % SECOND / SECOND)
 
     async def _sign(self, plan: ErasurePlan, reason: str, kept_s: int) -> list[SignedNote]:
-        """Sign the notes of an erasure. A founder approves them at once."""
+        """Sign the notes of an erasure. A founder approves them at once.
+
+        For a whole study, the archive records the last erased manifest version before the note is
+        signed, so that instances that arrive in between count as new.
+        """
         store, study_uid, node = self._store, plan.study_uid, self._context.node
         digest, notes = store.digest(study_uid), []
         await store.name_study(study_uid)
-        # Equal times make them one erasure, so an earlier one must have another.
+        # Notes with equal times form one erasure, so this time must differ from earlier ones.
         earlier = store.table.notes.about(digest, Act.WITHDRAW)
         at_s = store.now_s
         while any(each.note.at_s == at_s for each in earlier):
@@ -230,7 +231,7 @@ class Erasures:
         return notes
 
     def _end_manifest(self, study_uid: str) -> int:
-        """The version up to which this node's manifest is erased. Runs in a worker thread."""
+        """Record and return the last own manifest version that is erased. For worker threads."""
         self._services.manifest_store.signed(study_uid)
         version, _ = self._context.archive.manifests(study_uid)[self._context.node]
         self._context.archive.hidden.note_erasure(study_uid, version + MANIFESTS_AHEAD)

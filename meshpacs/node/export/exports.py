@@ -33,7 +33,7 @@ from meshpacs.query.query import Query, Status
 from meshpacs.transcoding.worker_pool import Transcoder
 
 REVIEW = "export-"
-"""Begins the name of an export's review."""
+"""The name prefix of an export's review."""
 
 
 class Exports:
@@ -98,10 +98,10 @@ class Exports:
         return view
 
     async def deidentified(self, name: str) -> DeidentifiedMedium:
-        """Export what a review lets leave.
+        """Export the instances that a review allows to leave.
 
         Raises:
-            LocalFault: that is nothing.
+            LocalFault: there are none.
         """
         view = await self._reviews.view(_own(name))
         if not view.instances:
@@ -173,7 +173,7 @@ class Exports:
         return [first_text(match.record, STUDY_INSTANCE_UID) for match in matches], unheard
 
     async def _check_one_patient(self, study_uid: str) -> None:
-        """Only after the fetch is it known whose images all clinics have under this UID."""
+        """Refuse a study of several patients, which shows only after fetching from all clinics."""
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),))
         found = (await self._patients.search(query, local_only=True)).matches
         if not all(self._patients.person(found[0]).has(each) for each in found[1:]):
@@ -205,7 +205,7 @@ class Exports:
 
 
 def _own(name: str) -> str:
-    """The reviews of other features are not exported."""
+    """Return `name` if it is an export's review: those of other features are not exported."""
     if not name.startswith(REVIEW):
         raise no_review()
     return name

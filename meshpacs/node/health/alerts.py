@@ -27,7 +27,7 @@ SETTLE_S = 600.0
 """A problem must last, or be gone, this long before an alert: flapping sends nothing."""
 
 OWED = 50
-"""Problems that wait for a channel which fails while another one works."""
+"""Maximum problems that wait for a failing channel while another one works."""
 
 _NUMBER = r"(?<!\w)\d+(?:[.,:-]\d+)*(?: [a-z]+){0,2}"
 """A number or a time, and up to two words after it, which may have a plural."""
@@ -60,7 +60,7 @@ class Notifier:
         self._sent: dict[str, tuple[Problem, float]] | None = None
         """Problems that were sent, and when each was seen last. None until the file is read."""
         self._owed: dict[Channel, Alert] = {}
-        """What a channel has refused and another one has delivered."""
+        """By channel, the alert that it has refused and another channel has delivered."""
         self._faults: dict[Channel, tuple[object, Unavailable]] = {}
         """The error of each channel's last alert, with the settings that have caused it."""
 
@@ -80,7 +80,7 @@ class Notifier:
             config = self._config()
             if not (config.notify_mail or config.notify_webhook):
                 continue
-            with suppress(MeshError):  # `problems` and the log have it
+            with suppress(MeshError):  # `problems` and the log report it
                 await self.look(trio.current_time())
 
     async def look(self, now_s: float) -> None:
@@ -92,8 +92,7 @@ class Notifier:
         found, names = (await self._health()).troubles, tuple(self._names())
         problems = {identity(problem, names): problem for problem in found}
         if self._sent is None:
-            # `health` reports some problems only after a while, so their absence proves nothing
-            # yet.
+            # `health` reports some problems late, so their absence proves nothing yet.
             seen_s = now_s + SETTLED_US / SECOND
             self._sent = {identity(old, names): (old, seen_s) for old in self._read_sent()}
         self._since_s = {key: self._since_s.get(key, now_s) for key in problems}

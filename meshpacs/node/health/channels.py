@@ -28,7 +28,7 @@ SEND_S = 30.0
 SMTP_PORTS = {"smtp": 587, "smtps": 465}
 
 REASON_CHARACTERS = 200
-"""How much of a server's reason is repeated."""
+"""Maximum characters of a server's reason that are repeated."""
 
 FORMATS: dict[str, WebhookFormat] = {
     "hooks.slack.com": "slack", "discord.com": "discord", "discordapp.com": "discord",
@@ -37,7 +37,7 @@ FORMATS: dict[str, WebhookFormat] = {
 """The format for each domain and its subdomains."""
 
 TEXT_BYTES = {"discord": 2000, "ntfy": 4000, "teams": 8000}
-"""Longer texts are refused, or become attachments."""
+"""Maximum bytes of a text by service. Longer ones are refused, or become attachments."""
 
 
 class PartlyDelivered(Unavailable):
@@ -107,7 +107,7 @@ def send_mail(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -
     server = mail_server(config.notify_smtp)
     host, port = server.hostname or "", server.port or SMTP_PORTS[server.scheme]
     tls = _tls(config)
-    if is_loopback(host):  # nobody is in between, and a fresh Postfix has signed for itself
+    if is_loopback(host):  # no network in between; a fresh Postfix is self-signed
         tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
     try:
         with (
@@ -141,7 +141,7 @@ def send_mail(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -
 
 def _mail_cause(error: Exception, server: SplitResult) -> str:
     match error:
-        case smtplib.SMTPAuthenticationError():  # its words may repeat the encoded password
+        case smtplib.SMTPAuthenticationError():  # its text may repeat the encoded password
             return "wrong user or password"
         case smtplib.SMTPRecipientsRefused():
             return f"the recipients are refused: {_recipients(error.recipients, server)}"
@@ -161,7 +161,7 @@ def _recipients(refused: Mapping[str, tuple[int, bytes]], server: SplitResult) -
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """urllib would follow with a GET, which succeeds and delivers nothing."""
+    """Refuses redirects: urllib would follow with a GET, which succeeds and delivers nothing."""
 
     def redirect_request(self, *_: object, **__: object) -> None:
         return None
@@ -238,7 +238,7 @@ def post_webhook(config: Config, new: Sequence[Problem], over: Sequence[Problem]
 
 
 def _words(answer: HTTPError) -> bytes | str:
-    """The reason in an answer that is no success."""
+    """The reason in an error response."""
     with answer, suppress(OSError, HTTPException):
         if answer.code < 400:
             return "a redirect, which is not followed"

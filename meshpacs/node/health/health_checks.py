@@ -41,7 +41,7 @@ from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.node.restrictions.emergency_access import Emergencies
 
 OVERDUE_HOURS = 2
-"""Expected hours of absence from which a member is reported: it may have been restarted."""
+"""Missed hours of usual online time before a member is reported: it may only be restarting."""
 
 SETTLED_US = 3600 * SECOND
 """Time that a node has to make its first copies, after a start or a change of its configuration."""
@@ -54,7 +54,7 @@ GROWTH_VALID_S = 24 * 3600
 
 
 FULL_DAYS = 30
-"""Days before the disk is full from which this is reported."""
+"""A disk is reported this many days before it is expected to be full."""
 
 
 CHECKS: tuple[Callable[[NodeContext], Iterable[Problem] | Awaitable[Iterable[Problem]]], ...] = (

@@ -39,13 +39,13 @@ CLOCK_OFFSET_US = 60_000_000
 """Offset of a peer's clock from which `status` warns. From five minutes on queries are refused."""
 
 RELAYS_FOUND_US = 60_000_000
-"""After a start, until a node that needs relays has them."""
+"""The time after a start that a node has to find the relays that it needs."""
 
 ARCHIVE_S = 12.0
 """Seconds that the archive may take: less than a command's 15 s, to report a hanging disk."""
 
 SHOWN_LOSSES = 10
-"""Studies with lost instances that `status` names."""
+"""Maximum studies with lost instances that `status` names."""
 
 CHECKS_S = 2.0
 """Seconds that the checks of the servers may take, which read a few files."""

@@ -53,8 +53,6 @@ Decision = Revoke | Retire | Founder | Close
 
 
 class Membership:
-    """Changes that this node makes to the roster."""
-
     def __init__(self, context: NodeContext) -> None:
         """Publishes nothing before `publish` or `run`."""
         self._context = context
@@ -65,12 +63,11 @@ class Membership:
         self._hours: bytes | None = None
         """Usual hours; None until they have been read."""
         self._away_until_s: int | None = None
-        """None: as published before."""
+        """The end of the announced absence; None keeps the published value."""
         self._relays: tuple[NodeId, ...] | None = None
-        """None: not known yet, and as published before."""
+        """This node's relays; None while unknown, which keeps the published value."""
         self._seen_address: str | None = None
-        """The address at which others have reached this node. None: unknown, as published
-        before."""
+        """The address at which others have reached this node; None keeps the published one."""
         self._mapped_address = ""
         """The router's port that leads to this node."""
 
@@ -394,7 +391,7 @@ class Membership:
         return MemberView(node, self._context.names().get(node, short(node)))
 
     def find_member(self, who: str) -> NodeId:
-        """The member with this name, or whose id begins so.
+        """The member with this name, or whose id begins with `who`.
 
         Raises:
             LocalFault: there is none or more than one, or it is this node.

@@ -29,7 +29,7 @@ WEEK_S = 7 * DAY_MINUTES * 60
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """What the administrator has chosen."""
+    """The settings of a migration, as the administrator has chosen them."""
 
     source: str = ""
     """The title of a listed AE, or the address of a DICOMweb service."""
@@ -84,7 +84,7 @@ class Settings(msgspec.Struct, frozen=True):
         return not self.hours or any(each.applies(*at) for each in _read_hours(self.hours))
 
     def seconds_for(self, size_bytes: float, bytes_s: float, now_s: float) -> float | None:
-        """The time to copy so much from now on, if the source sends so fast."""
+        """Seconds to copy `size_bytes` from now on, if the source sends `bytes_s`."""
         step_s = 60 * STEP_MINUTES
         speeds = [
             min(bytes_s, self.speed_at(now_s + at_s)) * self.is_open(now_s + at_s)
@@ -124,7 +124,7 @@ def _read_hours(texts: tuple[str, ...]) -> tuple[SpeedLimit, ...]:
 
 
 def _check_address(address: str) -> None:
-    """No error quotes the address, as it may contain a password."""
+    """Check a source's address. No error quotes it, as it may contain a password."""
     if any(each in address for each in "@?#"):
         raise LocalFault(
             "The address must not contain a user, a password or parameters.",

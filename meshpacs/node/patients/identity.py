@@ -60,11 +60,11 @@ DECISIONS = {
     False: "rejected the match with",
     None: "took back the decision about the match with",
 }
-"""As the audit log has them."""
+"""The audit log's text for each decision."""
 
 
 class InUse(LocalFault):
-    """A number is somebody else's. Users can overrule that: an imported CD can have any."""
+    """An identifier is another patient's. Users can overrule this: imported CDs can have any."""
 
 
 class Search(Protocol):
@@ -121,7 +121,7 @@ class Patients:
         self._known: OrderedDict[str, tuple[float, Match]] = OrderedDict()
         """Time and match of each study whose patient was asked for, the oldest first."""
         self._searches: dict[str, _PatientSearch] = {}
-        """By study, while they run."""
+        """The running searches, by study."""
 
     # ------------------------------------------------------------ studies of one person
 

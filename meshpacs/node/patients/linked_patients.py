@@ -32,11 +32,11 @@ class _Decisions:
             self._by_number.setdefault(other.number, []).append((each, other, one))
 
     def naming(self, number: str) -> list[tuple[PatientLink, Known, Known]]:
-        """Each decision with its patient that has this Patient ID, and the other one."""
+        """Each decision that names this Patient ID, with that patient and the other one."""
         return self._by_number.get(number, [])
 
     def about(self, patient: Known) -> Iterator[tuple[PatientLink, Known, Known]]:
-        """The same for one person."""
+        """Like `naming`, but only the decisions about this person."""
         return (
             each
             for each in self.naming(patient.number)
@@ -173,7 +173,7 @@ class PatientLinks:
         return removed
 
     def remove_names(self, decisions: Collection[PatientLink]) -> None:
-        """Remove these rejections. Of links the Patient IDs stay, which restrictions follow."""
+        """Remove these rejections, and the names in these links. Restrictions need the IDs."""
 
         def without_names(link: PatientLink) -> PatientLink:
             if link not in decisions or link.patients is None:

@@ -1,7 +1,9 @@
-"""`CopyMaker`: copies other clinics' studies, and gives leases for them.
+"""`CopyMaker`: copies other clinics' studies, and grants leases for them.
 
-An offer is durable before it is accepted, so that copying resumes after a crash. A lease is durable
-before it is reported. If the report is lost, the offerer offers the study again.
+An offer is durable before it is accepted, so that copying resumes after a crash. A lease is granted
+only once the copy is stored, and never while a former copy is being deleted. It is durable before
+it is reported, as the coordinator then counts on it. If the report is lost, the offerer offers the
+study again.
 """
 
 from collections.abc import Sequence
@@ -37,7 +39,7 @@ COPIES_AT_ONCE = 4
 """Studies that are copied at the same time, so that small ones do not wait for round trips."""
 
 LOOK_S = 15.0
-"""Seconds between two looks for copies whose next attempt is due."""
+"""Poll interval in seconds for copies whose next attempt is due."""
 
 REPORT_S = 0.5
 """Seconds in which leases are collected for one report."""
@@ -48,8 +50,6 @@ class OfferedSpaceUsed(Unavailable):
 
 
 class CopyMaker:
-    """Makes the copies that this node has accepted."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -58,7 +58,7 @@ class CopyMaker:
         links: CopyLinks,
         used: PendingNotes[str],
     ) -> None:
-        """`used` has the studies that users here have used."""
+        """`used` collects the studies that local users have used."""
         self._context = context
         self._node = context.node
         self._store = store
@@ -67,7 +67,7 @@ class CopyMaker:
         self._links = links
         self._running: dict[str, trio.CancelScope] = {}
         self._offerers: dict[str, dict[NodeId, None]] = {}
-        """By accepted study, who has offered it: several clinics if it has several owners."""
+        """By accepted study, the members that offered it: several if it has several owners."""
         self._used = used
         self._wanted = trio.Event()
         """Set, and replaced, when a study was accepted or a copy has ended."""
@@ -277,7 +277,7 @@ class CopyMaker:
 
         def note() -> bool:
             if isinstance(fault, DiskFull | OfferedSpaceUsed):
-                self._store.offers.drop_accepted(uid)  # the offerer asks again, and hears of it
+                self._store.offers.drop_accepted(uid)  # the next offer is then refused
                 return True
             return self._store.offers.copy_failed(accepted, now_s)
 

@@ -44,18 +44,18 @@ class _OpenLink:
     """
 
     link: Link | None = None
-    """None until it is dialled."""
+    """The link; None until it is dialled."""
     fault: MeshError | None = None
     """Why it could not be dialled."""
     dialled: trio.Event = field(default_factory=trio.Event)
-    """Set when one of both is known, or the node stops."""
+    """Set when `link` or `fault` is known, or the node stops."""
     ended: trio.Event = field(default_factory=trio.Event)
-    """Set by its last user."""
+    """Set by the link's last user."""
     idle_since_s: float = 0.0
     broken: bool = False
     """A message was not sent completely, or the link is lost."""
     _before: int = 0
-    """Highest number of the former users."""
+    """The highest request number of the link's former users."""
     _last: int = 0
 
     def next_user(self) -> None:
@@ -139,7 +139,7 @@ class CopyLinks:
                 idle.append(link)
 
     async def _open(self, peer: NodeId) -> _OpenLink:
-        """Let a task of its own keep the link, because it outlives its first user."""
+        """Open a link in a task of its own, because the link outlives its first user."""
         opened = _OpenLink()
         if self._nursery is not None:
             self._nursery.start_soon(self._keep_open, peer, opened)
@@ -214,7 +214,7 @@ class Requests:
             answer = await self.ask(request)
 
     async def ask_for(self, answer: type[Answer], request: Message) -> Answer:
-        """The same, if only one type of answer is right."""
+        """Like `ask`, but raise `PeerFault` unless the answer has the given type."""
         received = await self.ask(request)
         if not isinstance(received, answer):
             raise PeerFault(f"A {type(received).__name__} came instead of a {answer.__name__}.")

@@ -51,7 +51,7 @@ MOST_PATIENTS = 3
 """Patients that one request can open, as names are not unique. If more match, none is opened."""
 
 MOST_STUDIES = 5_000
-"""Studies that one member can open at once."""
+"""Maximum studies that one member can open at once."""
 
 ANSWER_S = 8.0
 """Seconds that members have to answer."""
@@ -62,7 +62,7 @@ LOOK_S = 10.0
 """Seconds between two checks for expired access."""
 
 NAMING = frozenset({PATIENT_ID, PATIENT_NAME, ACCESSION, STUDY_INSTANCE_UID})
-"""Attributes of which an emergency must name one."""
+"""An emergency query must have at least one of these attributes."""
 
 PERSON = NAMING | {ISSUER_OF_PATIENT_ID, BIRTH_DATE}
 
@@ -74,7 +74,7 @@ class EmergencyView:
     studies: int
     """Restricted studies at other clinics."""
     until_us: Micros
-    """0 if there are none."""
+    """The end of the access; 0 if no study was opened."""
     unclear: bool
     """Whether a clinic has opened nothing, because several restricted patients fit."""
     silent: tuple[str, ...]
@@ -82,8 +82,6 @@ class EmergencyView:
 
 
 class Emergencies:
-    """Declares emergencies to other members, and answers theirs."""
-
     def __init__(
         self,
         context: NodeContext,

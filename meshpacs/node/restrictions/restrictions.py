@@ -54,10 +54,10 @@ HEARD_S = 5.0
 """Seconds to wait for other members to say that they have hidden their copies."""
 
 BACK_S = 1.0
-"""Seconds between two looks whether a member is back that has missed a search for copies."""
+"""Poll interval in seconds for the return of a member that missed a search for copies."""
 
 SEARCH_AGAIN_S = 600.0
-"""Seconds until a member is asked for copies again that is online, and has not answered."""
+"""Seconds until an online member that has not answered is asked for copies again."""
 
 REASON = "restricted"
 
@@ -94,11 +94,11 @@ class Restrictions:
         self._changing = trio.Lock()
         self._told: set[str] = set()
         self._publishing = trio.Lock()
-        """Not the same lock: an emergency must not wait until many notes are written."""
+        """Separate from `_changing`: emergency access must not wait while many notes are signed."""
         self._unheard: dict[str, set[NodeId]] = {}
         """By Patient ID, the members that have not answered a search for it."""
         self._searched_s: dict[NodeId, float] = {}
-        """When these were last asked, in trio's clock."""
+        """When each member in `_unheard` was last asked, in trio's clock."""
 
     # ------------------------------------------------------------ other members
 
@@ -126,7 +126,7 @@ class Restrictions:
         return any(may_be(each, patient_id) for each, _ in ids)
 
     async def covered(self, patient_ids: Collection[PatientId]) -> set[PatientId]:
-        """Those of these Patient IDs that may be of a patient who is restricted to this clinic."""
+        """The given Patient IDs that may belong to a patient who is restricted to this clinic."""
         ids = (await self._coverage()).ids
         return {p for p in patient_ids if any(may_be(e, p) for e, _ in ids.get(p.number, ()))}
 
@@ -135,7 +135,7 @@ class Restrictions:
         return self._studies.read().studies
 
     def kept_inside(self) -> Collection[str]:
-        """These, and the migrated studies that are not released. For worker threads."""
+        """The restricted studies, and the unreleased migrated ones. For worker threads."""
         return AnyOf(self.studies(), self.unreleased)
 
     async def _coverage(self) -> Coverage:
@@ -253,7 +253,11 @@ class Restrictions:
         )
 
     async def _end(self, patient: PatientId, coverage: Coverage) -> None:
-        """Lift a restriction. The notes that would restrict the patient again are ended first."""
+        """Lift a restriction. Needs `_publishing`.
+
+        Former members' notes and the patient's note are ended before the table changes. In the
+        other order, a crash in between would let `_publish` restrict the patient again.
+        """
         for each in coverage.notes:
             if each.patient == patient and each.signed.note.by != self._context.node:
                 await self._store.write(Act.END, each.signed.digest)
@@ -313,7 +317,7 @@ class Restrictions:
         return self._table.now.borrowed
 
     async def change(self, change: Callable[[Restricted], Restricted]) -> None:
-        """Change the table durably."""
+        """Change the table of restricted patients durably."""
         async with self._changing:
             await trio.to_thread.run_sync(self._table.change, change)
 
@@ -355,7 +359,7 @@ class Restrictions:
                         await trio.sleep(BACK_S)
 
     async def catch_up(self) -> None:
-        """Make table and notes agree now."""
+        """Reconcile the table with the notes now."""
         async with self._publishing:
             await self._publish()
 
@@ -364,10 +368,17 @@ class Restrictions:
             await self.catch_up()
 
     async def _publish(self, lifting: PatientId | None = None) -> None:
-        """Bring the table up to the notes, sign what is missing, and end what was lifted.
+        """Reconcile the table of restricted patients with the signed notes. Needs `_publishing`.
 
-        Call it with the lock. Unless a user is `lifting` its patient, a note is ended only while
-        this node has all notes: its table may be from an older backup.
+        Invariant: a study that stays restricted never loses its last open note, or the holders
+        would show their hidden copies again. Hence the order:
+
+        1. The table takes over what the notes say, as it may be from an older backup.
+        2. Missing notes are signed, also for studies that another patient's restriction covers.
+        3. The notes of lifted patients are ended, but only while this node has all notes, or if a
+           user is `lifting` that patient right now.
+
+        Each step follows from the table and the notes, so a later call completes a crashed one.
         """
         store, node = self._store, self._context.node
         await self.change(self._patient_notes.applied_to)
@@ -393,13 +404,13 @@ class Restrictions:
                 for patient in coverage.covering(self._studies.with_issuer(each.patient, node)):
                     wanted.setdefault(each.study_uid, patient)  # another ID of this person
         await self._sign(wanted, coverage)
-        # After a restore they have their notes already, and replication must hear of them.
+        # After a restore these studies already have notes, but replication does not know it.
         if untold := wanted.keys() - self._told:
             await self._note_changed(untold)
             await self._context.events.restricted.tell(sorted(untold))
         self._told = set(wanted)
         if over:
-            # First, so that after a crash the studies are looked at again.
+            # First, or a crash after ending the notes would leave replication uninformed.
             await self._note_changed([each.study_uid for each in over])
             for each in over:
                 await store.write(Act.END, each.signed.digest)
@@ -408,7 +419,7 @@ class Restrictions:
             self._exchange.contact()
 
     async def _sign(self, studies: Mapping[str, PatientId], coverage: Coverage) -> None:
-        """Sign notes about those of these studies that have none. Call it with the lock."""
+        """Sign a restriction note for each given study that has none. Needs `_publishing`."""
         store, lifted = self._store, set(self._table.now.lifted)
         signed = {
             each.study_uid
@@ -443,7 +454,7 @@ class Restrictions:
         self._exchange.contact()
 
     async def _note_changed(self, study_uids: Collection[str]) -> None:
-        """Let replication look at these studies again."""
+        """Mark studies as changed, so that replication evaluates them again."""
         if study_uids:
             archive = self._context.archive
             await self._context.executor.write(partial(archive.note_changed, study_uids))
@@ -498,7 +509,7 @@ class Restrictions:
         return found
 
     async def _search_again(self) -> None:
-        """Search for Patient IDs that are new, or that a member has missed who is back."""
+        """Search for copies under new Patient IDs, and at members that missed a search."""
         ids = (await self._coverage()).ids
         self._unheard = {number: nodes for number, nodes in self._unheard.items() if number in ids}
         back, numbers = self._back(), ids.keys() - set(self._table.now.searched)
@@ -506,7 +517,7 @@ class Restrictions:
             await self._search(due)
 
     def _back(self) -> set[NodeId]:
-        """The connected members, but not those that have lately not answered on this link."""
+        """The connected members, except those that recently failed to answer on their link."""
         members, now_s = self._context.other_archives(), trio.current_time()
         return {
             link.peer

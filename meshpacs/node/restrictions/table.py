@@ -25,7 +25,7 @@ class OpenedPatient(msgspec.Struct, frozen=True):
     """A restricted patient whose studies another clinic can have in an emergency."""
 
     patient: PatientId
-    """As in the table of restricted patients."""
+    """The Patient ID as in the table of restricted patients."""
     node: bytes
     user: str
     until_s: int
@@ -43,7 +43,7 @@ class Restricted(msgspec.Struct, frozen=True):
     opened: tuple[OpenedPatient, ...] = ()
     borrowed: tuple[BorrowedStudy, ...] = ()
     lifted: tuple[PatientId, ...] = ()
-    """Patients that were restricted. Notes about others show that this file is an older one."""
+    """Formerly restricted patients. A note about an unlisted one shows that this file is stale."""
     searched: tuple[str, ...] = ()
     """Restricted and linked Patient IDs whose studies all members were asked for."""
 

@@ -2,7 +2,7 @@
 
 No other member has heard of them, so they need no signed notes: a file of their own lists them,
 which outlasts the index. A second list beside the images outlasts the home; each start unites the
-two. A study is listed before its first instance is stored. The memory has eight bytes for each.
+two. A study is listed before its first instance is stored. Each takes eight bytes of memory.
 """
 
 import hashlib
@@ -47,7 +47,7 @@ class UnreleasedStudies(Collection[str]):
         """Read both lists, and complete each from the other.
 
         Raises:
-            Damaged: that of the home is. To begin anew might release all its studies.
+            Damaged: the home's list is damaged. An empty one might release all its studies.
         """
         self._path = path
         self._beside_images = beside_images
@@ -55,7 +55,7 @@ class UnreleasedStudies(Collection[str]):
         self._con: sqlite3.Connection | None = None
         self._closed = False
         self._keys = array("q")
-        """Sorted. It is replaced and never changed, so readers need no lock."""
+        """The studies' keys, sorted. Replaced and never changed, so readers need no lock."""
         if path.exists():
             self._con, _ = open_sqlite(path, SCHEMA)
         damaged = path.with_name(f"{path.name}.damaged")
@@ -161,7 +161,7 @@ class UnreleasedStudies(Collection[str]):
             )
             con.executemany("DELETE FROM unreleased WHERE key BETWEEN ? AND ?", ranges)
             before, keys = len(self._keys), self._read_keys(con)
-            # First there: the next start would take back a release that only the home knows.
+            # The list beside the images first, or the next start would undo the release.
             rows = con.execute("SELECT study_uid FROM unreleased")
             self._beside_images.replace(uid for (uid,) in rows)
             con.commit()  # before anything can leave
@@ -169,7 +169,7 @@ class UnreleasedStudies(Collection[str]):
         return before - len(keys)
 
     def untold(self) -> list[str]:
-        """Some of the released studies of which replication has yet to hear."""
+        """A batch of the released studies that replication has not been told of."""
         if self._con is None:
             return []
         with self._transaction() as con:

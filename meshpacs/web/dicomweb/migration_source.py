@@ -46,11 +46,11 @@ CHECK_CERTIFICATE = (
 )
 
 TEMPORARY = frozenset({429, 502, 503})
-"""Statuses that say nothing about a request."""
+"""HTTP statuses of temporary failures, which are not the request's fault."""
 
 
 class WebSource:
-    """See `Source`."""
+    """The `Source` of a migration that reads a DICOMweb service."""
 
     methods: tuple[str, ...] = ("wado",)
 
@@ -81,7 +81,7 @@ class _Session:
         self._largest_page = 0
 
     def close(self) -> None:
-        """Also ends a read in an abandoned thread."""
+        """Close the connection, which also ends a read in an abandoned thread."""
         if self._socket is not None:
             with suppress(OSError):
                 socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # below TLS

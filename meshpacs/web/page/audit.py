@@ -45,7 +45,7 @@ class KeptFilter:
 
 
 class AuditViews:
-    """Shows what `meshpacs audit who` and `audit check` do."""
+    """Shows the audit log, as `meshpacs audit who` and `audit check` do."""
 
     def __init__(self, writer: PageWriter) -> None:
         self._writer = writer

@@ -122,7 +122,6 @@ class ModalityViews:
         return redirect(request, "/machines")
 
     async def remove(self, request: Request) -> Response:
-        """Remove an AE from the list."""
         form = await read_form(request)
         file = self._node.context.home.ae_registry_file
         title, host = form.get("title", ""), form.get("host", "")

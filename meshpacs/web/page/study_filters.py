@@ -38,12 +38,12 @@ MODALITIES = (
 PAGE_ROWS = 100
 
 NAME_CHARACTERS = 40
-"""Of the name of a filter."""
+"""Maximum characters of a filter's name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Filters:
-    """All of a search but its text, which names a patient."""
+    """A search without its text, which may name a patient."""
 
     here: bool = False
     period: str = "any"
@@ -88,7 +88,7 @@ class Search:
 
     @property
     def narrow(self) -> bool:
-        """Whether it leaves studies out."""
+        """Whether the search leaves studies out."""
         return bool(self.text.strip()) or self.filters != Filters(sort=self.filters.sort)
 
     @property
@@ -97,7 +97,7 @@ class Search:
         return Order(sort.lstrip("-"), sort.startswith("-"), after, PAGE_ROWS)
 
     def read(self) -> TypedSearch:
-        """The queries for it.
+        """The queries for this search.
 
         Raises:
             LocalFault: a text is too long, or has an error.

@@ -59,10 +59,10 @@ MEDIA_TYPES = {
     ".jsonc": "application/json", ".txt": "text/plain; charset=utf-8",
     ".wasm": "application/wasm", ".woff2": "font/woff2",
 }  # fmt: skip
-"""Browsers insist on these. The system's table, such as the registry of Windows, may be wrong."""
+"""Browsers insist on these media types. The system's table, as on Windows, may be wrong."""
 
 KEEP_STATIC = "private, max-age=31536000, immutable"
-"""The address of a file contains a digest, see `static_digest`."""
+"""Static files are cached for a year, as their addresses contain `static_digest`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +160,7 @@ def redirect(request: Request, path: str) -> RedirectResponse:
 
 @cache
 def static_digest() -> str:
-    """Changes with any file in `static/`, so that browsers can keep them for long.
+    """A digest of all files in `static/`, so that browsers can cache them for long.
 
     It is a part of the path, and so also of the addresses of modules that a script imports.
     """

@@ -11,14 +11,14 @@ from meshpacs.node.service import NodeService
 
 
 class NoLinkAddress(LocalFault):
-    """No browser of another computer could open a link."""
+    """No browser on another host could open a link."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkAddress:
     url: str
     local: bool = False
-    """It is this node's page, which only browsers in the clinic's network may reach."""
+    """Whether it is this node's page, which only browsers in the clinic's network may reach."""
 
 
 def link_address(node: NodeService, wanted: str = "", seen_at: str = "") -> LinkAddress:
@@ -61,7 +61,7 @@ def link_address(node: NodeService, wanted: str = "", seen_at: str = "") -> Link
 
 
 def _page_address(node: NodeService, seen_at: str) -> str:
-    """Where other computers reach the page by HTTPS, which browsers need to open links; or ""."""
+    """The page's HTTPS address for other hosts, which browsers need to open links; or ""."""
     home, public = node.context.home, node.context.config.config.web_public_url
     for url in (public, seen_at):
         parts = urlsplit(url)

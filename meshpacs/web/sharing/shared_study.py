@@ -56,7 +56,7 @@ class Viewing:
     connect_directly: Callable[["Viewing", str], Awaitable[str]]
     """Answers the browser's offer of a direct connection."""
     direct: trio.CancelScope = field(default_factory=trio.CancelScope)
-    """Ends the present one."""
+    """Cancels the present direct connection."""
     is_open: bool = False
     """Whether the user has pressed *Open*. Before that nothing of the study is sent."""
     roots: frozenset[Digest] = frozenset()
@@ -165,7 +165,7 @@ class SharedStudy:
         return JSONResponse({**contents, "uid": share.study_uid, **allowed})
 
     async def _find(self, share: Share) -> QueryResult:
-        """The records of all instances that a link shares, and of the annotations that came by it.
+        """The records of all instances that a link shares, and of the annotations stored by it.
 
         Raises:
             LocalFault: there are none.
@@ -262,7 +262,7 @@ class SharedStudy:
         return Response(packed, media_type="application/zlib")
 
     async def _leaf(self, request: Request) -> ASGIApp:
-        """One leaf of an image (PROTOCOL 9.1)."""
+        """One chunk of an image (PROTOCOL 9.1)."""
         viewing, executor = _viewing(request), self._node.context.executor
         study, index = await self._study(request), request.path_params["index"]
         root = Digest(bytes.fromhex(request.path_params["root"]))
@@ -284,7 +284,7 @@ class SharedStudy:
 
 
 def _without_details(app: ASGIApp) -> ASGIApp:
-    """Replace what the clinic's own faults say, such as the path of a damaged file."""
+    """Hide the details of the clinic's own errors, such as the path of a damaged file."""
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
         failed = 0

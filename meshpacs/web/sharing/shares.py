@@ -23,16 +23,16 @@ from meshpacs.web.sharing.sealed_channel import NODE_BYTES, LinkSecret, share_id
 
 MOST_SHARES = 10_000
 KEPT_S = 90 * 24 * 3600
-"""Ended shares stay in the list so long, and their links say why they do not open."""
+"""How long ended shares stay in the list, so that their links say why they do not open."""
 
 CODE_DIGITS = 4
 WRONG_CODES = 5
-"""After so many wrong codes a link is closed: the chance to guess one is 1 in 2,000."""
+"""Wrong codes after which a link is closed: the chance to guess one is 1 in 2,000."""
 
 LONGEST_S = 365 * 24 * 3600
 
 MOST_USES = 1_000
-"""A link cannot be limited to more openings. Only the times of the last ones are kept."""
+"""The highest limit on a link's openings, and the number of opening times that are kept."""
 
 Now = Callable[[], Micros]
 
@@ -43,7 +43,7 @@ class ShareState(StrEnum):
     OPEN = "open"
     EXPIRED = "expired"
     USED = "used"
-    """It was opened as often as it may be."""
+    """The link has reached its limit of openings."""
     REVOKED = "revoked"
     GUESSED = "guessed"
     """Somebody has typed too many wrong codes."""
@@ -57,7 +57,7 @@ class Share(msgspec.Struct, frozen=True):
     """One link."""
 
     id: str
-    """How commands name it. It opens nothing."""
+    """The link's name in commands. It is no secret, and opens nothing."""
     key: str
     study_uid: str
     series: tuple[str, ...]
@@ -67,7 +67,7 @@ class Share(msgspec.Struct, frozen=True):
     by: str
     """The user who has made it."""
     address: str
-    """The meeting place's."""
+    """The address of the meeting place."""
     uses: int = 0
     """How often it may be opened; 0: any number of times."""
     code: str = ""
@@ -80,7 +80,7 @@ class Share(msgspec.Struct, frozen=True):
     marks: bool = False
     """Whether its visitors may store annotations on the images in the archive."""
     decisions: frozenset[str] | None = None
-    """`LinkRules.decisions` when it was made. Release 0.2.0 did not record these two."""
+    """`LinkRules.decisions` at creation. Release 0.2.0 recorded neither this nor `patients`."""
     patients: frozenset[str] | None = None
     """`LinkRules.patients` when it was made."""
     download: bool = False
@@ -90,11 +90,11 @@ class Share(msgspec.Struct, frozen=True):
 
     @property
     def credential(self) -> str:
-        """Identifies it in the note about its revocation."""
+        """Identifies the link in the note about its revocation."""
         return f"link {self.id}"
 
     def state(self, now_us: int) -> ShareState:
-        """Whether somebody can open it."""
+        """Whether the link can be opened."""
         if self.revoked:
             return ShareState.REVOKED
         if self.wrong_codes >= WRONG_CODES:
@@ -157,7 +157,7 @@ class Shares:
         return tuple(reversed(self._read().values()))
 
     def state(self, share: Share) -> ShareState:
-        """Whether somebody can open it now."""
+        """Whether a link can be opened now."""
         return share.state(self._now_us())
 
     def studies(self) -> set[str]:
@@ -169,7 +169,6 @@ class Shares:
         return any(each.local for each in self._read().values())
 
     def find(self, wanted: bytes) -> Share | None:
-        """The share with this id."""
         return self._read().get(wanted.hex())
 
     async def add(self, new: NewShare) -> Share:

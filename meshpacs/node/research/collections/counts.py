@@ -55,7 +55,7 @@ WHOLE = {
     tag_of("StudyDate"): (r"\d{4}", r"\d{4}", "StudyDate takes whole years: StudyDate:2018..2024."),
     AGE: (r"0*[1-9]?0Y?", r"0*[1-8]?9Y?", "PatientAge takes decades up to 90: PatientAge:40..59."),
 }
-"""The patterns of both ends of a range."""
+"""Range attributes, with the pattern that both ends of a range must match."""
 
 
 def check_terms(text: str) -> set[str]:
@@ -176,7 +176,7 @@ class Counts:
 
 
 def _use_one(asker: NodeId, month: str, con: sqlite3.Connection) -> int:
-    """Returns how many counts are left. Many would let the asker average the noise away."""
+    """Use one count of the asker's quota, which prevents averaging out noise; return the rest."""
     con.execute("DELETE FROM counts WHERE month < ?", (month,))
     con.execute("INSERT OR IGNORE INTO counts VALUES (?, ?, 0)", (asker, month))
     con.execute("UPDATE counts SET used = used + 1 WHERE asker = ?", (asker,))

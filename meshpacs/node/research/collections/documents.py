@@ -32,7 +32,7 @@ def _is_day(text: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Definition:
-    """What a collection is for, and who takes part. It never changes."""
+    """A collection's purpose and participants. It never changes."""
 
     name: str
     creator: NodeId
@@ -44,7 +44,7 @@ class Definition:
     permit: str = ""
     query: str = ""
     until: str = ""
-    """Its last day as YYYY-MM-DD. A community may have none."""
+    """The collection's last day as YYYY-MM-DD. A community may have none."""
 
     @property
     def readers(self) -> tuple[NodeId, ...]:
@@ -100,7 +100,7 @@ class OfferedStudy:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """All that one source offers of a collection."""
+    """The studies that one source offers in a collection."""
 
     collection: str
     number: int
@@ -109,7 +109,7 @@ class Release:
     """The source's name."""
     offered: tuple[OfferedStudy, ...]
     withdrawn: tuple[str, ...]
-    """Readers delete these, and none because a release lacks it: its source may be a backup."""
+    """Readers delete only these, never an absent study: the source may have been restored."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +159,7 @@ def read_definition(packed: bytes) -> tuple[str, Definition]:
 
 
 def read_release(packed: bytes) -> SignedRelease:
-    """Raises `PeerFault` if it cannot be read, or its signature is wrong."""
+    """Verify a release. Raises `PeerFault` if it is unreadable, or its signature is wrong."""
     return SignedRelease(packed, *_read(Release, packed))
 
 

@@ -31,10 +31,10 @@ from meshpacs.node.research.reviews.reviews import Reviews
 ROUND_S = 3600.0
 
 FIRST_RETRY_S = 5.0
-"""The pause after a round in which somebody has not answered. It doubles up to `ROUND_S`."""
+"""The pause after a round in which a member has not answered. It doubles up to `ROUND_S`."""
 
 LEAST_PAUSE_S = 0.5
-"""After such a round, even if there is news: a faulty source may always have some."""
+"""The minimum pause after a failed round, even with news: a faulty source may always have some."""
 
 WATCH_S = 60.0
 
@@ -76,7 +76,7 @@ class Collections(Registry):
                 await self.close()
 
     async def look_again(self, _event: object = None) -> None:
-        """Let each source look for studies that it must withdraw."""
+        """Let each source check for studies that it must withdraw."""
         for collection in self.all():
             if collection.state.offers:
                 collection.wake.set()
@@ -144,7 +144,7 @@ class Collections(Registry):
         raise LocalFault(f"No clinic is called {name}.", f"The clinics are: {listed}.")
 
     async def act(self, collection: Collection, action: str, reason: str = "") -> None:
-        """Do what a command or a button of the page names."""
+        """Carry out the action that a command or a button of the page names."""
         match action:
             case "show" | "ask" if collection.is_source and not collection.is_reader:
                 await self.sources.refresh(collection)
@@ -255,7 +255,7 @@ class Collections(Registry):
         self._remove_soon(collection)
 
     async def _watch_originals(self, collection: Collection) -> None:
-        """Corrections and links have no event. Until this sees them, the gate withholds."""
+        """Poll for corrections and links, which have no event. Meanwhile the gate withholds."""
         seen: object = None
         while True:
             await trio.sleep(WATCH_S)
@@ -265,7 +265,7 @@ class Collections(Registry):
                     seen = now
 
     async def _round(self, collection: Collection) -> bool:
-        """Returns whether nothing is left to be tried again."""
+        """Update a collection once; return whether nothing is left to retry."""
         state, definition = collection.state, collection.definition
         if state.is_ended:
             return not await self._carry_out_end(collection)

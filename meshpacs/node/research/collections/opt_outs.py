@@ -41,7 +41,7 @@ class OptOuts:
         self._studies: tuple[object, frozenset[str]] = None, frozenset()
 
     def all(self) -> tuple[OptOut, ...]:
-        """For worker threads."""
+        """All opt-outs. For worker threads."""
         with self._lock:
             return self._read()
 
@@ -81,7 +81,7 @@ class OptOuts:
         return await self._context.executor.read(self.studies)
 
     def studies(self) -> frozenset[str]:
-        """The studies of all these patients. For worker threads."""
+        """The studies of all patients who have opted out. For worker threads."""
         (begun, ended), entries = self._context.archive.transactions, self.all()
         key, (known, studies) = (entries, self._links.all(), ended), self._studies
         if key != known or begun != ended:
@@ -99,7 +99,7 @@ class OptOuts:
         )
 
     def studies_of(self, patients: Collection[PatientId]) -> frozenset[str]:
-        """Their studies, also by an ID before a correction. For worker threads."""
+        """The studies of these patients, also by a former Patient ID. For worker threads."""
         ids, issuer = self.ids_of(patients), self._context.config.config.issuer
         return frozenset(
             each.study_uid

@@ -31,7 +31,7 @@ FAILURES = 3
 async def ask_all(
     context: NodeContext, collection: Collection, nodes: Iterable[NodeId], *, news: bool = False
 ) -> dict[NodeId, CollectionState | NoAnswer]:
-    """Open a collection at those of these nodes that are other members."""
+    """Open a collection at each given node that is another member."""
     members, outdated = context.roster.members(), context.outdated_members()
     others = [node for node in nodes if node != context.node and node in members]
     answers = await ask_members(
@@ -45,7 +45,7 @@ async def ask_all(
 
 
 class Readers:
-    """The work of a reader, which needs nobody."""
+    """A reader's background work, which needs no user."""
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
@@ -69,7 +69,7 @@ class Readers:
             if unsaved is not None:
                 raise unsaved
             if changed := [n for n, e in collection.releases.items() if before[1].get(n) != e]:
-                await ask_all(self._context, collection, changed)  # the receipt
+                await ask_all(self._context, collection, changed)  # serves as the receipt
         return NoAnswer.SILENT not in answers.values()
 
     def _take(
@@ -116,7 +116,7 @@ class Readers:
             if (aside := collection.folder / _aside(uid)).exists():
                 with disk_faults(aside):
                     await trio.to_thread.run_sync(remove_folder, aside)
-        if withdrawn and archive.text.path.exists():  # overwrites their words
+        if withdrawn and archive.text.path.exists():  # overwrites the indexed words
             await collection.executor.write(archive.text.catch_up)
         # A case may have been withdrawn and published again since the last release that came here.
         for uid in here - withdrawn if collection.definition.community else ():

@@ -28,16 +28,14 @@ Handler = Callable[[Collection, NodeId, Any], Awaitable[Message]]
 
 
 class Registry(ABC):
-    """Opens, finds and removes collections."""
-
     def __init__(self, shared: Shared) -> None:
         self.shared = shared
         self.schemas = [SCHEMA]
-        """Of `collections.sqlite`. A row that references a collection can go with it."""
+        """The schemas of `collections.sqlite`. Rows can be deleted with their collection."""
         self.on_withdrawn: list[Withdrawn] = []
         """Called before studies are deleted here."""
         self.handlers: dict[type, Handler] = {}
-        """For further requests on a link on which a collection is open."""
+        """Handlers of further requests on a link on which a collection is open."""
         self.nursery: trio.Nursery
         self.by_id: dict[str, Collection] = {}
         self.unopened: set[str] = set()
@@ -68,7 +66,7 @@ class Registry(ABC):
         return await self.store.do(lambda con: con.execute(statement, values).fetchall())
 
     def all(self) -> tuple[Collection, ...]:
-        """The newest first."""
+        """All collections, the newest first."""
         current = (each for each in self.by_id.values() if not each.state.is_ended)
         return tuple(sorted(current, key=lambda each: -each.definition.created_us))
 
@@ -172,6 +170,6 @@ class Registry(ABC):
             self.by_id.pop(collection.id, None)
 
     async def close(self) -> None:
-        """Call it shielded."""
+        """Close all collections. Call it shielded from cancellation."""
         if self._store is not None:
             await self._store.close()

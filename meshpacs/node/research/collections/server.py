@@ -82,7 +82,7 @@ class CollectionServer:
             answer = CollectionState(CollectionStatus.REFUSED, refusal.what)
         await link.send(answer)
         if collection is not None and collection.definition.community and not message.accepted:
-            return None, answer  # it learns of withdrawals, and is served nothing
+            return None, answer  # the reader learns of withdrawals, and is served nothing
         return collection, answer
 
     async def _find(self, peer: NodeId, message: OpenCollection) -> Collection | None:
@@ -100,7 +100,7 @@ class CollectionServer:
         if definition.has_ended(datetime.fromtimestamp(context.clock.wall_s(), UTC).date()):
             return None
         if collection is None:
-            if definition.creator == context.node:  # it has ended it, or was restored
+            if definition.creator == context.node:  # this node has ended it, or was restored
                 raise LocalFault("Its creator does not know the collection.")
             self._check_new(definition)
             collection = await registry.add(State(message.definition))
@@ -114,7 +114,7 @@ class CollectionServer:
         creator = members.get(definition.creator)
         if creator is None or creator.role not in (Role.MEMBER, Role.RESEARCHER):
             raise LocalFault("Only a clinic or a researcher can ask for a collection.")
-        # Sources get the key, with which Patient IDs can be tried.
+        # Sources get the key, which allows guessing Patient IDs.
         if any(n in members and members[n].role is not Role.MEMBER for n in definition.sources):
             raise LocalFault("Only a clinic can be a source.")
         if not definition.community:

@@ -40,7 +40,7 @@ def review_name(collection: Collection) -> str:
 
 
 class Sources:
-    """The operations of a source's administrator, and the withdrawals that need nobody."""
+    """The operations of a source's administrator, and the automatic withdrawals."""
 
     def __init__(self, registry: Registry, cohorts: Cohorts, reviews: Reviews) -> None:
         self._registry = registry
@@ -108,7 +108,7 @@ class Sources:
         collection.wake.set()
 
     async def decline(self, collection: Collection, reason: str) -> int:
-        """Take no part, or no further one. Returns how many studies that has withdrawn."""
+        """Decline a collection, or leave it. Returns the number of withdrawn studies."""
         self._check_idle(collection)
         reason = " ".join(reason.split())
         if not 0 < len(reason) <= MAX_COLLECTION_TEXT_CHARACTERS:
@@ -196,7 +196,7 @@ class Sources:
         await self._begin(collection, "releasing")
 
     async def progress(self, collection: Collection) -> tuple[int, int]:
-        """The finished steps of its work, and all."""
+        """The finished steps of the collection's work, and the total."""
         is_preparing = collection.state.work == "preparing"
         review = await self._reviews.get(review_name(collection)) if is_preparing else None
         return collection.progress if review is None else (review.done, review.total)
@@ -248,7 +248,7 @@ class Sources:
             state.work = "" if work in ("", "preparing") else "reviewing"
 
     async def _remove_unreleased(self, collection: Collection) -> None:
-        """Delete what an interrupted release or withdrawal has left, or a declined community."""
+        """Delete the files of an interrupted release or withdrawal, or a declined community."""
         async with collection.releasing:
             for uid in await collection.executor.read(collection.archive.study_uids):
                 if collection.is_source and not (
@@ -311,7 +311,7 @@ class Sources:
         return len(offers)
 
     def _deleted(self, offers: dict[str, Offer]) -> list[str]:
-        """Those whose originals have left the archive since they were written."""
+        """The offered studies whose originals have left the archive since they were written."""
         uids = {each.original.study_uid: uid for uid, each in offers.items() if each.original}
         return [uids[each] for each in self._context.archive.absent_studies(list(uids))]
 
@@ -326,7 +326,7 @@ class Sources:
         pseudonyms: Pseudonyms,
         extra: Extra | None,
     ) -> Offer | None:
-        """Write one study. None: nothing of it may leave."""
+        """Write one de-identified study; None if nothing of it may leave the clinic."""
         cohorts, source_uid, uid = (
             self.cohorts,
             subject.study_uid,
@@ -372,7 +372,7 @@ class Sources:
         return Offer(study, original, collection.state.prepared.get(source_uid, 0))
 
     async def _sign(self, collection: Collection) -> None:
-        """Sign what the state offers. If the disk is full, readers get it all the same."""
+        """Sign a release of the present offers. Readers get it even if the disk is full."""
         context, state = self._context, collection.state
         offers, number = sorted(state.offers.items()), self._next_number(collection)
         release = Release(

@@ -21,12 +21,10 @@ CREATE TABLE IF NOT EXISTS labels (
 """
 
 NAMED = 10
-"""Unknown series that an error names."""
+"""Maximum unknown series that an error names."""
 
 
 class Datasets:
-    """The collections that users of this node read."""
-
     def __init__(self, collections: Collections) -> None:
         self._collections = collections
         collections.schemas.append(SCHEMA)
@@ -77,7 +75,7 @@ class Datasets:
         found = await collection.executor.read(lambda: collection.archive.series_uids(wanted))
 
         def write(con: sqlite3.Connection) -> tuple[int, Labels]:
-            # Asked in the transaction, so that no label outlives a withdrawal.
+            # Checked in the transaction, so that no label outlives a withdrawal.
             study_of = {series: study for series, study in found if study in collection.offered}
             _check_known(wanted, study_of)
             before, now = con.total_changes, Labels()

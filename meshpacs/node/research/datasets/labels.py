@@ -51,7 +51,7 @@ def folded_key(text: str) -> str:
 
 
 def checked_key(text: str) -> str:
-    """Raises `LocalFault` if it cannot be a key."""
+    """The text as a label's key. Raises `LocalFault` if it is invalid."""
     key = folded_key(text)
     if not 0 < len(key) <= MAX_LABEL_KEY_CHARACTERS:
         raise LocalFault(
@@ -64,7 +64,7 @@ def checked_key(text: str) -> str:
 
 
 def checked_value(text: str) -> str:
-    """The value as one line. Raises `LocalFault` if it cannot be one."""
+    """The text as a label's value, on one line. Raises `LocalFault` if it is invalid."""
     value = " ".join(unicodedata.normalize("NFC", text).split())
     if any(unicodedata.category(each) in ("Cc", "Cs") for each in value):
         raise LocalFault("The value of a label has a control character.", "Remove it.")
@@ -92,7 +92,7 @@ class LabelTable:
     ignored: tuple[str, ...]
     """Headings that are columns of `series.csv`, and so no labels."""
     is_guessed: bool
-    """It is not in Unicode, and was read as Windows-1252."""
+    """The file is not in Unicode, and was read as Windows-1252."""
 
 
 def read_table(file: Path, encoding: str = "") -> LabelTable:
@@ -170,7 +170,7 @@ def _find_headings(text: str, file: Path) -> tuple[list[str], int, Iterator[tupl
 def _rows(
     text: str, delimiter: str, file: Path, *, strict: bool = False
 ) -> Iterator[tuple[int, list[str]]]:
-    """Unless `strict`, an open quotation mark takes all further rows into its cell."""
+    """Numbered CSV rows. Unless `strict`, an open quotation mark swallows all further rows."""
     lines, line = io.StringIO(text, newline=None), 1
     reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True, strict=strict)
     try:

@@ -68,21 +68,21 @@ class FoundView:
 
     cases: tuple[CaseView, ...]
     after: str
-    """Continues the list; empty at its end."""
+    """The cursor that continues the list; empty at its end."""
     asked: tuple[str, ...]
-    """The clinics, with this one."""
+    """The clinics that were asked, including this one."""
     not_answered: tuple[str, ...]
     not_compared: int
     """Cases without a descriptor."""
 
 
 def communities(collections: Collections) -> list[Collection]:
-    """Those that this clinic has accepted."""
+    """The communities that this clinic has accepted."""
     return [each for each in collections.all() if each.definition.community and each.takes_part]
 
 
 def community_named(collections: Collections, name: str) -> Collection:
-    """Raises `LocalFault` unless this clinic has accepted it."""
+    """The community of this name. Raises `LocalFault` unless this clinic has accepted it."""
     if (found := collections.get(name)) not in communities(collections):
         raise _no_community()
     return found
@@ -128,7 +128,7 @@ class CaseSearch:
     # ------------------------------------------------------------ the asker
 
     async def descriptor(self, study_uid: str, image: str, frame: int, name: str = "") -> bytes:
-        """That of an image in the mesh, or in the collection `name`: by default its key image.
+        """The descriptor of an image in the mesh or collection `name`; by default the key image.
 
         Raises:
             MeshError: the image is not available, or cannot be rendered.
@@ -229,7 +229,7 @@ class CaseSearch:
     async def _ask(
         self, community: Collection, nodes: list[NodeId], wanted: FindCases
     ) -> dict[NodeId, FoundCases | NoAnswer | None]:
-        """None: that clinic takes no part. It is not sent the request."""
+        """Each clinic's cases; None for a clinic that takes no part, and is not asked."""
 
         async def work(link: Link) -> FoundCases | None:
             state = await community.open_on(link)

@@ -50,7 +50,7 @@ class Draft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     diagnosis: str = ""
     discussion: str = ""
     series: tuple[str, ...] = ()
-    """Empty: all. That of the key image is always included."""
+    """The series to publish; empty for all. The key image's series is always included."""
     image: str = ""
     """The key image. Empty: the middle of the largest series."""
     frame: int = 1
@@ -75,7 +75,7 @@ class OwnCase:
     study_uid: str
     original: str
     diagnosis: str
-    """Empty if its files are gone, as after a restore. Nobody finds it then."""
+    """The diagnosis; empty if its files are gone, as after a restore. Nobody finds it then."""
 
 
 class Publishing:
@@ -94,7 +94,7 @@ class Publishing:
                     await self._reviews.discard(name)
 
     def _subject(self, study_uid: str) -> Subject:
-        """For threads. Raises `LocalFault` with the reason if a study may not be published."""
+        """A study as a review's subject. For threads. Raises `LocalFault` if not publishable."""
         cohorts = self._sources.cohorts
         if subjects := cohorts.subjects([study_uid]):
             return subjects[0]
@@ -113,7 +113,7 @@ class Publishing:
         )
 
     async def outline(self, study_uid: str) -> tuple[Subject, list[SeriesChoice], set[str]]:
-        """The series of a study that may be published, and its patient's names and numbers."""
+        """The series of a study that may be published, and its patient's names and IDs."""
         read = self._context.executor.read
         subject = await read(partial(self._subject, study_uid))
         study = await self._collections.shared.gate.open(CollectionReader(), study_uid, None)
@@ -184,7 +184,7 @@ class Publishing:
         return OwnCase(community.definition.name, uid, draft.study_uid, draft.diagnosis)
 
     async def _sr(self, community: Collection, draft: Draft, _: str, first: bytes) -> list[bytes]:
-        """Descriptor and thumbnail are made of the de-identified, masked key image."""
+        """The case's SR. Descriptor and thumbnail come from the de-identified key image."""
         new, transcoder = Pseudonyms(community.state.key).uid, self._collections.shared.transcoder
         study = OpenStudy(new(draft.study_uid), community.executor, transcoder)
         entries = await community.executor.read(study.entries)
@@ -274,7 +274,7 @@ def _outline(study: OpenStudy, subject: Subject) -> tuple[list[SeriesChoice], se
 
 
 def _own_values(document: Json) -> Iterator[str]:
-    """The patient's names and numbers at any depth, and so also those before a correction."""
+    """The patient's names and IDs at any depth, which includes those before a correction."""
     for tag, attribute in document.items():
         for value in filter(None, attribute.get("Value", ())):
             if attribute["vr"] == "SQ":
@@ -284,7 +284,7 @@ def _own_values(document: Json) -> Iterator[str]:
 
 
 def _check_text(field: str, text: str, most: int, own: set[str]) -> None:
-    """Refuse what the de-identifier never lets pass. It does not replace it: the author can."""
+    """Refuse text that the de-identifier would never pass. Only the author may replace it."""
     if len(text) > most or any(each < " " for each in text.replace("\n", "")):
         raise LocalFault(f"The {field} may have up to {most} characters of plain text.")
     patient, anybody = WordFilter(own, ()), WordFilter((), ())
