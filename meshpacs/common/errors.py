@@ -1,12 +1,16 @@
 """Errors, named by who must act on them, and the reasons why an instance is refused.
 
 Each error has two sentences: `what` is wrong (naming the file, field or peer), and what to do about
-it, `mend`, which is empty if nothing can be done. `str(error)` gives both.
+it, `mend`, which is empty if nothing can be done. `str(error)` gives both. Both are templates
+that `format` fills; see `phrases.py`.
 """
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import StrEnum
+from typing import Self
+
+from meshpacs.common.phrases import joined, phrase
 
 
 class Reason(StrEnum):
@@ -38,11 +42,16 @@ class MeshError(Exception):
     def __init__(self, what: str, mend: str = "") -> None:
         """`what` is wrong, and what to do about it."""
         super().__init__(what, mend)
-        self.what = what
-        self.mend = mend
+        self.what = phrase(what)
+        self.mend = phrase(mend)
+
+    def format(self, **values: object) -> Self:
+        """Fill the templates that this error was made with, and return the error."""
+        self.args = self.what, self.mend = tuple(phrase(each, **values) for each in self.args)
+        return self
 
     def __str__(self) -> str:
-        return f"{self.what} {self.mend}".strip()
+        return joined(self.what, self.mend)
 
 
 class LocalFault(MeshError):

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from enum import IntEnum
 
+from meshpacs.common.phrases import phrase
+
 
 class Health(IntEnum):
     """State of a node. The number is the exit code of `meshpacs status`."""
@@ -19,3 +21,7 @@ class Problem:
     level: Health
     what: str
     mend: str = ""
+
+    def format(self, **values: object) -> "Problem":
+        """The problem with its two templates filled; see `phrases.py`."""
+        return Problem(self.level, phrase(self.what, **values), phrase(self.mend, **values))
