@@ -197,9 +197,9 @@ class Archive:
             codec = default_codec(default_charset)
         except LookupError:
             raise LocalFault(
-                f"The default character set {default_charset!r} is not known.",
+                "The default character set {charset!r} is not known.",
                 "Use a defined term of DICOM, such as ISO_IR 100 or ISO_IR 192.",
-            ) from None
+            ).format(charset=default_charset) from None
         if folder_id is not None:
             folder_id.check_before_start()
         images = ImageFolders.find(folder) if folder_id is None else folder_id.images

@@ -23,11 +23,12 @@ from meshpacs.common.errors import Damaged, LocalFault, MeshError, Reason, Refus
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import Content, is_leaf, leaf, leaf_count
 from meshpacs.common.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.byte_stream import Read
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 from meshpacs.transcoding.frames import end_of_header
 
-FILE_MISSING = "its file is missing"
+FILE_MISSING = phrase("its file is missing")
 
 
 class _Archive(Protocol):
@@ -137,7 +138,7 @@ class Contents:
             raise self._remove_lost(found, FILE_MISSING) from None
         except OSError as error:
             raise disk_fault(error, self._storage.blobs.folder) from error
-        raise self._remove_lost(found, "its bytes have changed")
+        raise self._remove_lost(found, phrase("its bytes have changed"))
 
     def _is_read(self, found: StoredContent, index: int, buffer: memoryview) -> bool:
         """Read a chunk into the buffer; returns whether it is intact."""
@@ -178,10 +179,9 @@ class Contents:
         if correction and content.size_bytes > MAX_CONVERTED_BYTES:
             raise Refused(
                 Reason.TOO_LARGE,
-                f"It has {content.size_bytes} bytes; more than {MAX_CONVERTED_BYTES} are not "
-                "corrected.",
+                "It has {bytes} bytes; more than {limit} are not corrected.",
                 "`meshpacs conflicts --use first` withdraws the study's correction.",
-            )
+            ).format(bytes=content.size_bytes, limit=MAX_CONVERTED_BYTES)
         syntax = content.transfer_syntax
         leaves = range(leaf_count(content.size_bytes))
         data = b"".join(self.read_leaf(content.root, index, syntax) for index in leaves)
@@ -279,15 +279,15 @@ class Contents:
         if lost is None:
             return _not_stored()
         return Damaged(
-            f"A stored content cannot be read as it was written: {why}; {lost} instances lost.",
+            "A stored content cannot be read as it was written: {why}; {lost} instances lost.",
             "Check the disk. The instances can be fetched or sent again.",
-        )
+        ).format(why=why, lost=lost)
 
 
 def _leaf_size(found: StoredContent, index: int) -> int:
     size = found.content.size_bytes
     if not 0 <= index < leaf_count(size):
-        raise LocalFault(f"The content has no chunk {index}.")
+        raise LocalFault("The content has no chunk {index}.").format(index=index)
     return min(LEAF_BYTES, size - index * LEAF_BYTES)
 
 

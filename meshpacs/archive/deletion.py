@@ -30,8 +30,8 @@ def remove_study(
     con = tx.con
     if set(entries(con, study_uid)) != set(expected):
         raise LocalFault(
-            f"The study {study_uid} has changed meanwhile; nothing was removed.", "Look again."
-        )
+            "The study {uid} has changed meanwhile; nothing was removed.", "Look again."
+        ).format(uid=study_uid)
     if manifest is not None:
         save_manifest(tx, study_uid, manifest)
     rows = con.execute(

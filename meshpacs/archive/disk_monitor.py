@@ -124,25 +124,27 @@ def _check(archive: Archive) -> Disk:
                 state = DiskState.READ_ONLY
             case _:
                 state = DiskState.FAILING
-        what = f"No images can be stored. {fault.what}"
-        return Disk(state, free, sync_us, Problem(Health.BROKEN, what, fault.mend))
+        what = "No images can be stored. {cause}"
+        return Disk(
+            state, free, sync_us, Problem(Health.BROKEN, what, fault.mend).format(cause=fault.what)
+        )
     if sync_us is not None and sync_us >= SLOW_US:
         return Disk(DiskState.SLOW, free, sync_us, _slow(sync_us))
     if free < archive.keep_free_bytes + LOW_DISK_BYTES:
         left = max(0, free - archive.keep_free_bytes) // MIB
         problem = Problem(
             Health.DEGRADED,
-            f"Only {left} MiB more can be stored: {free // MIB} MiB are free on the archive's "
-            f"disk, of which {archive.keep_free_bytes // MIB} are kept for the node itself.",
+            "Only {left} MiB more can be stored: {n} MiB are free on the archive's disk, of which "
+            "{m} are kept for the node itself.",
             "Free some space with `meshpacs delete STUDY_UID`, or move the home to a larger disk.",
-        )
+        ).format(left=left, n=free // MIB, m=archive.keep_free_bytes // MIB)
         return Disk(DiskState.LOW, free, sync_us, problem)
     if of_index < archive.keep_free_bytes + LOW_DISK_BYTES:
         problem = Problem(
             Health.DEGRADED,
-            f"Only {of_index // MIB} MiB are free on the disk of the index.",
+            "Only {n} MiB are free on the disk of the index.",
             "Make room on the disk of the home. If it is full, no images can be stored.",
-        )
+        ).format(n=of_index // MIB)
         return Disk(DiskState.LOW, free, sync_us, problem)
     return Disk(DiskState.FINE, free, sync_us)
 
@@ -154,16 +156,15 @@ def _no_answer(archive: Archive) -> Disk:
         return Disk(DiskState.SLOW, 0, sync_us, _slow(sync_us))
     problem = Problem(
         Health.BROKEN,
-        f"The archive's disk has not answered within {STUCK_S:.0f} s.",
+        "The archive's disk has not answered within {seconds:.0f} s.",
         "Check the disk or its network share; the system's log may say more.",
-    )
+    ).format(seconds=STUCK_S)
     return Disk(DiskState.STUCK, 0, sync_us, problem)
 
 
 def _slow(sync_us: int) -> Problem:
     return Problem(
         Health.DEGRADED,
-        f"The archive's disk is slow: one in twenty writes takes {sync_us / 1e6:.1f} s or more to "
-        "be durable.",
+        "The archive's disk is slow: one in twenty writes takes {n:.1f} s or more to be durable.",
         "Storing an instance waits for it. Check whether other programs use it or it is failing.",
-    )
+    ).format(n=sync_us / 1000000.0)

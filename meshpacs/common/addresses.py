@@ -21,18 +21,24 @@ def parse_address(text: str, *, any_port: bool = False) -> tuple[str, int]:
     """
     host, colon, digits = text.rpartition(":")
     if not colon or not digits.isascii() or not digits.isdigit():
-        raise LocalFault(f"{text!r} has no port.", EXAMPLE)
+        raise LocalFault("{text!r} has no port.", EXAMPLE).format(text=text)
     port = int(digits)
     if port > 65_535 or (port == 0 and not any_port):
-        raise LocalFault(f"{text!r} has a port that is not within 1 to 65535.", EXAMPLE)
+        raise LocalFault("{text!r} has a port that is not within 1 to 65535.", EXAMPLE).format(
+            text=text
+        )
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
         if not _is_ipv6(host):
-            raise LocalFault(f"{text!r} has no IPv6 address within its brackets.", EXAMPLE)
+            raise LocalFault("{text!r} has no IPv6 address within its brackets.", EXAMPLE).format(
+                text=text
+            )
     elif ":" in host:
-        raise LocalFault(f"{text!r} needs brackets around its IPv6 address.", EXAMPLE)
+        raise LocalFault("{text!r} needs brackets around its IPv6 address.", EXAMPLE).format(
+            text=text
+        )
     if not host or any(character.isspace() or character in "/@[]?#" for character in host):
-        raise LocalFault(f"{text!r} has no host.", EXAMPLE)
+        raise LocalFault("{text!r} has no host.", EXAMPLE).format(text=text)
     return plain_host(host), port
 
 

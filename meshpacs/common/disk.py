@@ -182,11 +182,13 @@ def read_secret(path: Path) -> bytes:
         if sys.platform != "win32" and path.stat().st_mode & 0o077:
             # An SMB mount has fixed modes, which `chmod` does not change.
             raise network_fault(path.parent) or LocalFault(
-                f"{path} can be read by others than its owner.", f"Run `chmod 600 {path}`."
-            )
+                "{path} can be read by others than its owner.", "Run `chmod 600 {path}`."
+            ).format(path=path)
         return read_file(path)
     except FileNotFoundError as error:
-        raise LocalFault(f"{path} is missing.", "Restore this file from a backup.") from error
+        raise LocalFault("{path} is missing.", "Restore this file from a backup.").format(
+            path=path
+        ) from error
 
 
 @contextmanager
@@ -255,7 +257,9 @@ def keep_private(path: Path) -> None:
 
 def unreadable_source(error: OSError) -> Refused:
     """The refusal of an instance whose source cannot be read."""
-    return Refused(Reason.UNREADABLE, f"It cannot be read: {_message(error)}.")
+    return Refused(Reason.UNREADABLE, "It cannot be read: {message}.").format(
+        message=_message(error)
+    )
 
 
 class DiskFull(Unavailable):
@@ -333,32 +337,34 @@ def disk_fault(error: "OSError | sqlite3.Error", where: Path) -> MeshError:
         case _:
             kind = "other"
     if kind == "full":
-        return DiskFull(f"The disk that holds {where} is full.", "Make room on it; then try again.")
+        return DiskFull(
+            "The disk that holds {where} is full.", "Make room on it; then try again."
+        ).format(where=where)
     if kind == "read-only":
         return DiskReadOnly(
-            f"{where} cannot be written.", "Check that the disk is writable and who owns it."
-        )
+            "{where} cannot be written.", "Check that the disk is writable and who owns it."
+        ).format(where=where)
     if kind == "busy":
         if share := network_fault(where):  # an SMB mount refuses SQLite's locks
             return IndexBusy(share.what, share.mend)
         return IndexBusy(
-            f"The index in {where} is in use by another process.",
+            "The index in {where} is in use by another process.",
             "Stop the other process; one home belongs to one process.",
-        )
+        ).format(where=where)
     if isinstance(error, OSError) and error.errno == errno.EXDEV:
         return Unavailable(
-            f"The folders in {where} are on different disks.",
+            "The folders in {where} are on different disks.",
             "Put them all on one disk, and restart the node.",
-        )
+        ).format(where=where)
     if kind == "damaged":
         return IndexDamaged(
-            f"The index {where} is damaged.",
+            "The index {where} is damaged.",
             "Restart the node: it then builds a new index from the stored instances.",
-        )
+        ).format(where=where)
     return Unavailable(
-        f"{where} could not be read or written: {_message(error)}.",
+        "{where} could not be read or written: {message}.",
         "Check the disk; the operating system's log may say more.",
-    )
+    ).format(where=where, message=_message(error))
 
 
 def _primary(error: "sqlite3.Error") -> int:

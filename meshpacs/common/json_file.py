@@ -21,8 +21,10 @@ def read_json_file(file: Path, document: type[T], start_again: str) -> T:
     try:
         return msgspec.json.decode(read_secret(file) if file.exists() else b"{}", type=document)
     except msgspec.DecodeError as error:
-        remedy = f"Restore it from a backup, or delete it and {start_again}."
-        raise Damaged(f"{file} cannot be read: {error}.", remedy) from error
+        remedy = "Restore it from a backup, or delete it and {again}."
+        raise Damaged("{file} cannot be read: {error}.", remedy).format(
+            file=file, error=error, again=start_again
+        ) from error
 
 
 def write_json_file(file: Path, document: msgspec.Struct) -> None:

@@ -50,9 +50,9 @@ def network_fault(folder: Path) -> LocalFault | None:
     if not (kind := network_type(folder)):
         return None
     return LocalFault(
-        f"{folder} is on a network file system ({kind}), where databases can be damaged.",
+        "{folder} is on a network file system ({kind}), where databases can be damaged.",
         ONLY_IMAGES,
-    )
+    ).format(folder=folder, kind=kind)
 
 
 def absent_mount(path: Path) -> Path | None:

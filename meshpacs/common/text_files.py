@@ -35,8 +35,8 @@ def encoding_of(start: bytes, file: str) -> str:
     for magic, what in _OTHER_FORMATS.items():
         if start.startswith(magic):
             raise LocalFault(
-                f"{file} is {what}, not a text file.", "Save it as plain text; a table as CSV."
-            )
+                "{file} is {what}, not a text file.", "Save it as plain text; a table as CSV."
+            ).format(file=file, what=what)
     if start.startswith((b"\xff\xfe", b"\xfe\xff")):
         return "utf-16"
     # Without a mark, the zeros of ASCII characters tell UTF-16 and its byte order.
@@ -70,13 +70,17 @@ def read_text(file: Path) -> str:
         with file.open("rb") as opened:
             raw = opened.read(MAX_TYPED_BYTES + 1)
     except FileNotFoundError:
-        raise LocalFault(f"{file} does not exist.", "Name a file that exists.") from None
+        raise LocalFault("{file} does not exist.", "Name a file that exists.").format(
+            file=file
+        ) from None
     except OSError as error:
-        raise LocalFault(
-            f"{file} cannot be read: {error.strerror or error}.", "Name a readable file."
+        raise LocalFault("{file} cannot be read: {cause}.", "Name a readable file.").format(
+            file=file, cause=error.strerror or error
         ) from error
     if len(raw) > MAX_TYPED_BYTES:
-        raise LocalFault(f"{file} has more than {MAX_TYPED_BYTES:,} bytes.", "Name another file.")
+        raise LocalFault("{file} has more than {limit:,} bytes.", "Name another file.").format(
+            file=file, limit=MAX_TYPED_BYTES
+        )
     encoding = encoding_of(raw, str(file))
     try:
         return TextIOWrapper(BytesIO(raw), encoding=encoding).read()
@@ -85,9 +89,9 @@ def read_text(file: Path) -> str:
         if isinstance(error, UnicodeDecodeError) and encoding == "utf-8-sig":
             line += raw.count(b"\n", 0, error.start)
         raise LocalFault(
-            f"{file}, line {line}: a character is not in UTF-8.",
+            "{file}, line {line}: a character is not in UTF-8.",
             "Save the file with the encoding UTF-8.",
-        ) from error
+        ).format(file=file, line=line) from error
 
 
 def parse_toml(text: str, file: str) -> dict[str, Any]:
@@ -99,7 +103,9 @@ def parse_toml(text: str, file: str) -> dict[str, Any]:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise LocalFault(f"{file} is not TOML: {error}.", _remedy(str(error), text)) from error
+        raise LocalFault("{file} is not TOML: {error}.", _remedy(str(error), text)).format(
+            file=file, error=error
+        ) from error
 
 
 def in_toml_terms(message: str) -> str:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_COMPRESSION_RATIO, MAX_HEADER_BYTES
+from meshpacs.common.phrases import phrase
 
 STEP_BYTES = 64 * 1024
 """Size of one read. Most headers fit into it."""
@@ -36,7 +37,7 @@ class Truncated(Refused):
         """`at` is the position in the data set."""
         super().__init__(
             Reason.TRUNCATED,
-            f"The data set ends too early: an element at byte {at} is cut off.",
+            phrase("The data set ends too early: an element at byte {at} is cut off.", at=at),
             "Copy or send it again from its source.",
         )
 
@@ -154,9 +155,8 @@ class InflatedWindow(FileWindow):
         if self._inflated_bytes > limit:
             raise Refused(
                 Reason.TOO_LARGE,
-                f"The deflated data set grows more than {MAX_COMPRESSION_RATIO} times: "
-                "a decompression bomb.",
-            )
+                "The deflated data set grows more than {limit} times: a decompression bomb.",
+            ).format(limit=MAX_COMPRESSION_RATIO)
 
     def skip(self, count: int) -> None:
         """Move by `count` bytes, which are inflated and dropped."""

@@ -26,6 +26,7 @@ from meshpacs.common.limits import (
     MAX_VALUES_PER_KEY,
     MIB,
 )
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import CHARACTER_SET, Record
 from meshpacs.dataset.byte_stream import FileWindow, Truncated
 from meshpacs.dataset.character_sets import Charset, charset
@@ -146,7 +147,7 @@ class Scanner:
                 break
             if position.end is not None and self.window.at >= position.end and position is not top:
                 if self.window.at > position.end:
-                    raise self._malformed("an element is longer than what encloses it")
+                    raise self._malformed(phrase("an element is longer than what encloses it"))
                 self.stack.pop()
             elif isinstance(position, _Items):
                 self._item(position)
@@ -229,7 +230,9 @@ class Scanner:
         if tag >> 16 == 0xFFFE:
             if tag != ITEM and length == 0:
                 return False  # after a known length, where it is superfluous
-            raise self._malformed(f"a delimiter ({tag:08X}) where an element should be")
+            raise self._malformed(
+                phrase("a delimiter ({tag:08X}) where an element should be", tag=tag)
+            )
         if tag in PIXELS:
             if length == UNDEFINED:
                 self._skip_fragments(position.order)
@@ -317,7 +320,7 @@ class Scanner:
         if position.end is not None and self.window.at + length > position.end:
             if position is self.stack[0]:
                 raise Truncated(self.window.at)
-            raise self._malformed("an element is longer than what encloses it")
+            raise self._malformed(phrase("an element is longer than what encloses it"))
 
     def _skip(self, position: _Elements, length: int) -> None:
         self._check_fits(position, length)
@@ -328,33 +331,30 @@ class Scanner:
         self.scanned += size
         self.elements += elements
         if self.elements > MAX_HEADER_ELEMENTS:
-            raise Refused(
-                Reason.TOO_LARGE, f"The header has more than {MAX_HEADER_ELEMENTS} elements."
+            raise Refused(Reason.TOO_LARGE, "The header has more than {limit} elements.").format(
+                limit=MAX_HEADER_ELEMENTS
             )
         if self.scanned > self.scanned_limit:
             raise Refused(
                 Reason.TOO_LARGE,
-                f"The header has over {self.scanned_limit / MIB:g} MiB, counting {ITEM_BYTES} "
-                "bytes for each item.",
-            )
+                "The header has over {n:g} MiB, counting {bytes} bytes for each item.",
+            ).format(n=self.scanned_limit / MIB, bytes=ITEM_BYTES)
 
     def _count(self, kept: int) -> None:
         """Add to the size of all returned values, which has a limit of its own."""
         self.kept += kept
         if self.kept > self.kept_limit:
             raise Refused(
-                Reason.TOO_LARGE,
-                f"The attributes that are indexed have more than {self.kept_limit} bytes.",
-            )
+                Reason.TOO_LARGE, "The attributes that are indexed have more than {limit} bytes."
+            ).format(limit=self.kept_limit)
 
     @staticmethod
     def _check_length(tag: int, length: int) -> int:
         if length > MAX_ATTRIBUTE_BYTES:
             raise Refused(
                 Reason.TOO_LARGE,
-                f"Attribute ({tag >> 16:04X},{tag & 0xFFFF:04X}) has {length} bytes; "
-                f"at most {MAX_ATTRIBUTE_BYTES} are allowed.",
-            )
+                "Attribute ({n:04X},{m:04X}) has {length} bytes; at most {limit} are allowed.",
+            ).format(n=tag >> 16, m=tag & 65535, length=length, limit=MAX_ATTRIBUTE_BYTES)
         return length
 
     def _set_charset(self, position: _Elements, raw: bytes) -> None:
@@ -391,8 +391,8 @@ class Scanner:
     def _check_depth(self) -> None:
         """Refuse a sequence at this position if it is nested too deeply."""
         if self.depth + len(self.stack) // 2 >= MAX_SEQUENCE_DEPTH:
-            raise Refused(
-                Reason.TOO_DEEP, f"Sequences are nested more than {MAX_SEQUENCE_DEPTH} deep."
+            raise Refused(Reason.TOO_DEEP, "Sequences are nested more than {limit} deep.").format(
+                limit=MAX_SEQUENCE_DEPTH
             )
 
     def _item(self, position: _Items) -> None:
@@ -406,11 +406,13 @@ class Scanner:
         if tag in {ITEM_END, SEQUENCE_END} and length == 0:
             return  # after a known length, where it is superfluous
         if tag != ITEM:
-            raise self._malformed(f"({tag:08X}) where an item of a sequence should be")
+            raise self._malformed(
+                phrase("({tag:08X}) where an item of a sequence should be", tag=tag)
+            )
         end = None if length == UNDEFINED else self.window.at + length
         outer = position.end
         if end is not None and outer is not None and end > outer:
-            raise self._malformed("an item is longer than its sequence")
+            raise self._malformed(phrase("an item is longer than its sequence"))
         explicit = position.explicit
         if explicit and end != self.window.at:
             explicit = has_explicit_items(self.window.peek(6))
@@ -431,7 +433,9 @@ class Scanner:
             if tag == SEQUENCE_END:
                 return
             if tag != ITEM or length == UNDEFINED:
-                raise self._malformed(f"({tag:08X}) where a fragment of pixels should be")
+                raise self._malformed(
+                    phrase("({tag:08X}) where a fragment of pixels should be", tag=tag)
+                )
             self.window.skip(length)
 
     def _check_nesting(self, length: int) -> None:
@@ -475,8 +479,8 @@ class Scanner:
                 self._element(position, top=False)
 
     def _malformed(self, what: str) -> Refused:
-        return Refused(
-            Reason.MALFORMED, f"The data set is malformed at byte {self.window.at}: {what}."
+        return Refused(Reason.MALFORMED, "The data set is malformed at byte {at}: {what}.").format(
+            at=self.window.at, what=what
         )
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from meshpacs import __version__
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_UID_CHARACTERS
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.encoding import LONG_VRS, SHORT_VRS, UNDEFINED, write_element
 from meshpacs.dataset.uids import (
     EXPLICIT_BIG,
@@ -61,21 +62,23 @@ def check_uid(uid: str, what: str) -> str:
     """
     if not uid:
         raise Refused(
-            Reason.MISSING_UID, f"It has no {what}.", "An instance cannot be stored without it."
-        )
+            Reason.MISSING_UID, "It has no {what}.", "An instance cannot be stored without it."
+        ).format(what=what)
     if (
         len(uid) > MAX_UID_CHARACTERS
         or not UID_LETTERS.issuperset(uid)
         or ".." in uid
         or "." in (uid[0], uid[-1])
     ):
-        raise Refused(Reason.BAD_UID, f"Its {what} is not a UID.", "Ask its sender to correct it.")
+        raise Refused(
+            Reason.BAD_UID, "Its {what} is not a UID.", "Ask its sender to correct it."
+        ).format(what=what)
     return uid
 
 
 def check_syntax(uid: str) -> str:
     """Return a valid transfer syntax UID, or refuse it. It has only digits and dots."""
-    if not DIGITS.issuperset(check_uid(uid, "Transfer Syntax UID")):
+    if not DIGITS.issuperset(check_uid(uid, phrase("Transfer Syntax UID"))):
         raise Refused(Reason.BAD_UID, "Its Transfer Syntax UID is not a UID.")
     return uid
 

@@ -37,8 +37,8 @@ def main() -> None:
             raise
         except Exception as error:
             # The error's own message may contain a value of the data set.
-            what = f"An instance cannot be de-identified: {type(error).__name__}."
-            raise Refused(Reason.MALFORMED, what) from error
+            what = "An instance cannot be de-identified: {name}."
+            raise Refused(Reason.MALFORMED, what).format(name=type(error).__name__) from error
 
     serve_jobs(Job, run, ("meshpacs.deidentification.pictures",) if CAN_RENDER else ())
 

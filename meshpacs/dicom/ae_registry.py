@@ -28,6 +28,7 @@ from meshpacs.common.addresses import (
 from meshpacs.common.disk import locked, write_durably
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_SHARED_DESTINATIONS
+from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS, syntax_uid
@@ -115,19 +116,20 @@ def read_ae_registry(file: Path) -> tuple[RemoteAe, ...]:
     try:
         entries = msgspec.convert(parse_toml(read_text(file), str(file)), _File).ae
     except msgspec.ValidationError as error:
-        raise LocalFault(
-            f"{file}: {_explained(str(error))}.", "Correct or delete that entry."
+        raise LocalFault("{file}: {explained}.", "Correct or delete that entry.").format(
+            file=file, explained=_explained(str(error))
         ) from error
     if len(entries) > MAX_ENTRIES:
-        raise LocalFault(f"{file} has {len(entries)} entries.", f"At most {MAX_ENTRIES} are read.")
+        raise LocalFault("{file} has {n} entries.", "At most {limit} are read.").format(
+            file=file, n=len(entries), limit=MAX_ENTRIES
+        )
     for entry in entries:
         check_entry(entry, str(file))
     shared = {entry.title for entry in entries if entry.shared}
     if len(shared) > MAX_SHARED_DESTINATIONS:
         raise LocalFault(
-            f"{file} shares {len(shared)} destinations.",
-            f"At most {MAX_SHARED_DESTINATIONS} can be shared.",
-        )
+            "{file} shares {n} destinations.", "At most {limit} can be shared."
+        ).format(file=file, n=len(shared), limit=MAX_SHARED_DESTINATIONS)
     return entries
 
 
@@ -136,7 +138,7 @@ def _explained(message: str) -> str:
     what = in_toml_terms(message)
     if place := re.search(r"at `\$\.ae\[(\d+)\]\.?(.*)`$", message):
         key = f"{place[2]}: " if place[2] else ""
-        what = f"entry {int(place[1]) + 1}: {key}{what}"
+        what = phrase("entry {n}: {key}{what}", n=int(place[1]) + 1, key=key, what=what)
     return what
 
 
@@ -190,7 +192,7 @@ def add_ae(
             incomplete_fails=incomplete_fails or before.incomplete_fails,
             may_reject=may_reject or before.may_reject,
         )
-        check_entry(entry, "The new AE")
+        check_entry(entry, phrase("The new AE"))
         write_ae_registry(file, [*others, entry])
     rights = " ".join(entry.services) + (", may reject" if entry.may_reject else "")
     record_change(file.parent, f"AE {title} at {name} added for {rights}")
@@ -208,10 +210,10 @@ def remove_ae(file: Path, title: str, host: str | None = None) -> tuple[RemoteAe
         entries = read_ae_registry(file)
         removed = tuple(e for e in entries if e.title == title and wanted in (None, e.host))
         if not removed:
-            at_host = "" if host is None else f" at {host}"
+            at_host = "" if host is None else phrase(" at {host}", host=host)
             raise LocalFault(
-                f"No AE {title!r}{at_host} is listed.", "`meshpacs dicom ae list` shows the list."
-            )
+                "No AE {title!r}{at_host} is listed.", "`meshpacs dicom ae list` shows the list."
+            ).format(title=title, at_host=at_host)
         write_ae_registry(file, [entry for entry in entries if entry not in removed])
     for entry in removed:
         record_change(file.parent, f"AE {title} at {entry.host} removed")
@@ -232,30 +234,40 @@ def check_entry(entry: RemoteAe, where: str) -> None:
     """
 
     def invalid(what: str, mend: str) -> LocalFault:
-        return LocalFault(f"{where}: {entry.title}: {what}", mend)
+        return LocalFault("{where}: {title}: {what}", mend).format(
+            where=where, title=entry.title, what=what
+        )
 
     if not is_ae_title(entry.title):
-        raise LocalFault(f"{where}: {entry.title!r} is no AE title.", AE_TITLE_RULE)
+        raise LocalFault("{where}: {title!r} is no AE title.", AE_TITLE_RULE).format(
+            where=where, title=entry.title
+        )
     unknown = next((name for name in entry.services if name not in SERVICES), None)
     if unknown is not None:
-        raise invalid(f"there is no service {unknown!r}.", f"Services are {', '.join(SERVICES)}.")
+        raise invalid(
+            phrase("there is no service {unknown!r}.", unknown=unknown),
+            phrase("Services are {services}.", services=", ".join(SERVICES)),
+        )
     if entry.prefer and syntax_uid(entry.prefer) is None:
         near = difflib.get_close_matches(entry.prefer, SYNTAX_KEYWORDS, n=1, cutoff=0.3)
         raise invalid(
-            f"{entry.prefer!r} is no transfer syntax.",
-            f"Did you mean {near[0]}?" if near else f"Use one of {', '.join(SYNTAX_KEYWORDS)}.",
+            phrase("{prefer!r} is no transfer syntax.", prefer=entry.prefer),
+            phrase("Did you mean {near}?", near=near[0])
+            if near
+            else phrase("Use one of {keywords}.", keywords=", ".join(SYNTAX_KEYWORDS)),
         )
     if not 0 <= entry.port <= 65535:
-        raise invalid(f"{entry.port} is no port.", "Use 1 to 65535.")
+        raise invalid(phrase("{port} is no port.", port=entry.port), "Use 1 to 65535.")
     if entry.shared and not entry.port:
         raise invalid(
-            "without a port nothing can be sent there for others.",
+            phrase("without a port nothing can be sent there for others."),
             "Give the port at which it listens, or do not share it.",
         )
     if entry.host == ANY_HOST or _network(entry.host) is not None:
         if entry.port and (entry.host == ANY_HOST or "/" in entry.host):
             raise invalid(
-                f"nothing can be sent to {entry.host}.", "Give the address of the AE, or no port."
+                phrase("nothing can be sent to {host}.", host=entry.host),
+                "Give the address of the AE, or no port.",
             )
         return
     try:

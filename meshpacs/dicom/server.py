@@ -189,9 +189,9 @@ async def _open_listeners(addresses: Sequence[str], option: str) -> list[trio.So
             for listener in listeners:
                 await trio.aclose_forcefully(listener)
             raise LocalFault(
-                f"DICOM cannot be served on {address}: {error.strerror or error}.",
-                f"Stop what uses that port, or choose another with {option}.",
-            ) from error
+                "DICOM cannot be served on {address}: {cause}.",
+                "Stop what uses that port, or choose another with {option}.",
+            ).format(address=address, cause=error.strerror or error, option=option) from error
     return listeners
 
 

@@ -26,6 +26,7 @@ import trio
 from meshpacs.common.addresses import is_wildcard, parse_address
 from meshpacs.common.disk import make_folder, read_secret, write_durably, write_secret
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.x509_certificates import (
@@ -111,7 +112,9 @@ def read_trusted(home: Home) -> dict[str, tuple[Certificate, ...]]:
     folder = home.dicom_tls / "trusted"
     files = sorted(folder.glob("*.pem"))
     if len(files) > MAX_TRUSTED:
-        raise LocalFault(f"{folder} has {len(files)} files.", f"At most {MAX_TRUSTED} are read.")
+        raise LocalFault("{folder} has {n} files.", "At most {limit} are read.").format(
+            folder=folder, n=len(files), limit=MAX_TRUSTED
+        )
     return {unquote(file.name.removesuffix(".pem")): _read_file(file) for file in files}
 
 
@@ -120,11 +123,13 @@ def _read_file(file: Path) -> tuple[Certificate, ...]:
         with file.open("rb") as opened:
             data = opened.read(MAX_FILE_BYTES + 1)
     except OSError as error:
-        raise LocalFault(
-            f"{file} cannot be read: {error.strerror}.", "Make it readable."
+        raise LocalFault("{file} cannot be read: {cause}.", "Make it readable.").format(
+            file=file, cause=error.strerror
         ) from error
     if len(data) > MAX_FILE_BYTES:
-        raise LocalFault(f"{file} is too large for certificates.", "Put the right file there.")
+        raise LocalFault(
+            "{file} is too large for certificates.", "Put the right file there."
+        ).format(file=file)
     return read_certificates(data, str(file))
 
 
@@ -146,9 +151,9 @@ def create_credentials(
     key, chain = key_file(home), chain_file(home)
     if (key.exists() or chain.exists()) and not renew:
         raise LocalFault(
-            f"This node already has a key or certificate in {home.dicom_tls}.",
+            "This node already has a key or certificate in {tls}.",
             "`meshpacs dicom tls list` shows it. To replace it, add --renew.",
-        )
+        ).format(tls=home.dicom_tls)
     authority = own_authority(home) if renew else make_authority(config.name)
     if renew and not hosts and chain.exists():
         hosts = hosts_of(_read_file(chain)[0])
@@ -260,9 +265,9 @@ def read_credentials(home: Home) -> TlsCredentials | None:
         web_context.verify_mode = ssl.CERT_NONE
     except OSError as error:  # also OpenSSL's errors
         raise LocalFault(
-            f"{home.dicom_tls} cannot be read: {error.strerror or error}.",
+            "{tls} cannot be read: {cause}.",
             "Make the folder and its files readable for the node's user.",
-        ) from error
+        ).format(tls=home.dicom_tls, cause=error.strerror or error) from error
     return TlsCredentials(own, authority, trusted, server_context, web_context, key, chain)
 
 
@@ -301,9 +306,9 @@ def _context(protocol: int, chain: Path, key: Path) -> ssl.SSLContext:
         context.load_cert_chain(chain, key, password="")
     except (ssl.SSLError, ValueError) as error:
         raise LocalFault(
-            f"{key} and {chain} cannot be used together.",
+            "{key} and {chain} cannot be used together.",
             "The key must not be encrypted and must be that of the first certificate.",
-        ) from error
+        ).format(key=key, chain=chain) from error
     return context
 
 
@@ -398,27 +403,33 @@ def credential_problems(
     try:
         credentials = read_credentials(home)
     except LocalFault as fault:
-        what = f"A change of the TLS files for DICOM is not applied: {fault.what}"
+        what = phrase(
+            "A change of the TLS files for DICOM is not applied: {cause}", cause=fault.what
+        )
         yield Problem(Health.DEGRADED, what, fault.mend)
         return
     if credentials is None:
         if listening:
             error = missing_key_error()
-            what = f"{error.what} Connections over TLS are refused."
+            what = phrase("{cause} Connections over TLS are refused.", cause=error.what)
             yield Problem(Health.DEGRADED, what, error.mend)
         return
     mend = (
         "Run `meshpacs dicom tls init --renew`; or replace node.key and node.pem, if they are "
         "yours."
     )
-    yield from _expiry("This node's certificate", credentials.own, mend, now_us)
+    yield from _expiry(phrase("This node's certificate"), credentials.own, mend, now_us)
     if credentials.authority is not None:
         mend = "Make a new one in time (docs/dicom.md), and have the other AEs trust it."
-        yield from _expiry("This node's authority", credentials.authority, mend, now_us)
+        yield from _expiry(phrase("This node's authority"), credentials.authority, mend, now_us)
     for name, certificates in credentials.trusted.items():
-        mend = f"Get its new one, and run `meshpacs dicom tls trust {name!r} FILE`."
+        mend = phrase(
+            "Get its new one, and run `meshpacs dicom tls trust {name!r} FILE`.", name=name
+        )
         for certificate in certificates:
-            yield from _expiry(f"The certificate of {name}", certificate, mend, now_us)
+            yield from _expiry(
+                phrase("The certificate of {name}", name=name), certificate, mend, now_us
+            )
 
 
 def _expiry(what: str, certificate: Certificate, mend: str, now_us: int) -> Iterator[Problem]:
@@ -426,4 +437,6 @@ def _expiry(what: str, certificate: Certificate, mend: str, now_us: int) -> Iter
     if left_s <= WARN_S:
         day = certificate.not_valid_after_utc.date().isoformat()
         expires = "expired" if left_s <= 0 else "expires"
-        yield Problem(Health.DEGRADED, f"{what} for DICOM over TLS {expires} on {day}.", mend)
+        yield Problem(
+            Health.DEGRADED, "{what} for DICOM over TLS {expires} on {day}.", mend
+        ).format(what=what, expires=expires, day=day)

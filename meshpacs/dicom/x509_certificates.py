@@ -149,8 +149,8 @@ def _general_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host.encode("idna").decode("ascii"))
     except UnicodeError as error:
         raise LocalFault(
-            f"{host!r} is no host name or address.", "Write it like pacs.example.org."
-        ) from error
+            "{host!r} is no host name or address.", "Write it like pacs.example.org."
+        ).format(host=host) from error
 
 
 # ---------------------------------------------------------------- read
@@ -168,9 +168,9 @@ def read_certificates(data: bytes, where: str) -> tuple[Certificate, ...]:
         return (x509.load_der_x509_certificate(data),)
     except ValueError as error:
         raise LocalFault(
-            f"{where} holds no certificate that can be read.",
+            "{where} holds no certificate that can be read.",
             "Give an X.509 certificate as a PEM or DER file (.pem, .crt, .cer).",
-        ) from error
+        ).format(where=where) from error
 
 
 def as_pem(certificates: Iterable[Certificate]) -> bytes:

@@ -147,10 +147,10 @@ class RosterLog:
 
     def _damaged(self) -> Damaged:
         return Damaged(
-            f"The membership log {self.path} is damaged.",
+            "The membership log {path} is damaged.",
             "Restore it from a backup of any age; newer entries come from other members. Without a "
             "backup, ask for a new invite and join with another --home.",
-        )
+        ).format(path=self.path)
 
 
 def _encode_append(at: int, records: Iterable[tuple[Kind, bytes]]) -> bytearray:
@@ -325,9 +325,9 @@ class RosterStore:
 
     def _write_error(self, error: OSError | MeshError) -> LocalFault:
         return LocalFault(
-            f"The roster could not be written to {self._log.path.parent}: {error}",
+            "The roster could not be written to {path}: {error}",
             "Check whether the disk is full or read-only.",
-        )
+        ).format(path=self._log.path.parent, error=error)
 
     def _notify_writer(self) -> None:
         self._changes += 1

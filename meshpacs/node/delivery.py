@@ -23,6 +23,7 @@ from meshpacs.common.limits import (
     MAX_FAILED_PER_MESSAGE,
 )
 from meshpacs.common.members import Role
+from meshpacs.common.phrases import phrase
 from meshpacs.mesh.protocol.messages import (
     Deliver,
     Delivered,
@@ -144,11 +145,15 @@ class DeliveryService:
         withheld = await self._gate.withheld(OtherMember(member, delivery=True))
         if restricted := [uid for uid in order.studies if uid in withheld]:
             raise DeliveryRefused(
-                f"The study {restricted[0]} is restricted, and {order.destination} is an AE of "
-                f"{self._context.name_of(member)}. Nothing was sent.",
+                "The study {restricted} is restricted, and {destination} is an AE of {name}. "
+                "Nothing was sent.",
                 "That clinic can request emergency access. `meshpacs restrict PATIENT --off` at "
-                "the study's owner ends the restriction. A migrated study needs "
-                "`meshpacs migrate --release`.",
+                "the study's owner ends the restriction. A migrated study needs `meshpacs migrate "
+                "--release`.",
+            ).format(
+                restricted=restricted[0],
+                destination=order.destination,
+                name=self._context.name_of(member),
             )
         log.info(
             "delivery_passed_on",
@@ -182,7 +187,9 @@ class DeliveryService:
         if len(shared) != 1:
             names = ", ".join(view.name for view in shared)
             raise LocalFault(
-                f"{title} is shared by {names}." if shared else f"No member shares {title}.",
+                phrase("{title} is shared by {names}.", title=title, names=names)
+                if shared
+                else phrase("No member shares {title}.", title=title),
                 "`meshpacs dicom ae list` shows what is known.",
             )
         (view,) = shared
@@ -192,15 +199,14 @@ class DeliveryService:
             )
         except (PeerFault, Unavailable) as fault:
             raise Unavailable(
-                f"{title} is reached through {view.name}, and that node not: {fault.what}",
-                fault.mend,
-            ) from fault
+                "{title} is reached through {name}, and that node not: {cause}", fault.mend
+            ).format(title=title, name=view.name, cause=fault.what) from fault
         if not result.succeeded:
             comment = result.comment.rstrip(".")
             raise Unavailable(
-                f"{title} is reached through {view.name}, which says: {comment}.",
-                f"`meshpacs dicom check {quoting.quote(title)}` at {view.name} says more.",
-            )
+                "{title} is reached through {name}, which says: {comment}.",
+                "`meshpacs dicom check {quote}` at {name} says more.",
+            ).format(title=title, name=view.name, comment=comment, quote=quoting.quote(title))
         return view
 
     # ------------------------------------------------------------ orders of other members
@@ -318,9 +324,9 @@ async def _receive_result(pipe: MessageChannel, tally: SubOperationCounts) -> De
         match message:
             case None:
                 raise Unavailable(
-                    f"The member has sent nothing for {SILENT_S:.0f} s.",
+                    "The member has sent nothing for {seconds:.0f} s.",
                     "Check whether that node is running.",
-                )
+                ).format(seconds=SILENT_S)
             case Delivering():
                 _update_tally(tally, message)
             case Delivered(result):
@@ -370,7 +376,7 @@ async def receive_order(pipe: MessageChannel) -> DeliveryOrder:
         if fault:
             raise PeerFault(fault)
         return message.order
-    raise Unavailable(f"No order came within {ORDER_S:.0f} s.")
+    raise Unavailable("No order came within {seconds:.0f} s.").format(seconds=ORDER_S)
 
 
 async def carry_out_order(

@@ -331,14 +331,14 @@ def _check_limits(con: sqlite3.Connection, title: str, references: int) -> None:
     ).fetchone()
     if of_one >= MAX_OPEN_COMMITMENTS_PER_AE:
         raise RequestNotAccepted(
-            f"{title} has {of_one} requests for storage commitment that are not reported yet.",
+            "{title} has {of_one} requests for storage commitment that are not reported yet.",
             "`meshpacs status` says why its reports cannot be delivered.",
-        )
+        ).format(title=title, of_one=of_one)
     if count >= MAX_OPEN_COMMITMENTS or instances + references > MAX_OPEN_COMMITMENT_INSTANCES:
         raise RequestNotAccepted(
-            f"{count} requests for storage commitment are not reported yet.",
+            "{count} requests for storage commitment are not reported yet.",
             "`meshpacs status` says why their reports cannot be delivered.",
-        )
+        ).format(count=count)
 
 
 def _update(con: sqlite3.Connection, transaction: CommitmentTransaction) -> None:

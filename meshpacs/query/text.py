@@ -16,6 +16,7 @@ from functools import cache
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_TEXT_DEPTH, MAX_TEXT_TERMS, MAX_VALUE_CHARACTERS
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import NUMBER, Level
 from meshpacs.dataset.words import split_words
 from meshpacs.query.query import Query
@@ -84,13 +85,17 @@ def parse_text(text: str) -> TextQuery:
         LocalFault: it has an error, or is beyond the limits.
     """
     if len(text) > MAX_VALUE_CHARACTERS:
-        raise LocalFault(f"The text has more than {MAX_VALUE_CHARACTERS} characters.", "Use fewer.")
+        raise LocalFault("The text has more than {limit} characters.", "Use fewer.").format(
+            limit=MAX_VALUE_CHARACTERS
+        )
     parser = _Parser(unicodedata.normalize("NFKC", text).translate(_QUOTES))
     query = parser.query(None, 0)
     if parser.peek():
         raise parser.error("This parenthesis was not opened.")
     if len([*terms_of(query)]) > MAX_TEXT_TERMS:
-        raise LocalFault(f"The text has more than {MAX_TEXT_TERMS} terms.", "Use fewer.")
+        raise LocalFault("The text has more than {limit} terms.", "Use fewer.").format(
+            limit=MAX_TEXT_TERMS
+        )
     return query
 
 
@@ -166,7 +171,7 @@ class _Parser:
 
     def error(self, remedy: str) -> LocalFault:
         place = self._token.start() if self._token else len(self._text)
-        return LocalFault(f"The text has an error at character {place + 1}.", remedy)
+        return LocalFault("The text has an error at character {n}.", remedy).format(n=place + 1)
 
     def _next(self) -> None:
         assert self._token is not None
@@ -218,7 +223,9 @@ class _Parser:
         tag = int(digits, 16) if is_tag else _tags().get(name.lower())
         if tag is None:
             for similar in get_close_matches(name.lower(), _tags(), 1, 0.8):
-                raise self.error(f"Did you mean {attribute_name(_tags()[similar])}?")
+                raise self.error(
+                    phrase("Did you mean {name}?", name=attribute_name(_tags()[similar]))
+                )
             raise self.error("No attribute has this name. Put text with a colon in quotes.")
         if _vr(tag) == "SQ":
             raise self.error("Name an attribute within this sequence.")

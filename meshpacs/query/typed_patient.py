@@ -3,6 +3,7 @@
 from datetime import date
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.person_names import GROUPS
 from meshpacs.query.typed_search import birth_dates
 
@@ -25,16 +26,18 @@ def read_name(text: str) -> str:
         family, _, given = name.partition(",")
         if " " in name and not given.strip():
             raise LocalFault(
-                f"{name!r} does not say which one is the family name.",
+                "{name!r} does not say which one is the family name.",
                 "Write the family name first, with a comma: 'Muster, Eva'.",
-            )
+            ).format(name=name)
         name = f"{family.strip()}^{given.strip()}"
     name = "=".join(group.strip(" ^") for group in name.split("="))
     if not name.strip("="):
         raise LocalFault("The name is empty.", "Write it like 'Muster, Eva'.")
     groups = name.split("=")
     if len(groups) > GROUPS or any(len(group) > MOST_CHARACTERS for group in groups):
-        raise LocalFault("The name is too long.", f"Write up to {MOST_CHARACTERS} characters.")
+        raise LocalFault("The name is too long.", "Write up to {limit} characters.").format(
+            limit=MOST_CHARACTERS
+        )
     return check_characters(name)
 
 
@@ -47,8 +50,10 @@ def read_birth_date(text: str, today: date) -> str:
     days = birth_dates(text.strip(), today) if text.strip() else ("",)
     if len(days) == 1:
         return days[0]
-    problem = "can mean several days" if days else "is no birth date"
-    raise LocalFault(f"{text!r} {problem}.", "Write it like 1964-02-29.")
+    problem = phrase("can mean several days") if days else phrase("is no birth date")
+    raise LocalFault("{text!r} {problem}.", "Write it like 1964-02-29.").format(
+        text=text, problem=problem
+    )
 
 
 def read_sex(text: str) -> str:
@@ -59,7 +64,9 @@ def read_sex(text: str) -> str:
     """
     found = SEXES.get(text.strip().casefold())
     if found is None:
-        raise LocalFault(f"{text!r} is no sex that DICOM has.", "Write F, M or O (other).")
+        raise LocalFault("{text!r} is no sex that DICOM has.", "Write F, M or O (other).").format(
+            text=text
+        )
     return found
 
 
@@ -70,5 +77,7 @@ def check_characters(text: str) -> str:
         LocalFault: it has some, such as `\`, which separates values.
     """
     if "\\" in text or not text.isprintable():
-        raise LocalFault(f"{text!r} has a character that DICOM forbids there.", "Leave it out.")
+        raise LocalFault(
+            "{text!r} has a character that DICOM forbids there.", "Leave it out."
+        ).format(text=text)
     return text

@@ -89,9 +89,9 @@ def read_search(
     """
     if max(map(len, (text, description, referrer))) > MAX_SEARCH_CHARACTERS:
         raise LocalFault(
-            f"The text has more than {MAX_SEARCH_CHARACTERS} characters.",
+            "The text has more than {limit} characters.",
             "Type a name, a Patient ID or a birth date.",
-        )
+        ).format(limit=MAX_SEARCH_CHARACTERS)
     words, described, referring = map(typed_words, (text, description, referrer))
     days = {word: birth_dates(word, today) for word in words}
     # Without a year of four digits it can also be a number such as 12-11-56.

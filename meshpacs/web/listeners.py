@@ -54,7 +54,9 @@ def prepare_listeners(home: Home, config: Config, host: str = "") -> None:
         for address in sorted(set(addresses).difference(known)):
             port = _port(address)
             if port and sum(port in map(_port, each) for each in servers) > 1:
-                raise LocalFault(f"The port {port} is chosen twice.", "Choose another one.")
+                raise LocalFault("The port {port} is chosen twice.", "Choose another one.").format(
+                    port=port
+                )
             _check_address(address, is_own=port in own_ports)
     if host or servers != before:
         ensure_certificate(home, config, host)
@@ -111,10 +113,11 @@ def _check_address(address: str, *, is_own: bool) -> None:
             probe.bind((host, port))
     except OSError as error:
         if error.errno == errno.EADDRINUSE and not is_own:
-            raise LocalFault(f"The port {port} is in use.", "Choose another one.") from error
+            raise LocalFault("The port {port} is in use.", "Choose another one.").format(
+                port=port
+            ) from error
         # A service may use ports below 1024, which a command may not.
         if error.errno not in (errno.EADDRINUSE, errno.EACCES):
             raise LocalFault(
-                f"Cannot listen on {address}: {error.strerror or error}.",
-                "Choose an address of this host.",
-            ) from error
+                "Cannot listen on {address}: {cause}.", "Choose an address of this host."
+            ).format(address=address, cause=error.strerror or error) from error

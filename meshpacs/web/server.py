@@ -89,10 +89,10 @@ async def serve_http(
     except OSError as error:
         if not (else_any_port and error.errno == errno.EADDRINUSE):
             raise LocalFault(
-                f"Cannot listen on {address}: {error.strerror or error}.",
-                f"Choose another address with --{setting}-listen, or {setting}.listen in "
+                "Cannot listen on {address}: {cause}.",
+                "Choose another address with --{setting}-listen, or {setting}.listen in "
                 "config.toml.",
-            ) from error
+            ).format(address=address, cause=error.strerror or error, setting=setting) from error
         listener = await _listen(write_address(parse_address(address)[0], 0))
     name = listener.socket.getsockname()
     server = _Server(app, callers or admin_connection_limiter(), tls, send_s)

@@ -44,8 +44,8 @@ async def serve_setup(home: Home, show: Callable[[str], None]) -> tuple[Sessions
             if not web:
                 raise LocalFault(
                     "The web page of this node is switched off.",
-                    f"`meshpacs config set web.listen={WEB_LISTEN}` switches it on.",
-                )
+                    "`meshpacs config set web.listen={listen}` switches it on.",
+                ).format(listen=WEB_LISTEN)
             ports["web"] = parse_address(web, any_port=True)[1] or ports["web"]
         setup = Setup(home, ports)
         async with trio.open_nursery() as nursery:
@@ -58,9 +58,9 @@ async def serve_setup(home: Home, show: Callable[[str], None]) -> tuple[Sessions
                     await setup.finished.wait()
             if not setup.finished.is_set():
                 raise LocalFault(
-                    f"The set-up was not used for {KEY_S / 60:.0f} minutes.",
+                    "The set-up was not used for {n:.0f} minutes.",
                     "`meshpacs setup` continues it, with a new address.",
-                )
+                ).format(n=KEY_S / 60)
     return setup.sessions, ports["web"]
 
 

@@ -60,19 +60,21 @@ def add_token(file: Path, name: str, role: TokenRole) -> str:
     """
     if not 1 <= len(name) <= MAX_NAME_CHARACTERS or not name.isprintable() or not name.strip():
         raise LocalFault(
-            f"{name!r} cannot be the name of a token.",
-            f"Use 1 to {MAX_NAME_CHARACTERS} printable characters, such as the API client's name.",
-        )
+            "{name!r} cannot be the name of a token.",
+            "Use 1 to {limit} printable characters, such as the API client's name.",
+        ).format(name=name, limit=MAX_NAME_CHARACTERS)
     text = secrets.token_urlsafe(32)
     with locked(file):
         tokens = read_tokens(file)
         if any(token.name == name for token in tokens):
             raise LocalFault(
-                f"{name!r} has a token already.",
-                f"Remove it with `meshpacs token remove {name}`, or choose another name.",
-            )
+                "{name!r} has a token already.",
+                "Remove it with `meshpacs token remove {name}`, or choose another name.",
+            ).format(name=name)
         if len(tokens) >= MAX_TOKENS:
-            raise LocalFault(f"There are {len(tokens)} tokens.", "Remove those that nobody uses.")
+            raise LocalFault("There are {n} tokens.", "Remove those that nobody uses.").format(
+                n=len(tokens)
+            )
         _write(file, (*tokens, Token(name, role, _digest(text), time.time_ns() // 1000)))
     record_change(file.parent, f"token of {name} added as {role}")
     return text
@@ -88,7 +90,9 @@ def remove_token(file: Path, name: str) -> None:
         tokens = read_tokens(file)
         removed = next((token for token in tokens if token.name == name), None)
         if removed is None:
-            raise LocalFault(f"There is no token {name!r}.", "`meshpacs token list` shows all.")
+            raise LocalFault(
+                "There is no token {name!r}.", "`meshpacs token list` shows all."
+            ).format(name=name)
         _write(file, tuple(token for token in tokens if token.name != name))
     record_change(file.parent, f"token of {name} removed", removed.credential)
 

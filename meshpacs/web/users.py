@@ -77,18 +77,20 @@ def add_user(file: Path, name: str, role: UserRole, password: str) -> User:
     """
     if not 1 <= len(name) <= MAX_NAME_CHARACTERS or not name.isprintable() or name != name.strip():
         raise LocalFault(
-            f"{name!r} cannot be the name of a user.",
-            f"Use 1 to {MAX_NAME_CHARACTERS} printable characters without blanks around them.",
-        )
+            "{name!r} cannot be the name of a user.",
+            "Use 1 to {limit} printable characters without blanks around them.",
+        ).format(name=name, limit=MAX_NAME_CHARACTERS)
     user = User(name, role, _digest(password), time.time_ns() // 1000)
     with _edited(file) as users:
         if (known := _find(users, name)) is not None:
             raise LocalFault(
-                f"There is a user {known.name!r} already.",
-                f"Remove it with `meshpacs user remove {known.name}`, or choose another name.",
-            )
+                "There is a user {name!r} already.",
+                "Remove it with `meshpacs user remove {name}`, or choose another name.",
+            ).format(name=known.name)
         if len(users) >= MAX_USERS:
-            raise LocalFault(f"There are {len(users)} users.", "Remove those who have left.")
+            raise LocalFault("There are {n} users.", "Remove those who have left.").format(
+                n=len(users)
+            )
         users.append(user)
     record_change(file.parent, f"user {name} added as {role}")
     return user
@@ -141,7 +143,9 @@ def _find(users: list[User], name: str) -> User | None:
 def _known(users: list[User], name: str) -> User:
     user = _find(users, name)
     if user is None:
-        raise LocalFault(f"There is no user {name!r}.", "`meshpacs user list` shows all.")
+        raise LocalFault("There is no user {name!r}.", "`meshpacs user list` shows all.").format(
+            name=name
+        )
     return user
 
 
@@ -151,9 +155,8 @@ def _known(users: list[User], name: str) -> User:
 def _digest(password: str) -> str:
     if not MIN_PASSWORD_CHARACTERS <= len(password) <= MAX_PASSWORD_CHARACTERS:
         raise LocalFault(
-            f"The password has {len(password)} characters.",
-            f"Use at least {MIN_PASSWORD_CHARACTERS}, such as four words.",
-        )
+            "The password has {n} characters.", "Use at least {characters}, such as four words."
+        ).format(n=len(password), characters=MIN_PASSWORD_CHARACTERS)
     return _argon2id(password)
 
 

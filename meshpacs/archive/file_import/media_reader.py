@@ -373,9 +373,8 @@ def _grows(member: zipfile.ZipInfo) -> bool:
 
 def _too_large() -> Refused:
     return Refused(
-        Reason.TOO_LARGE,
-        f"It would grow more than {MAX_COMPRESSION_RATIO} times: a zip bomb, or damaged.",
-    )
+        Reason.TOO_LARGE, "It would grow more than {limit} times: a zip bomb, or damaged."
+    ).format(limit=MAX_COMPRESSION_RATIO)
 
 
 def _not_unpackable() -> Refused:

@@ -11,6 +11,7 @@ from threading import Lock
 
 from meshpacs.common.disk import DiskReserveReached, remove_file
 from meshpacs.common.limits import MIB, RESERVE_FILE_BYTES
+from meshpacs.common.phrases import phrase
 
 START_BYTES = 4 * MIB
 """Free space that a start needs: for boot numbers, the roster and the index's log."""
@@ -74,13 +75,13 @@ class DiskSpace:
         if self._is_split and (of_index := self.index_free_bytes()) < kept:
             free, folder = of_index, self._folder
         if free - size < kept:
-            wanted = f" of {size / MIB:.1f} MiB" if size else ""
+            wanted = phrase(" of {n:.1f} MiB", n=size / MIB) if size else ""
             raise DiskReserveReached(
-                f"There is no room for {what}{wanted}: {free // MIB} MiB are free on the disk of "
-                f"{folder}, and the last {kept // MIB} are kept for the node itself.",
+                "There is no room for {what}{wanted}: {n} MiB are free on the disk of {folder}, "
+                "and the last {m} are kept for the node itself.",
                 "Free some space: `meshpacs delete STUDY_UID` removes studies that other members "
                 "have as well; or move the home to a larger disk.",
-            )
+            ).format(what=what, wanted=wanted, n=free // MIB, folder=folder, m=kept // MIB)
 
     @property
     def is_low(self) -> bool:

@@ -98,9 +98,9 @@ class FolderId:
             for former in dict.fromkeys((self._former, self._archive, self._folder)):
                 if left := images.left_in(former):
                     raise ArchiveMissing(
-                        f"There are still images in {left}, but they belong in {images.root} now.",
+                        "There are still images in {left}, but they belong in {root} now.",
                         "Stop the node, and move them there (docs/disks.md). Or undo the change.",
-                    )
+                    ).format(left=left, root=images.root)
             if not self._is_usable():
                 raise self._missing()
             is_in_use = self._has_index() or (self._folder == self._archive and self._has_images())
@@ -195,12 +195,12 @@ class FolderId:
 
     def _missing(self) -> ArchiveMissing:
         return ArchiveMissing(
-            f"{self._folder} is not the archive that this node has used: its disk is not mounted, "
-            "or the folder was replaced.",
-            "Mount the disk; the node then uses it. If this folder shall be the archive from "
-            f"now on, create an empty file {self._accept}, and start the node again. "
-            "`meshpacs restore FOLDER --archive` then brings the images back from a backup.",
-        )
+            "{folder} is not the archive that this node has used: its disk is not mounted, or the "
+            "folder was replaced.",
+            "Mount the disk; the node then uses it. If this folder shall be the archive from now "
+            "on, create an empty file {accept}, and start the node again. `meshpacs restore FOLDER "
+            "--archive` then brings the images back from a backup.",
+        ).format(folder=self._folder, accept=self._accept)
 
 
 def _read_path(file: Path) -> Path | None:

@@ -163,9 +163,9 @@ class Index:
         (version,) = self._writer.execute("PRAGMA user_version").fetchone()
         if version > S3_SCHEMA_VERSION:
             raise LocalFault(
-                f"{self.path} was written by a newer meshpacs (index version {version}).",
+                "{path} was written by a newer meshpacs (index version {version}).",
                 "Install that version or a later one.",
-            )
+            ).format(path=self.path, version=version)
         self._writer.execute("PRAGMA journal_mode = WAL")
         self._writer.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
         schema = resources.files("meshpacs.archive.index").joinpath("schema.sql").read_text("utf-8")
@@ -408,7 +408,9 @@ class Index:
             if isinstance(error, (sqlite3.Error, OSError)):
                 write.error = self._fault(error)
             else:
-                write.error = LocalFault(f"An error in meshpacs: {type(error).__name__}.")
+                write.error = LocalFault("An error in meshpacs: {name}.").format(
+                    name=type(error).__name__
+                )
 
     def truncate_log(self) -> None:
         """Copy the log into the index and free its space, up to `WAL_PAGES`. Never raises."""

@@ -122,7 +122,9 @@ def header_of(record: Record) -> Header:
 def _one(record: Record, tag: int) -> str:
     values = record.get(tag, ())
     if len(values) > 1:
-        raise Refused(Reason.BAD_UID, f"Its ({tag >> 16:04X},{tag & 0xFFFF:04X}) has two values.")
+        raise Refused(Reason.BAD_UID, "Its ({n:04X},{m:04X}) has two values.").format(
+            n=tag >> 16, m=tag & 65535
+        )
     return first_text(record, tag)
 
 

@@ -71,7 +71,9 @@ class S3Client:
             )
             self._s3 = session.client("s3", endpoint_url=location.endpoint or None, config=config)
         except (BotoCoreError, ValueError) as error:
-            raise LocalFault(f"The settings of S3 cannot be used: {error}") from error
+            raise LocalFault("The settings of S3 cannot be used: {error}").format(
+                error=error
+            ) from error
         self._bucket = location.bucket
         self._prefix = f"{location.prefix}{folder}/"
         self._failed: tuple[float, BucketUnavailable] | None = None
@@ -89,18 +91,18 @@ class S3Client:
         except ClientError as error:
             code = str(error.response.get("Error", {}).get("Code", ""))[:40]
             fault = BucketUnavailable(
-                f"The S3 store refuses a request with {code!r}.",
+                "The S3 store refuses a request with {code!r}.",
                 "Check the credentials and their permissions (docs/s3.md)."
                 if code in REFUSALS
                 else "Check the bucket, its region, and the store's state.",
-            )
+            ).format(code=code)
             fault.code = code
             raise fault from error
         except (BotoCoreError, HTTPError, OSError, ResponseParserError, KeyError) as error:
             fault = BucketUnavailable(
-                f"The S3 store cannot be reached ({type(error).__name__}).",
+                "The S3 store cannot be reached ({name}).",
                 "Check the internet connection, archive.s3, and the store's state.",
-            )
+            ).format(name=type(error).__name__)
             self._failed = time.monotonic() + PAUSE_S, fault
             raise fault from error
 

@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from typing import Self
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.phrases import phrase
 
-EXAMPLES = "https://s3.example.org/BUCKET, or s3://BUCKET for AWS"
+EXAMPLES = phrase("https://s3.example.org/BUCKET, or s3://BUCKET for AWS")
 
 _URL = re.compile(
     r"(?:s3://|(?P<endpoint>https?://(?:[\w.-]+|\[[0-9a-fA-F:]+\])(?::(?P<port>\d{1,5}))?)/)"
@@ -36,5 +37,5 @@ class Location:
             return cls(found["endpoint"] or "", found["bucket"], f"{found['folder']}/"[1:])
         raise LocalFault(
             "archive.s3 is not the address of a bucket.",
-            f"Write {EXAMPLES}; a folder may follow, but no credentials.",
-        )
+            "Write {examples}; a folder may follow, but no credentials.",
+        ).format(examples=EXAMPLES)

@@ -143,9 +143,9 @@ def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
         ).fetchone()
     if not conflicts and corrected is None:
         raise LocalFault(
-            f"There is only one version of the study {study_uid}.",
+            "There is only one version of the study {uid}.",
             "`meshpacs conflicts` lists studies with several.",
-        )
+        ).format(uid=study_uid)
     chosen: dict[str, Conflict] = {}
     for conflict in conflicts:
         best = chosen.get(conflict.sop_uid)
@@ -258,9 +258,9 @@ def remove_versions(storage: Storage, study_uid: str) -> int:
         settled = set(tx.con.execute("SELECT sop_uid, root FROM settled"))
         if not settled.issuperset((each.sop_uid, each.aside.content.root) for each in conflicts):
             raise LocalFault(
-                f"The study {study_uid} has images without a decision.",
+                "The study {uid} has images without a decision.",
                 "Choose first, with `--use newer` or `--use first`.",
-            )
+            ).format(uid=study_uid)
         numbers = [(each.number,) for each in conflicts]
         tx.con.executemany("DELETE FROM conflicts WHERE conflict = ?", numbers)
         remove_unused_contents(tx, storage.blobs, [each.aside.number for each in conflicts])

@@ -152,9 +152,9 @@ def _with_values(
         rules[rule.old] = rule
     if len(rules) > MOST_RULES:
         raise LocalFault(
-            f"The images would have to be corrected in {len(rules)} ways.",
-            f"Up to {MOST_RULES} can be corrected. Correct the study at the modality.",
-        )
+            "The images would have to be corrected in {n} ways.",
+            "Up to {limit} can be corrected. Correct the study at the modality.",
+        ).format(n=len(rules), limit=MOST_RULES)
     newest = in_order(rules.values(), at_us=now_us(), source=source)
     return (*newest, *(rule for rule in before if rule.old not in rules))[:MOST_RULES]
 

@@ -173,8 +173,8 @@ class InstanceWriter:
 
     def _write_data(self, data: memoryview) -> None:
         if self._digests.size + len(data) > MAX_INSTANCE_BYTES:
-            raise Refused(
-                Reason.TOO_LARGE, f"The instance is larger than {MAX_INSTANCE_BYTES} bytes."
+            raise Refused(Reason.TOO_LARGE, "The instance is larger than {limit} bytes.").format(
+                limit=MAX_INSTANCE_BYTES
             )
         self._digests.update(data)
         self._write(data)

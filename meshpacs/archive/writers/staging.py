@@ -258,8 +258,8 @@ class PartialInstance:
             WrongLeaf: the leaf list does not fit the content's root.
         """
         if entry.size_bytes > MAX_INSTANCE_BYTES:
-            raise Refused(
-                Reason.TOO_LARGE, f"An instance is larger than {MAX_INSTANCE_BYTES} bytes."
+            raise Refused(Reason.TOO_LARGE, "An instance is larger than {limit} bytes.").format(
+                limit=MAX_INSTANCE_BYTES
             )
         self._stage, self._entry, self._came_from = stage, entry, came_from
         self._blobs = stage.storage.blobs

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import assert_never
 
+from meshpacs.common.phrases import phrase
+
 APPLICATION_CONTEXT = "1.2.840.10008.3.1.1.1"
 """The DICOM application context name (PS3.7 A.2.1)."""
 
@@ -227,14 +229,14 @@ LOCAL_LIMIT_EXCEEDED = AssociateReject(2, 3, 2)
 """PS3.8 table 9-21."""
 
 _REJECT_REASONS = {
-    (1, 1): "no reason given",
-    (1, 2): "application context name not supported",
-    (1, 3): "calling AE title not recognized",
-    (1, 7): "called AE title not recognized",
-    (2, 1): "no reason given by the provider",
-    (2, 2): "protocol version not supported",
-    (3, 1): "temporary congestion",
-    (3, 2): "local limit exceeded",
+    (1, 1): phrase("no reason given"),
+    (1, 2): phrase("application context name not supported"),
+    (1, 3): phrase("calling AE title not recognized"),
+    (1, 7): phrase("called AE title not recognized"),
+    (2, 1): phrase("no reason given by the provider"),
+    (2, 2): phrase("protocol version not supported"),
+    (3, 1): phrase("temporary congestion"),
+    (3, 2): phrase("local limit exceeded"),
 }
 """The terms of PS3.8 table 9-21, by source and reason."""
 
@@ -243,7 +245,12 @@ def describe_reject(reject: AssociateReject) -> str:
     """Describe a rejection in the terms of PS3.8 table 9-21."""
     result = "permanent" if reject.result == 1 else "transient"
     reason = _REJECT_REASONS.get((reject.source, reject.reason))
-    return f"{result}: {reason or f'source {reject.source}, reason {reject.reason}'}"
+    return phrase(
+        "{result}: {reason}",
+        result=result,
+        reason=reason
+        or phrase("source {source}, reason {reason}", source=reject.source, reason=reject.reason),
+    )
 
 
 # ---------------------------------------------------------------- encoding

@@ -16,6 +16,7 @@ import trio
 from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault, MeshError, PeerFault, Unavailable
 from meshpacs.common.instances import InstanceReference
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.uids import (
     EXPLICIT_LITTLE,
     LITTLE_ENDIAN_SYNTAXES,
@@ -363,9 +364,9 @@ async def deliver_report(
                 await _send_report(requestor, report)
                 return
     raise Unavailable(
-        f"{entry.title} accepts the association, but no reports of storage commitment on it.",
+        "{title} accepts the association, but no reports of storage commitment on it.",
         "Check that it receives its reports on this port.",
-    )
+    ).format(title=entry.title)
 
 
 async def _send_report(requestor: Requestor, report: CommitmentReport) -> None:
@@ -388,9 +389,9 @@ def check_response(response: Response | None) -> None:
         Unavailable: it was not.
     """
     if response is None:
-        what = f"It has not answered the report within {RESPONSE_S:.0f} s."
+        what = phrase("It has not answered the report within {seconds:.0f} s.", seconds=RESPONSE_S)
     elif response.status != SUCCESS and not is_warning(response.status):
-        what = f"It answers the report with the status {response.status:04X}."
+        what = phrase("It answers the report with the status {status:04X}.", status=response.status)
     else:
         return
     raise Unavailable(what, "Its own log may say why.")

@@ -131,9 +131,9 @@ async def with_timeout(search: Callable[[], T]) -> T:
     with trio.move_on_after(SEARCH_S):
         return await trio.to_thread.run_sync(search, limiter=SEARCH_THREADS, abandon_on_cancel=True)
     raise Unavailable(
-        f"The worklist's folder was not read within {SEARCH_S:.0f} s.",
+        "The worklist's folder was not read within {seconds:.0f} s.",
         "Check whether it is on a network share that does not answer.",
-    )
+    ).format(seconds=SEARCH_S)
 
 
 def _search(
@@ -247,9 +247,9 @@ class Worklist:
                     unusable += found.unusable
                     if len(steps) + len(unusable) > MAX_WORKLIST_STEPS:
                         raise Unavailable(
-                            f"The worklist has more than {MAX_WORKLIST_STEPS} scheduled steps.",
-                            f"Remove completed steps and unusable files from {self.folder}.",
-                        )
+                            "The worklist has more than {limit} scheduled steps.",
+                            "Remove completed steps and unusable files from {folder}.",
+                        ).format(limit=MAX_WORKLIST_STEPS, folder=self.folder)
         # Copied first, because other threads read and change the cache at the same time.
         for file in list(self._cache):
             if file.parent in folders and file not in present:
@@ -316,9 +316,9 @@ def _entries(folder: Path) -> list[Path]:
         return []
     except OSError as error:
         raise Unavailable(
-            f"The worklist's folder {folder} cannot be read: {error.strerror}.",
+            "The worklist's folder {folder} cannot be read: {cause}.",
             "Check that it is there and that the node's user may read it.",
-        ) from error
+        ).format(folder=folder, cause=error.strerror) from error
 
 
 @contextmanager

@@ -18,6 +18,7 @@ from meshpacs.common.addresses import AE_TITLE_RULE, is_ae_title
 from meshpacs.common.disk import remove_file, write_secret
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_SCHEDULED_ENTRIES
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.uids import new_uid
 from meshpacs.dicom.scp.worklist_files import (
@@ -163,7 +164,9 @@ def _without_old(steps: list[Step], today: date) -> list[Step]:
         else:
             kept.append(step)
     if len(kept) >= MAX_SCHEDULED_ENTRIES:
-        raise LocalFault(f"The worklist has {len(kept)} entries.", "Cancel those that are done.")
+        raise LocalFault("The worklist has {n} entries.", "Cancel those that are done.").format(
+            n=len(kept)
+        )
     return kept
 
 
@@ -196,10 +199,10 @@ def checked_entry(typed: Entry, now: datetime) -> Entry:
     if not re.fullmatch("[A-Z0-9_]{1,16}", modality):
         raise LocalFault("The modality is missing or invalid.", "Write it like CT, MR or US.")
     if station and not is_ae_title(station):
-        raise LocalFault(f"{station!r} is no AE title.", AE_TITLE_RULE)
+        raise LocalFault("{station!r} is no AE title.", AE_TITLE_RULE).format(station=station)
     entry = Entry(
         patient_name=read_name(typed.patient_name),
-        patient_id=_text(typed.patient_id, "Patient ID", 64),
+        patient_id=_text(typed.patient_id, phrase("Patient ID"), 64),
         birth_date=read_birth_date(typed.birth_date, now.date()),
         sex=read_sex(typed.sex),
         date=read_moment("DA", typed.date.strip() or f"{now:%Y%m%d}", "The date").replace(".", ""),
@@ -207,16 +210,21 @@ def checked_entry(typed: Entry, now: datetime) -> Entry:
         modality=modality,
         station=station,
         description=_text(typed.description, "description", 64),
-        accession=typed.accession.strip() and _text(typed.accession, "accession number", 16),
+        accession=typed.accession.strip()
+        and _text(typed.accession, phrase("accession number"), 16),
         referrer=referrer and _text(re.sub(r"\s*,\s*", "^", referrer, count=1), "referrer", 64),
     )
     if entry.date < f"{now - timedelta(days=KEPT_DAYS):%Y%m%d}":
-        raise LocalFault(f"The date is more than {KEPT_DAYS} days ago.", "Check its year.")
+        raise LocalFault("The date is more than {days} days ago.", "Check its year.").format(
+            days=KEPT_DAYS
+        )
     return entry
 
 
 def _text(typed: str, what: str, most: int) -> str:
     text = check_characters(" ".join(typed.split()))
     if not 0 < len(text) <= most:
-        raise LocalFault(f"The {what} is missing or too long.", f"Write up to {most} characters.")
+        raise LocalFault(
+            "The {what} is missing or too long.", "Write up to {most} characters."
+        ).format(what=what, most=most)
     return text

@@ -104,7 +104,7 @@ async def ask(
             continue
         if cut:
             return FindResult(tuple(rows), PENDING, "", cut)
-        raise Unavailable(f"It has not answered for {RESPONSE_S:.0f} s.")
+        raise Unavailable("It has not answered for {seconds:.0f} s.").format(seconds=RESPONSE_S)
 
 
 async def sop_classes_of(

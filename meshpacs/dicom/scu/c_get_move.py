@@ -222,9 +222,9 @@ def _context(requestor: Requestor, sop_class: str, operation: str) -> Context:
     contexts = requestor.agreement.of(sop_class)
     if not contexts:
         raise Unavailable(
-            f"It accepts the association, but no {operation} on it.",
+            "It accepts the association, but no {operation} on it.",
             "Check that it supports this and allows it to this node.",
-        )
+        ).format(operation=operation)
     return contexts[0]
 
 
@@ -275,7 +275,9 @@ class _Retrieval:
             with trio.move_on_after(RESPONSE_S) as timeout:
                 begun = await self._requestor.receive_part()
             if timeout.cancelled_caught:
-                raise Unavailable(f"It has sent nothing for {RESPONSE_S:.0f} s.")
+                raise Unavailable("It has sent nothing for {seconds:.0f} s.").format(
+                    seconds=RESPONSE_S
+                )
             assert isinstance(begun, ReceivedCommand), (
                 "the previous message was received completely"
             )

@@ -312,8 +312,8 @@ async def send_instance(
                         data = await read(piece)
                     except MeshError as fault:
                         # The request cannot be taken back, only the association aborted.
-                        reason = f"An instance could not be read to its end: {fault.what}"
-                        raise Unavailable(reason) from fault
+                        reason = "An instance could not be read to its end: {cause}"
+                        raise Unavailable(reason).format(cause=fault.what) from fault
                 last = index == len(pieces) - 1
                 pdus = data_pdus(context.id, data, connection.max_fragment, last=last)
                 await send(unsent, *chain.from_iterable(pdus))

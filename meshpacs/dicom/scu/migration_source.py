@@ -49,9 +49,9 @@ class AeSource:
         title, listed = settings.source, registry.destination(settings.source)
         if len(listed) != 1:
             raise LocalFault(
-                f"The list of AEs must have exactly one entry {title} with a port.",
-                f"Add it with `meshpacs dicom ae add {title} HOST:PORT`.",
-            )
+                "The list of AEs must have exactly one entry {title} with a port.",
+                "Add it with `meshpacs dicom ae add {title} HOST:PORT`.",
+            ).format(title=title)
         (known,) = listed
         tls = tls_context_for(known, credentials)
         self._endpoint = AeEndpoint(known.host, known.port, title, own_title, tls)

@@ -16,6 +16,7 @@ from meshpacs.common.limits import (
     MIN_PDU_BYTES,
     TLS_HANDSHAKE_TIMEOUT_S,
 )
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, VERIFICATION
 from meshpacs.dicom.association_driver import DicomConnection
 from meshpacs.dicom.protocol.messages import (
@@ -225,21 +226,20 @@ async def open_association(
 
 
 async def _connect(host: str, port: int, title: str) -> trio.SocketStream:
-    failed = f"{title} cannot be reached at {host}:{port}"
+    failed = phrase("{title} cannot be reached at {host}:{port}", title=title, host=host, port=port)
     with trio.move_on_after(CONNECT_S):
         try:
             return await trio.open_tcp_stream(host, port)
         except socket.gaierror as error:
             raise Unavailable(
-                f"{failed}: nobody knows that name.",
+                "{failed}: nobody knows that name.",
                 "Check the spelling, or use the AE's IP address.",
-            ) from error
+            ).format(failed=failed) from error
         except OSError as error:
             raise Unavailable(
-                f"{failed}: {_reason(error)}.",
-                "Check that it is on and that no firewall blocks the port.",
-            ) from error
-    raise Unavailable(f"{failed}: no answer.")
+                "{failed}: {cause}.", "Check that it is on and that no firewall blocks the port."
+            ).format(failed=failed, cause=_reason(error)) from error
+    raise Unavailable("{failed}: no answer.").format(failed=failed)
 
 
 def _reason(error: OSError) -> str:
@@ -251,7 +251,9 @@ def _reason(error: OSError) -> str:
 
 
 def _no_tls(title: str, fault: MeshError) -> Unavailable:
-    return Unavailable(f"No TLS with {title}: {fault.what}", fault.mend)
+    return Unavailable("No TLS with {title}: {cause}", fault.mend).format(
+        title=title, cause=fault.what
+    )
 
 
 async def _handshake(
@@ -262,14 +264,16 @@ async def _handshake(
         try:
             await secured.handshake()
         except Unavailable as fault:
-            raise NotAnswered(f"No TLS with {title}: {fault.what}", fault.mend) from fault
+            raise NotAnswered("No TLS with {title}: {cause}", fault.mend).format(
+                title=title, cause=fault.what
+            ) from fault
         except PeerFault as fault:
             raise _no_tls(title, fault) from fault
         return secured
     raise NotAnswered(
-        f"No TLS with {title}: it has not answered within {TLS_HANDSHAKE_TIMEOUT_S} s.",
+        "No TLS with {title}: it has not answered within {seconds} s.",
         "It may speak DICOM without TLS on that port.",
-    )
+    ).format(title=title, seconds=TLS_HANDSHAKE_TIMEOUT_S)
 
 
 async def _associate(connection: DicomConnection, proposal: AssociationProposal) -> None:
@@ -284,39 +288,44 @@ async def _associate(connection: DicomConnection, proposal: AssociationProposal)
         if isinstance(answer, AssociateAccept):
             if 0 < answer.user.max_length < MIN_PDU_BYTES:
                 raise Unavailable(
-                    f"{proposal.called} takes {answer.user.max_length} bytes in a PDU, too few.",
-                    f"Set its maximum PDU length to at least {MIN_PDU_BYTES}, or 0 for no limit.",
-                )
+                    "{called} takes {length} bytes in a PDU, too few.",
+                    "Set its maximum PDU length to at least {bytes}, or 0 for no limit.",
+                ).format(called=proposal.called, length=answer.user.max_length, bytes=MIN_PDU_BYTES)
             connection.agreement = read_acceptance(request, answer)
             return
         if isinstance(answer, AssociateReject):
             raise Unavailable(
-                f"{proposal.called} rejects the association: {describe_reject(answer)}.",
-                _rejection_remedy(answer, proposal),
-            )
+                "{called} rejects the association: {reject}.", _rejection_remedy(answer, proposal)
+            ).format(called=proposal.called, reject=describe_reject(answer))
         if isinstance(connection.fault, UnexpectedTls):
             raise _speaks_tls(proposal.called)
         if connection.fault is not None:
             raise Unavailable(
-                f"What answers there does not speak DICOM: {connection.fault.what}",
+                "What answers there does not speak DICOM: {cause}",
                 "Check the port, and whether it speaks DICOM without TLS.",
-            )
+            ).format(cause=connection.fault.what)
         raise NotAnswered(
-            f"{proposal.called} has hung up instead of answering.",
-            "Its own log may say why. Some AEs hang up on unknown AE titles or addresses, or "
-            "on connections without TLS.",
-        )
+            "{called} has hung up instead of answering.",
+            "Its own log may say why. Some AEs hang up on unknown AE titles or addresses, or on "
+            "connections without TLS.",
+        ).format(called=proposal.called)
     raise NotAnswered(
-        f"{proposal.called} has not answered within {ANSWER_S:.0f} s.",
+        "{called} has not answered within {seconds:.0f} s.",
         "Check the port, and whether the AE expects TLS.",
-    )
+    ).format(called=proposal.called, seconds=ANSWER_S)
 
 
 def _rejection_remedy(answer: AssociateReject, proposal: AssociationProposal) -> str:
     if answer == CALLED_TITLE_NOT_RECOGNIZED:
-        return f"The title of that AE is not {proposal.called}. Upper and lower case matter."
+        return phrase(
+            "The title of that AE is not {called}. Upper and lower case matter.",
+            called=proposal.called,
+        )
     if answer == CALLING_TITLE_NOT_RECOGNIZED:
-        return f"That AE must be told that {proposal.calling} may call, and from which address."
+        return phrase(
+            "That AE must be told that {calling} may call, and from which address.",
+            calling=proposal.calling,
+        )
     return "Try again later." if answer.result != 1 else "Its own log may say why."
 
 
@@ -340,9 +349,13 @@ async def verify(requestor: Requestor) -> None:
     with trio.move_on_after(ANSWER_S):
         response = await requestor.ask(contexts[0].id, request)
         if response.status != SUCCESS:
-            raise Unavailable(f"It answers a C-ECHO with the status {response.status:04X}.")
+            raise Unavailable("It answers a C-ECHO with the status {status:04X}.").format(
+                status=response.status
+            )
         return
-    raise Unavailable(f"It has not answered a C-ECHO within {ANSWER_S:.0f} s.")
+    raise Unavailable("It has not answered a C-ECHO within {seconds:.0f} s.").format(
+        seconds=ANSWER_S
+    )
 
 
 # ---------------------------------------------------------------- With or without TLS
@@ -360,9 +373,9 @@ async def explain_missing_answer(
         request = AssociateRequest(proposal.called, proposal.calling, propose(proposal.pairs), user)
         if await _first_byte(host, port, encode(request)) in ASSOCIATION_PDU_TYPES:
             return Unavailable(
-                f"{proposal.called} speaks DICOM without TLS on that port.",
+                "{called} speaks DICOM without TLS on that port.",
                 "Use its port for TLS, or call it without --tls.",
-            )
+            ).format(called=proposal.called)
     elif await _first_byte(host, port, _client_hello()) in (HANDSHAKE, ALERT):
         return _speaks_tls(proposal.called)
     return fault
@@ -370,9 +383,9 @@ async def explain_missing_answer(
 
 def _speaks_tls(title: str) -> Unavailable:
     return Unavailable(
-        f"{title} speaks TLS on that port.",
+        "{title} speaks TLS on that port.",
         "Use --tls here or in `meshpacs dicom ae add`, or its port without TLS.",
-    )
+    ).format(title=title)
 
 
 def _client_hello() -> bytes:

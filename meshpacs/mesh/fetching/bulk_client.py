@@ -200,9 +200,9 @@ class BulkClient:
 
     def _stalled(self) -> Unavailable:
         return Unavailable(
-            f"Nothing has moved for {self._stall_s:.0f} s.",
+            "Nothing has moved for {seconds:.0f} s.",
             "Check whether that node is overloaded or suspended.",
-        )
+        ).format(seconds=self._stall_s)
 
 
 # ---------------------------------------------------------------- all holders

@@ -24,6 +24,7 @@ from meshpacs.common.fetch_results import FetchDone, FetchProgress, NoHolderFoun
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry, leaf_count
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.phrases import phrase
 from meshpacs.mesh.fetching.bulk_client import Bulk, HolderSessions, StudyTransfer
 from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S, STALL_S
 from meshpacs.mesh.fetching.fetch_plan import COPY_WINDOW_BYTES, WINDOW_BYTES, FetchPlan
@@ -430,31 +431,32 @@ class Fetch:
             for holder, why in self._sessions.lost.items()
             if contents_of(self._sessions.manifests[holder][1].held) & contents
         }
-        count = f"{len(missing)} of {len(self._goal.wanted)} instances"
+        count = phrase("{n} of {m} instances", n=len(missing), m=len(self._goal.wanted))
         if unable := [
             self._services.name(holder)
             for holder, roots in self._sessions.unreadable.items()
             if any(entry.root in roots for entry in missing)
         ]:
             raise Unavailable(
-                f"{count} could not be fetched: {', '.join(unable)} cannot read them from the S3 "
-                "store now.",
+                "{count} could not be fetched: {names} cannot read them from the S3 store now.",
                 "Fetch again later. If it lasts, ask that clinic: its status says why.",
-            )
+            ).format(count=count, names=", ".join(unable))
         if lost:
             raise Unavailable(
-                f"{count} could not be fetched: lost {self._names(lost)} on the way.",
-                "What has come is staged and will not be sent again; fetch once more when "
-                "they are back.",
-            )
+                "{count} could not be fetched: lost {names} on the way.",
+                "What has come is staged and will not be sent again; fetch once more when they are "
+                "back.",
+            ).format(count=count, names=self._names(lost))
         if not self.stored and not self._present[0]:
             self._check_not_lost()
             unreached = self._sessions.unreached
-            who = f"; not reached: {self._names(unreached)}" if unreached else ""
-            raise Unavailable(
-                f"{count} could not be fetched: nobody who can be reached holds them{who}.",
-                "See `meshpacs peers`; fetch once more when the others are back.",
+            who = (
+                phrase("; not reached: {names}", names=self._names(unreached)) if unreached else ""
             )
+            raise Unavailable(
+                "{count} could not be fetched: nobody who can be reached holds them{who}.",
+                "See `meshpacs peers`; fetch once more when the others are back.",
+            ).format(count=count, who=who)
 
     def _check_not_lost(self) -> None:
         """Raise if no member has the study, and one says that it has lost it."""
@@ -462,11 +464,10 @@ class Fetch:
         members = () if located.report is None or located.holders else located.report.members
         if lost_at := [self._services.name(each.node) for each in members if each.lost]:
             raise StudyLost(
-                f"The study {self.selection.study_uid} was lost at {', '.join(lost_at)}, and no "
-                "clinic that answered has it.",
+                "The study {uid} was lost at {names}, and no clinic that answered has it.",
                 "It must be restored from a backup there, or sent again.",
                 silent=len(lost_at) + len(located.unheard),
-            )
+            ).format(uid=self.selection.study_uid, names=", ".join(lost_at))
 
     def _nobody_has_it(self) -> NoHolderFound:
         located = self._located
@@ -477,26 +478,24 @@ class Fetch:
         }
         if unlisted:
             return NoHolderFound(
-                f"The study {self.selection.study_uid} is at {self._names(unlisted)}, but its list "
-                "of images is missing.",
+                "The study {uid} is at {names}, but its list of images is missing.",
                 "It is restored from the other clinics: fetch again once all of them are online.",
                 silent=len(unlisted),
-            )
+            ).format(uid=self.selection.study_uid, names=self._names(unlisted))
         silent = dict.fromkeys(located.unheard, "no answer") | self._sessions.unreached
         if not silent:
             return NoHolderFound(
-                f"No clinic shows the study {self.selection.study_uid}, or the requested part of "
-                "it. All other clinics have answered.",
+                "No clinic shows the study {uid}, or the requested part of it. All other clinics "
+                "have answered.",
                 "Copy a Study Instance UID that `meshpacs find` shows. `meshpacs copies STUDY_UID` "
                 "says whether a study is erased or restricted.",
                 silent=0,
-            )
+            ).format(uid=self.selection.study_uid)
         return NoHolderFound(
-            f"No member that can be reached has the study {self.selection.study_uid}; "
-            f"not heard: {self._names(silent)}.",
+            "No member that can be reached has the study {uid}; not heard: {names}.",
             "See `meshpacs peers`; fetch once more when they are back.",
             silent=len(silent),
-        )
+        ).format(uid=self.selection.study_uid, names=self._names(silent))
 
     def _names(self, holders: Mapping[NodeId, str]) -> str:
         """The holders' names, each with the reason for its failure, for error messages."""

@@ -213,9 +213,8 @@ class FetchManager:
         """
         if self.is_fetching(study_uid):
             raise LocalFault(
-                f"The study {study_uid} is being fetched just now.",
-                "Wait until that is done, or stop it.",
-            )
+                "The study {uid} is being fetched just now.", "Wait until that is done, or stop it."
+            ).format(uid=study_uid)
 
     async def stop_fetches(self, study_uid: str) -> None:
         """End the running fetches of a study. Their callers get an error."""
@@ -271,9 +270,9 @@ class FetchManager:
         """Start a fetch instead of the previous one, which is stopped if it still runs."""
         if selection.study_uid in self._blocked:
             raise LocalFault(
-                f"The study {selection.study_uid} is being deleted here just now.",
+                "The study {uid} is being deleted here just now.",
                 "Fetch it again once that is done.",
-            )
+            ).format(uid=selection.study_uid)
         if self._nursery is None:
             raise Unavailable("The node is stopping.", "Fetch again once it is up.")
         if previous is not None:

@@ -45,6 +45,6 @@ async def request_metadata(
                 data.clear()
         return found
     raise Unavailable(
-        f"No metadata has come for {stall_s:.0f} s.",
+        "No metadata has come for {seconds:.0f} s.",
         "Check whether that node is overloaded or suspended.",
-    )
+    ).format(seconds=stall_s)

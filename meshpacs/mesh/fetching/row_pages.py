@@ -70,6 +70,6 @@ class RowPages:
                     self._after = message.end
                     return ReceivedPage(tuple(rows), message.end == START, message.truncated)
         raise Unavailable(
-            f"No rows have come for {self._stall_s:.0f} s.",
+            "No rows have come for {seconds:.0f} s.",
             "Check whether that node is overloaded or suspended.",
-        )
+        ).format(seconds=self._stall_s)

@@ -258,9 +258,11 @@ def found(
         read_entry(packed, mesh)
     except BadEntry as error:
         raise LocalFault(
-            f"A mesh cannot be founded with the name {name!r}, {1 + len(others)} founders "
-            f"and {threshold} of them needed.",
-            f"Choose a name of at most {MAX_NAME_CHARACTERS} printable characters.",
+            "A mesh cannot be founded with the name {name!r}, {n} founders and {threshold} of them "
+            "needed.",
+            "Choose a name of at most {limit} printable characters.",
+        ).format(
+            name=name, n=1 + len(others), threshold=threshold, limit=MAX_NAME_CHARACTERS
         ) from error
     return mesh, packed
 

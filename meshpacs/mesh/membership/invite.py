@@ -219,7 +219,9 @@ def _pack_address(address: str) -> bytes:
             name = host.encode() if host.isascii() else host.encode("idna")
             return bytes((HOST_NAME, len(name))) + name + port.to_bytes(2, "big")
         except ValueError as error:  # longer than 255 bytes, or a label that no domain name has
-            raise LocalFault(f"The address {address!r} cannot be part of an invite.") from error
+            raise LocalFault("The address {address!r} cannot be part of an invite.").format(
+                address=address
+            ) from error
     return bytes((parsed.version,)) + parsed.packed + port.to_bytes(2, "big")
 
 
@@ -239,11 +241,13 @@ def read_invite(text: str) -> Invite:
         raise BadInvite("There is no invite here: the text is empty.", REMEDY)
     for position, character in enumerate(text, start=len(PREFIX) + 1):
         if character not in ALPHABET and not has_prefix:
-            raise BadInvite(f"This is no invite: it does not begin with `{PREFIX}`.", REMEDY)
+            raise BadInvite("This is no invite: it does not begin with `{prefix}`.", REMEDY).format(
+                prefix=PREFIX
+            )
         if character not in ALPHABET:
             raise BadInvite(
-                f"This is no invite: its character {position} is {character!r}.", REMEDY
-            )
+                "This is no invite: its character {position} is {character!r}.", REMEDY
+            ).format(position=position, character=character)
     if len(text) <= LENGTH_CHARACTERS:
         raise BadInvite("This is no invite: it is too short.", REMEDY)
     high, low = (ALPHABET.index(character) for character in text[:LENGTH_CHARACTERS])
@@ -254,17 +258,17 @@ def read_invite(text: str) -> Invite:
         raise BadInvite("This is no invite, or its beginning was mistyped.", REMEDY)
     if length < expected:
         raise BadInvite(
-            f"This invite was cut off: it has {length} of {expected} characters.", REMEDY
-        )
+            "This invite was cut off: it has {length} of {expected} characters.", REMEDY
+        ).format(length=length, expected=expected)
     data = _from_base58(text[LENGTH_CHARACTERS:])
     body = data[:-CHECKSUM_BYTES]
     if length > expected or data[-CHECKSUM_BYTES:] != _checksum(body):
         raise BadInvite("This invite was mistyped, or something was added to it.", REMEDY)
     if body[0] != VERSION:
         raise BadInvite(
-            f"This invite has version {body[0]}; this meshpacs reads version {VERSION}.",
+            "This invite has version {body}; this meshpacs reads version {version}.",
             "Install a newer meshpacs.",
-        )
+        ).format(body=body[0], version=VERSION)
     return _read_body(body)
 
 
@@ -302,7 +306,9 @@ def _read_address(reader: "_Reader") -> str:
     try:
         parse_address(address)
     except LocalFault as fault:
-        raise BadInvite(f"This invite is invalid: {fault.what}", REMEDY) from fault
+        raise BadInvite("This invite is invalid: {cause}", REMEDY).format(
+            cause=fault.what
+        ) from fault
     return address
 
 

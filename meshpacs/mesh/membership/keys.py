@@ -22,6 +22,7 @@ from nacl.utils import random as random_bytes
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
 from meshpacs.common.limits import MAX_KEY_STATEMENTS
+from meshpacs.common.phrases import phrase
 from meshpacs.mesh.protocol.codec import pack, unpack
 
 STATEMENT_CONTEXT = b"meshpacs/keys/1"
@@ -313,13 +314,13 @@ class FounderKey:
         Raises:
             Damaged: the file is no founder's key, or has changed.
         """
-        stored = _read_file(data, FOUNDER_MAGIC, _FounderFile, "founder's key")
+        stored = _read_file(data, FOUNDER_MAGIC, _FounderFile, phrase("founder's key"))
         try:
             key = cls(stored.seed)
         except ValueError as error:
-            raise _damaged("founder's key") from error
+            raise _damaged(phrase("founder's key")) from error
         if key.public != stored.public:
-            raise _damaged("founder's key")
+            raise _damaged(phrase("founder's key"))
         return key
 
     def paper(self) -> str:
@@ -337,8 +338,8 @@ class FounderKey:
         if seed is None:
             raise LocalFault(
                 "This is no recovery key: it is incomplete or mistyped.",
-                f"Type all of its groups of letters, from {RECOVERY_PREFIX} on.",
-            )
+                "Type all of its groups of letters, from {prefix} on.",
+            ).format(prefix=RECOVERY_PREFIX)
         return cls(seed)
 
     def __repr__(self) -> str:
@@ -361,8 +362,8 @@ def read_founder_request(text: str) -> bytes:
     if public is None:
         raise LocalFault(
             "This is no request of a new founder: it is incomplete or mistyped.",
-            f"Copy the whole line that begins with {REQUEST_PREFIX}.",
-        )
+            "Copy the whole line that begins with {prefix}.",
+        ).format(prefix=REQUEST_PREFIX)
     return public
 
 
@@ -391,7 +392,9 @@ def _checksum(key: bytes) -> bytes:
 
 
 def _damaged(what: str) -> Damaged:
-    return Damaged(f"The {what} cannot be read.", "Restore the file from a backup.")
+    return Damaged("The {what} cannot be read.", "Restore the file from a backup.").format(
+        what=what
+    )
 
 
 def _read_file(data: bytes, magic: bytes, cls: type[T], what: str) -> T:

@@ -184,12 +184,13 @@ class OwnQueries:
         """
         ttl = scope.ttl if isinstance(scope, Ball) else 0
         if isinstance(scope, Ball) and not 1 <= ttl <= MAX_TTL:
-            raise LocalFault(f"A TTL of {ttl} is not possible.", f"Ask for 1 to {MAX_TTL} hops.")
+            raise LocalFault(
+                "A TTL of {ttl} is not possible.", "Ask for 1 to {limit} hops."
+            ).format(ttl=ttl, limit=MAX_TTL)
         most_us = self._settings.budget_most_us
         if not MILLISECOND <= budget_us <= most_us:
-            raise LocalFault(
-                f"A query cannot take {budget_us / SECOND:g} s.",
-                f"Allow it up to {most_us // SECOND} s.",
+            raise LocalFault("A query cannot take {n:g} s.", "Allow it up to {m} s.").format(
+                n=budget_us / SECOND, m=most_us // SECOND
             )
         keys = self._crypto.reply_keys()
         body = pack(
@@ -211,9 +212,9 @@ class OwnQueries:
         )
         if len(body) > MAX_QUERY_BYTES:
             raise LocalFault(
-                f"The query has {len(body)} bytes; at most {MAX_QUERY_BYTES} can be sent.",
+                "The query has {n} bytes; at most {limit} can be sent.",
                 "Ask with fewer or shorter values.",
-            )
+            ).format(n=len(body), limit=MAX_QUERY_BYTES)
         self._count_query(now)
         self._counter += 1
         query_id = query_id_of(body)
@@ -238,13 +239,13 @@ class OwnQueries:
     def _count_query(self, now: Micros) -> None:
         if len(self._open) >= MAX_OWN_QUERIES:
             raise Unavailable(
-                f"{MAX_OWN_QUERIES} queries of this node are open.", "Wait until one has ended."
-            )
+                "{limit} queries of this node are open.", "Wait until one has ended."
+            ).format(limit=MAX_OWN_QUERIES)
         interval = query_interval_us(len(self._member_list), len(self._neighbours))
         wait_us = self._rate_limiter.wait_us(self._member_list.node, now, interval)
         if wait_us:
-            raise Unavailable(
-                "This node asks the mesh too often.", f"Wait {wait_us / SECOND:.1f} s."
+            raise Unavailable("This node asks the mesh too often.", "Wait {n:.1f} s.").format(
+                n=wait_us / SECOND
             )
         self._rate_limiter.count(self._member_list.node, now, interval)
 

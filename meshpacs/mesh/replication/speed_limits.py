@@ -66,10 +66,9 @@ def read_limits(texts: tuple[str, ...]) -> tuple[SpeedLimit, ...]:
     for position, limit in enumerate(limits[:-1]):
         if limit.days == EVERY_DAY and limit.end - limit.begin == DAY_MINUTES:
             raise LocalFault(
-                f"{texts[position + 1]!r} never applies, because {texts[position]!r} comes before "
-                "it and applies always.",
+                "{text!r} never applies, because {other!r} comes before it and applies always.",
                 "The first limit that fits applies: put the general one last.",
-            )
+            ).format(text=texts[position + 1], other=texts[position])
     return limits
 
 
@@ -77,7 +76,7 @@ def _read(text: str) -> SpeedLimit:
     rest = with_plain_dashes(text)
     speed = _SPEED.search(rest)
     if speed is None:
-        raise LocalFault(f"{text!r} has no speed.", EXAMPLES)
+        raise LocalFault("{text!r} has no speed.", EXAMPLES).format(text=text)
     rest = rest[: speed.start()] + rest[speed.end() :]
     begin, end = 0, DAY_MINUTES
     try:
@@ -86,7 +85,7 @@ def _read(text: str) -> SpeedLimit:
             begin, end = minutes_of(hours)
         days = days_of(rest) or EVERY_DAY
     except ValueError as error:
-        raise LocalFault(f"{text!r}: {error}.", EXAMPLES) from error
+        raise LocalFault("{text!r}: {error}.", EXAMPLES).format(text=text, error=error) from error
     return SpeedLimit(days, begin, end, _bytes_s(text, speed))
 
 
@@ -97,6 +96,6 @@ def _bytes_s(text: str, speed: re.Match[str]) -> float:
     bit_s = float(speed["number"].replace(",", ".")) * factor * (8 if speed["unit"] == "B" else 1)
     if bit_s < LEAST_BIT_S:
         raise LocalFault(
-            f"{text!r} is too slow for anything to arrive.", "Use at least 0.1 Mbit/s."
-        )
+            "{text!r} is too slow for anything to arrive.", "Use at least 0.1 Mbit/s."
+        ).format(text=text)
     return bit_s / 8

@@ -162,7 +162,7 @@ class Connector:
                     continue
             nursery.cancel_scope.cancel()
         if link is None:
-            raise Unavailable(f"{tried.name} has not published a way to reach it.")
+            raise Unavailable("{name} has not published a way to reach it.").format(name=tried.name)
         return link
 
     def _ways(self, member: Member, purpose: LinkPurpose) -> Ways:
@@ -180,10 +180,9 @@ class Connector:
         ways = self._ways(member, purpose)
         if not ways and (member.relays or not member.addresses):
             raise Unavailable(
-                f"{member.name} has not published an address at which it can be reached.",
-                f"Start it with `meshpacs up` if it never ran; else set mesh.advertise at "
-                f"{member.name}.",
-            )
+                "{name} has not published an address at which it can be reached.",
+                "Start it with `meshpacs up` if it never ran; else set mesh.advertise at {name}.",
+            ).format(name=member.name)
         return await first_link(ways, member.name)
 
     async def _call(self, relay: Member, member: Member, purpose: LinkPurpose) -> Link:
@@ -201,7 +200,9 @@ class Connector:
             else:
                 stream = await self._call_through(relay, member, call, token)
         if stream is None:
-            raise Unavailable(f"{member.name} did not answer a call through {relay.name}.")
+            raise Unavailable("{name} did not answer a call through {other}.").format(
+                name=member.name, other=relay.name
+            )
         try:
             with trio.fail_after(HANDSHAKE_TIMEOUT_S):
                 address = f"called through {relay.name}"
@@ -211,7 +212,9 @@ class Connector:
         except BaseException as error:
             await trio.aclose_forcefully(stream)
             if isinstance(error, trio.TooSlowError):
-                raise Unavailable(f"{member.name} did not finish the handshake in time.") from error
+                raise Unavailable("{name} did not finish the handshake in time.").format(
+                    name=member.name
+                ) from error
             raise
 
     async def _call_here(
@@ -221,7 +224,7 @@ class Connector:
         own = self._authenticator.identity.node
         told = await self._relay.notify(member.node, own, token)
         if told is None:
-            raise Unavailable(f"{member.name} has no link with this node now.")
+            raise Unavailable("{name} has no link with this node now.").format(name=member.name)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._relay.notify_again, told, own, token)
             await call.accepted.wait()

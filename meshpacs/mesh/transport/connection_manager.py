@@ -307,7 +307,7 @@ class ConnectionManager:
         member = self._members().get(peer)
         try:
             if member is None:
-                raise Unavailable(f"{short(peer)} is no member any more.")
+                raise Unavailable("{peer} is no member any more.").format(peer=short(peer))
             return await self._dial_link(member, purpose)
         except MeshError as error:
             if purpose is LinkPurpose.CONTROL and member is not None and member.relays:

@@ -15,6 +15,7 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
 from meshpacs.common.members import Member
+from meshpacs.common.phrases import phrase
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.membership.invite import Invite
 from meshpacs.mesh.membership.keys import Identity
@@ -73,10 +74,10 @@ class Dialer:
                 )
             except Unavailable as error:
                 raise Unavailable(
-                    f"{address} was reached but does not answer this node.",
-                    f"Perhaps another node has this address now, or {member.name} does not know "
-                    "this node yet, or knows that it was revoked: its log has the reason.",
-                ) from error
+                    "{address} was reached but does not answer this node.",
+                    "Perhaps another node has this address now, or {name} does not know this node "
+                    "yet, or knows that it was revoked: its log has the reason.",
+                ).format(address=address, name=member.name) from error
 
         addresses = dict.fromkeys((*self._further(member.node), *member.addresses))
         own = self._own()
@@ -96,13 +97,13 @@ async def dial_invite(invite: Invite, identity: Identity, version: str, further:
             return await joiner_handshake(stream, invite, identity, version, address)
         except Unavailable as error:
             raise Unavailable(
-                f"{address} was reached but does not answer to this invite.",
+                "{address} was reached but does not answer to this invite.",
                 "Perhaps it was used before or withdrawn, or has expired by the clock there, whose "
                 "log has the reason. Ask for a new invite.",
-            ) from error
+            ).format(address=address) from error
 
     ways = [partial(_connect, address, handshake) for address in dict.fromkeys(invite.addresses)]
-    return await first_link([*ways, *further], "the mesh")
+    return await first_link([*ways, *further], phrase("the mesh"))
 
 
 class RelayBusy(Unavailable):
@@ -158,23 +159,23 @@ async def _connect(address: str, handshake: Handshake) -> Link:
             stream = await trio.open_tcp_stream(host, port, happy_eyeballs_delay=STAGGER_S)
         except OSError as error:
             raise Unavailable(
-                f"{address} cannot be reached: {_cause(error)}.",
+                "{address} cannot be reached: {cause}.",
                 "Is the node up, and is its port open in the firewall?",
-            ) from error
+            ).format(address=address, cause=_cause(error)) from error
         except UnicodeError as error:  # only IDNA checks the names that members publish
             raise Unavailable(
-                f"{address} is no name that can be looked up.",
+                "{address} is no name that can be looked up.",
                 "Set mesh.advertise at that member to a name or an IP address.",
-            ) from error
+            ).format(address=address) from error
         try:
             return await handshake(stream, address)
         except BaseException:
             await trio.aclose_forcefully(stream)
             raise
     raise Unavailable(
-        f"{address} did not answer within {HANDSHAKE_TIMEOUT_S} s.",
+        "{address} did not answer within {seconds} s.",
         "Is the node up, and is its port open in the firewall?",
-    )
+    ).format(address=address, seconds=HANDSHAKE_TIMEOUT_S)
 
 
 def _cause(error: OSError) -> str:
@@ -193,8 +194,8 @@ def _combined_error(errors: Sequence[MeshError], name: str) -> MeshError:
     """One error for all ways: that another node answered, or else all of them."""
     if not errors:
         return Unavailable(
-            f"No address of {name} is known.", "It may still dial this node; else advertise one."
-        )
+            "No address of {name} is known.", "It may still dial this node; else advertise one."
+        ).format(name=name)
     for error in errors:
         if isinstance(error, PeerFault):
             return error

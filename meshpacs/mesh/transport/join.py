@@ -53,8 +53,8 @@ async def request_to_join(
     reply = await link.receive()
     if isinstance(reply, Sorry):
         raise Unavailable(
-            f"The mesh does not admit this node: {reply.reason}", "Ask whoever sent the invite."
-        )
+            "The mesh does not admit this node: {reason}", "Ask whoever sent the invite."
+        ).format(reason=reply.reason)
     if not isinstance(reply, Welcome):
         raise unexpected_message(reply)
     roster = Roster(invite.mesh)

@@ -333,7 +333,9 @@ class Link:
             raise self._closed()
 
     def _closed(self) -> Unavailable:
-        return Unavailable(f"This node has closed the link: {self._close_reason}.")
+        return Unavailable("This node has closed the link: {reason}.").format(
+            reason=self._close_reason
+        )
 
     # ------------------------------------------------------------ all links
 

@@ -100,9 +100,9 @@ class Listener:
             except OSError as error:
                 await self.aclose()
                 raise LocalFault(
-                    f"The mesh cannot be served on {address}: {error.strerror or error}.",
+                    "The mesh cannot be served on {address}: {cause}.",
                     "Stop what uses that port, or choose another with --mesh-listen.",
-                ) from error
+                ).format(address=address, cause=error.strerror or error) from error
         return tuple(
             write_address(*listener.socket.getsockname()[:2]) for listener in self._listeners
         )

@@ -175,9 +175,8 @@ class Attachments:
 
 def too_large() -> LocalFault:
     return LocalFault(
-        f"The file has more than {MAX_ATTACHMENT_BYTES // 2**20} MiB.",
-        "Scan it with a lower resolution, or split it.",
-    )
+        "The file has more than {n} MiB.", "Scan it with a lower resolution, or split it."
+    ).format(n=MAX_ATTACHMENT_BYTES // 2**20)
 
 
 def _kind(content: bytes) -> tuple[bool, bool]:

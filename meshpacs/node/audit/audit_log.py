@@ -403,8 +403,8 @@ def _decoded(line: bytes, file: Path, form: type[T]) -> T:
         return msgspec.json.decode(line, type=form)
     except msgspec.MsgspecError as error:
         raise Damaged(
-            f"{file} has a line that is no audit message.", "Restore it from a backup."
-        ) from error
+            "{file} has a line that is no audit message.", "Restore it from a backup."
+        ).format(file=file) from error
 
 
 def _month(entry: Entry) -> str:

@@ -101,9 +101,11 @@ def syslog_problems(home: Home, config: Config, now_us: Micros) -> Iterator[Prob
     if now_us - since_us > AWAY_US:
         yield Problem(
             Health.DEGRADED,
-            f"The syslog server {config.access_syslog} has received no entries of the audit log "
-            f"since {time.strftime('%Y-%m-%d %H:%M', time.localtime(since_us // SECOND))}.",
+            "The syslog server {syslog} has received no entries of the audit log since {strftime}.",
             "Look for `access_not_sent` in this node's log, which says why. The entries wait.",
+        ).format(
+            syslog=config.access_syslog,
+            strftime=time.strftime("%Y-%m-%d %H:%M", time.localtime(since_us // SECOND)),
         )
 
 
@@ -138,7 +140,9 @@ class SyslogSender:
         with trio.move_on_after(BATCH_S) as scope:
             await self._send(config, b"".join(_converted(lines, _framed)))
         if scope.cancelled_caught:
-            raise Unavailable(f"The server has not accepted a batch within {BATCH_S:.0f} s.")
+            raise Unavailable("The server has not accepted a batch within {seconds:.0f} s.").format(
+                seconds=BATCH_S
+            )
         data = msgspec.json.encode(position)
         await trio.to_thread.run_sync(write_secret, _position_file(self._home), data)
         return True

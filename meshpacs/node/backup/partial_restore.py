@@ -218,10 +218,10 @@ class Backups:
                 study = await trio.to_thread.run_sync(catalog.study, uid)
                 if study_uid and not study.images:
                     raise LocalFault(
-                        f"The backup in {folder} has no image of the study {uid}.",
+                        "The backup in {folder} has no image of the study {uid}.",
                         "Try another backup, or `meshpacs fetch STUDY_UID`. Deleted studies stay "
                         "in a backup for 30 days.",
-                    )
+                    ).format(folder=folder, uid=uid)
                 await self._restore_study(restore, study, named=bool(study_uid))
                 if show is not None:
                     await show(done, len(uids))
@@ -252,18 +252,17 @@ class Backups:
         record = backup.complete_record()
         if record.node != self._context.node.hex():
             raise LocalFault(
-                f"{backup.folder} has the backup of another node"
-                f"{record.name and f', {record.name}'}.",
+                "{folder} has the backup of another node{name}.",
                 "Name a backup of this node. Another one is restored into an empty --home.",
-            )
+            ).format(folder=backup.folder, name=record.name and f", {record.name}")
         restore.result.made_us = record.made_us
         catalog = stack.enter_context(open_catalog(backup, record, self._context.stored_identity))
         if catalog.index is None or (record.retained and catalog.retained is None):
             raise Damaged(
-                f"The list of images in {backup.folder} is damaged.",
+                "The list of images in {folder} is damaged.",
                 "Use another backup. If there is none, run `meshpacs backup FOLDER` into this "
                 "folder, which lists its images again, and repeat the command.",
-            )
+            ).format(folder=backup.folder)
         return catalog
 
     def _prepare(self, study: SavedStudy) -> None:
@@ -278,9 +277,9 @@ def replaced_archive(context: NodeContext) -> Iterator[Problem]:
         yield Problem(
             Health.DEGRADED,
             "The archive was replaced by an empty one, and its studies were not restored.",
-            f"Run `meshpacs restore FOLDER --archive`. Without a backup, run `meshpacs fetch "
-            f"--own`, have the other studies sent again, and delete {marker}.",
-        )
+            "Run `meshpacs restore FOLDER --archive`. Without a backup, run `meshpacs fetch "
+            "--own`, have the other studies sent again, and delete {marker}.",
+        ).format(marker=marker)
 
 
 @contextmanager

@@ -16,10 +16,10 @@ import trio
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
 from meshpacs.node.backup.backup import BackupDone, back_up, backups_made
 from meshpacs.node.backup.folder import BackupFolder
-from meshpacs.node.core.checks import counted
 from meshpacs.node.core.config import WEEKDAYS, Config
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
@@ -121,9 +121,9 @@ class BackupSchedule:
             if studies := {*done.unreadable, *(image.study_uid for image in done.missing)}:
                 count = counted(len(studies), "study", "studies")
                 fault = MeshError(
-                    f"The archive cannot read all images of {count}.",
+                    "The archive cannot read all images of {count}.",
                     "`meshpacs restore FOLDER --archive` brings back those that the backup has.",
-                )
+                ).format(count=count)
         self._failure = None
         if fault is not None:
             self._failure = Failure(folder, time.time_ns() // 1000, fault)
@@ -134,15 +134,17 @@ class BackupSchedule:
         record, known = BackupFolder(Path(folder)).record(), backups_made(self._home)
         if record and known and folder not in known and record.made_us > max(known.values()):
             raise LocalFault(
-                f"The backup in {folder} is newer than all that this node knows.",
+                "The backup in {folder} is newer than all that this node knows.",
                 "If nothing in it is needed, replace it with `meshpacs backup FOLDER`.",
-            )
+            ).format(folder=folder)
 
     def problems(self) -> Iterator[Problem]:
         """Report a failed backup, until one succeeds."""
         if failure := self.failure:
-            what = f"The backup into {failure.folder} has failed. {failure.fault.what}"
-            yield Problem(Health.DEGRADED, what, failure.fault.mend)
+            what = "The backup into {folder} has failed. {cause}"
+            yield Problem(Health.DEGRADED, what, failure.fault.mend).format(
+                folder=failure.folder, cause=failure.fault.what
+            )
 
 
 def scheduled(config: Config, now_us: Micros, *, ahead: bool) -> Micros | None:

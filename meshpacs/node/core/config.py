@@ -14,6 +14,7 @@ from meshpacs.common.limits import (
     PREFETCH_DAYS,
     PREFETCH_PRIORS,
 )
+from meshpacs.common.phrases import phrase
 
 MESH_LISTEN = "127.0.0.1:7117"
 """This host only, until it is configured. IANA has not assigned port 7117."""
@@ -428,4 +429,6 @@ def see_example(key: str) -> str:
     """The remedy for an invalid value of this key."""
     setting = next(each for each in SETTINGS.values() if each.key == key)
     table = f"[{setting.table}] " if setting.table else ""
-    return f"See `{table}{setting.name} = {setting.example}`."
+    return phrase(
+        "See `{table}{name} = {example}`.", table=table, name=setting.name, example=setting.example
+    )

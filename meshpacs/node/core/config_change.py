@@ -80,7 +80,9 @@ def typed_value(key: str, text: str) -> Value:
             return {"true": True, "false": False}[text.lower()]
         return int(text) if isinstance(default, int) else float(text)
     except (KeyError, ValueError):
-        raise LocalFault(f"{key} cannot be {text!r}.", see_example(key)) from None
+        raise LocalFault("{key} cannot be {text!r}.", see_example(key)).format(
+            key=key, text=text
+        ) from None
 
 
 def _with_values(text: str, values: Mapping[str, Value], file: str) -> str:
@@ -94,16 +96,18 @@ def _with_values(text: str, values: Mapping[str, Value], file: str) -> str:
         values = {"copies.least": 0, **values}  # a new table alone would switch replication on
     for key, value in values.items():
         if isinstance(value, str | tuple) and not "".join(value).isprintable():
-            raise LocalFault(f"{file}: {key} has a control character.", "Type it again.")
+            raise LocalFault("{file}: {key} has a control character.", "Type it again.").format(
+                file=file, key=key
+            )
         text = _with_value(text, key, value)
         try:
             tomllib.loads(text)
         except tomllib.TOMLDecodeError as error:
             table = key.partition(".")[0]
             raise LocalFault(
-                f"{file}: {key} cannot be changed, as the table {table} is written in braces.",
-                f"Edit the file, or write its keys below a line [{table}].",
-            ) from error
+                "{file}: {key} cannot be changed, as the table {table} is written in braces.",
+                "Edit the file, or write its keys below a line [{table}].",
+            ).format(file=file, key=key, table=table) from error
     return text
 
 

@@ -14,6 +14,7 @@ import msgspec
 from meshpacs.archive.context import CorrectionPolicy
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import Micros
+from meshpacs.common.phrases import phrase
 from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.node.core.config import (
     COPIES_LEAST,
@@ -57,8 +58,8 @@ def load_config(file: Path, flags: Mapping[str, Any] | None = None) -> Config:
     """
     if not file.exists():
         raise LocalFault(
-            f"{file} does not exist.", "`meshpacs setup` writes one, as `init` and `join` do."
-        )
+            "{file} does not exist.", "`meshpacs setup` writes one, as `init` and `join` do."
+        ).format(file=file)
     return parse_config(read_text(file), str(file), flags)
 
 
@@ -85,7 +86,9 @@ def _fields_of(tree: Mapping[str, Any], file: str) -> dict[str, Any]:
     values: dict[str, Any] = {}
     for name, value in tree.items():
         if name in TABLES and not isinstance(value, dict):
-            raise LocalFault(f"{file}: {name} is not a table.", f"See `[{name}]`.")
+            raise LocalFault("{file}: {name} is not a table.", "See `[{name}]`.").format(
+                file=file, name=name
+            )
         keys = {f"{name}.{key}": v for key, v in value.items()} if name in TABLES else {name: value}
         values |= {field_of(key, file): content for key, content in keys.items()}
     if "copies" in tree:
@@ -103,10 +106,11 @@ def field_of(key: str, file: str) -> str:
     """
     if key not in FIELDS:
         near = difflib.get_close_matches(key, [*FIELDS, *TABLES], n=1)
-        known = f"Known keys: {', '.join(sorted(FIELDS))}."
+        known = phrase("Known keys: {fields}.", fields=", ".join(sorted(FIELDS)))
         raise LocalFault(
-            f"{file}: the key {key} is not known.", f"Did you mean {near[0]}?" if near else known
-        )
+            "{file}: the key {key} is not known.",
+            phrase("Did you mean {near}?", near=near[0]) if near else known,
+        ).format(file=file, key=key)
     return FIELDS[key]
 
 
@@ -119,13 +123,19 @@ def _explained(message: str, file: str) -> LocalFault:
     assert found is not None
     if not found["field"]:
         return LocalFault(
-            f"{file}: the key name is missing.", 'Add name = "…", the clinic\'s name.'
-        )
+            "{file}: the key name is missing.", 'Add name = "…", the clinic\'s name.'
+        ).format(file=file)
     what, key = in_toml_terms(found["what"]), SETTINGS[found["field"]].key
     if what.startswith("Invalid enum value"):
         choices = ", ".join(_CHOICES[key])
-        what = what.replace("Invalid enum value", "the value") + f" is not one of {choices}"
-    return LocalFault(f"{file}: {key}{found['index']}: {what}.", see_example(key))
+        what = phrase(
+            "{replace} is not one of {choices}",
+            replace=what.replace("Invalid enum value", "the value"),
+            choices=choices,
+        )
+    return LocalFault("{file}: {key}{index}: {what}.", see_example(key)).format(
+        file=file, key=key, index=found["index"], what=what
+    )
 
 
 _CHOICES = {

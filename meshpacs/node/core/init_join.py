@@ -19,6 +19,7 @@ from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.ids import MeshId, NodeId, short
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
+from meshpacs.common.phrases import joined, phrase
 from meshpacs.mesh.membership import founder_chains
 from meshpacs.mesh.membership.invite import Invite, read_invite
 from meshpacs.mesh.membership.keys import FounderKey, Identity
@@ -82,23 +83,25 @@ def read_stored_identity(home: Home) -> StoredIdentity:
     try:
         mesh = MeshId(bytes.fromhex(home.facts()["mesh"]))
     except (KeyError, ValueError) as error:
-        raise Damaged(
-            f"{home.mesh_file} names no mesh.", "Restore this file from a backup."
+        raise Damaged("{file} names no mesh.", "Restore this file from a backup.").format(
+            file=home.mesh_file
         ) from error
     founder = (
         FounderKey.unpack(read_secret(home.founder_key)) if home.founder_key.exists() else None
     )
     secret = read_secret(home.mesh_secret)
     if len(secret) != SECRET_BYTES:
-        raise Damaged(f"{home.mesh_secret} is damaged.", "Restore this file from a backup.")
+        raise Damaged("{secret} is damaged.", "Restore this file from a backup.").format(
+            secret=home.mesh_secret
+        )
     records, torn = RosterLog(home.roster_log).read()
     roster = Roster(mesh)
     roster.merge(*([signed for kind, signed in records if kind == wanted] for wanted in KINDS))
     if not roster.name:
         raise Damaged(
-            f"{home.roster_log} does not say who founded the mesh.",
+            "{log} does not say who founded the mesh.",
             "Restore this file from a backup, however old.",
-        )
+        ).format(log=home.roster_log)
     return StoredIdentity(
         identity=read_identity(home),
         founder=founder,
@@ -272,8 +275,10 @@ async def join(home: Home, invite_text: str, config: Config) -> JoinedMesh:
     invite = read_invite(invite_text)
     if invite.expires_s < time.time():
         raise LocalFault(
-            "This invite has expired"
-            + time.strftime(" on %d %B %Y.", time.gmtime(invite.expires_s)),
+            phrase(
+                "This invite has expired{strftime}",
+                strftime=time.strftime(" on %d %B %Y.", time.gmtime(invite.expires_s)),
+            ),
             "Ask for a new one. If it should not have expired, check this host's clock.",
         )
     with home.lock():
@@ -323,7 +328,9 @@ async def _ask_for_admission(
         finally:
             with trio.move_on_after(1, shield=True):
                 await link.aclose()
-    raise Unavailable(f"Joining took longer than {JOIN_S:g} s.", "Try again with the same invite.")
+    raise Unavailable(
+        "Joining took longer than {seconds:g} s.", "Try again with the same invite."
+    ).format(seconds=JOIN_S)
 
 
 async def _dial(invite: Invite, identity: Identity, config: Config) -> Link:
@@ -342,7 +349,7 @@ async def _dial(invite: Invite, identity: Identity, config: Config) -> Link:
         return await dial_invite(invite, identity, __version__, [search] if searched else ())
     except Unavailable as error:
         if any(is_private(parse_address(each)[0]) for each in invite.addresses):
-            raise Unavailable(error.what, f"{error.mend} {ELSEWHERE}") from error
+            raise Unavailable(error.what, joined(error.mend, ELSEWHERE)) from error
         raise
 
 

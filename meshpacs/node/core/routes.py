@@ -115,5 +115,5 @@ def absolute_path(path: str) -> Path:
         LocalFault: it is relative.
     """
     if not Path(path).is_absolute():
-        raise LocalFault(f"The path {path} is relative.", "Use an absolute path.")
+        raise LocalFault("The path {path} is relative.", "Use an absolute path.").format(path=path)
     return Path(path)

@@ -15,6 +15,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -93,9 +94,9 @@ class StudyPart:
         ):
             if missing:
                 raise LocalFault(
-                    f"The study {study_uid} has no {kind} {min(missing)} in this archive.",
-                    f"`meshpacs find --level image StudyInstanceUID={study_uid}` shows the UIDs.",
-                )
+                    "The study {uid} has no {kind} {n} in this archive.",
+                    "`meshpacs find --level image StudyInstanceUID={uid}` shows the UIDs.",
+                ).format(uid=study_uid, kind=kind, n=min(missing))
         return [each for each in entries if self.has(each.series_uid, each.sop_uid)]
 
 
@@ -160,9 +161,9 @@ class PatientCorrections:
         if not studies:
             clinics = sorted({name for each in others.values() for name in each})
             raise LocalFault(
-                f"Only {' or '.join(clinics)} can correct this, as its owner.",
+                "Only {clinics} can correct this, as its owner.",
                 "The founding clinic can, too, once it has fetched the study.",
-            )
+            ).format(clinics=" or ".join(clinics))
         differing = 0
         if values is None:
             for uid in studies:
@@ -211,14 +212,14 @@ class PatientCorrections:
         """A study in this archive, once for each patient in it."""
         if not is_uid(study_uid):
             raise LocalFault(
-                f"{study_uid!r} is no Study Instance UID.", "Copy one from `meshpacs find`."
-            )
+                "{uid!r} is no Study Instance UID.", "Copy one from `meshpacs find`."
+            ).format(uid=study_uid)
         found = await self._search(_query(STUDY_INSTANCE_UID, study_uid), local_only=True)
         if not found.matches:
             raise LocalFault(
-                f"The study {study_uid} is not in this archive.",
+                "The study {uid} is not in this archive.",
                 "Correct it at the clinic that owns it; `meshpacs find` shows who has it.",
-            )
+            ).format(uid=study_uid)
         in_study = found.matches
         if part:
             archive = self._context.archive
@@ -238,9 +239,9 @@ class PatientCorrections:
         if not matches or (one_patient and len(matches) > 1):
             patients = " and ".join(describe_patient(match.record) for match in found.matches)
             raise LocalFault(
-                f"The study {study_uid} has images of {patients}.",
+                "The study {uid} has images of {patients}.",
                 "Choose a patient with `--patient PATIENT_ID`.",
-            )
+            ).format(uid=study_uid, patients=patients)
         return matches
 
     async def _studies_with(self, patient_id: PatientId) -> tuple[Match, ...]:
@@ -253,16 +254,18 @@ class PatientCorrections:
         )
         if not matches:
             raise LocalFault(
-                f"No study has the Patient ID {patient_id}.",
+                "No study has the Patient ID {id}.",
                 "`meshpacs find PatientID=ID IssuerOfPatientID --json` shows the issuer.",
-            )
+            ).format(id=patient_id)
         for match in matches:
             if are_two(matches[0].record, match.record):
                 raise LocalFault(
-                    f"The Patient ID {patient_id} has studies of "
-                    f"{describe_patient(matches[0].record)} "
-                    f"and of {describe_patient(match.record)}.",
+                    "The Patient ID {id} has studies of {patient} and of {other}.",
                     "Correct the studies one by one: `meshpacs correct STUDY_UID`.",
+                ).format(
+                    id=patient_id,
+                    patient=describe_patient(matches[0].record),
+                    other=describe_patient(match.record),
                 )
         return matches
 
@@ -276,9 +279,8 @@ class PatientCorrections:
             return ()
         if context.node in owners:
             raise LocalFault(
-                f"The study {study_uid} is not in this archive.",
-                f"First: `meshpacs fetch {study_uid}`.",
-            )
+                "The study {uid} is not in this archive.", "First: `meshpacs fetch {uid}`."
+            ).format(uid=study_uid)
         names = context.names()
         members: Collection[NodeId] = owners or match.holders
         return tuple(sorted(names.get(node, short(node)) for node in members))
@@ -332,15 +334,15 @@ def _two_people(patient_id: PatientId, other: Record, *, moved: bool) -> LocalFa
     """The error if a study would be shown together with another person's."""
     if moved:
         return LocalFault(
-            f"The Patient ID {patient_id} belongs to {_person(other)}.",
+            "The Patient ID {id} belongs to {person}.",
             "If the study is of this person, type this name and birth date, too. If one person has "
             "two Patient IDs, use `meshpacs patient link`.",
-        )
+        ).format(id=patient_id, person=_person(other))
     return LocalFault(
-        f"The Patient ID {patient_id} has another study, of {_person(other)}.",
-        "If this is the same person, correct all studies with this ID (`--patient "
-        f"{patient_id.number}`). If not, type the right ID, too.",
-    )
+        "The Patient ID {id} has another study, of {person}.",
+        "If this is the same person, correct all studies with this ID (`--patient {number}`). If "
+        "not, type the right ID, too.",
+    ).format(id=patient_id, person=_person(other), number=patient_id.number)
 
 
 def typed_values(
@@ -363,8 +365,8 @@ def typed_values(
             values[ISSUER_OF_PATIENT_ID] = check_characters(typed.issuer)
         if max(map(len, (typed.number, typed.issuer))) > MOST_CHARACTERS:
             raise LocalFault(
-                "The Patient ID is too long.", f"Write up to {MOST_CHARACTERS} characters."
-            )
+                "The Patient ID is too long.", "Write up to {limit} characters."
+            ).format(limit=MOST_CHARACTERS)
     if birth_date is not None:
         values[BIRTH_DATE] = read_birth_date(birth_date, datetime.now(UTC).astimezone().date())
     if sex is not None:
@@ -405,7 +407,17 @@ def _person(record: Record) -> str:
     """A patient's name and birth date."""
     name = next(iter(readable_names(first_text(record, PATIENT_NAME))), "an unknown patient")
     born = first_text(record, BIRTH_DATE).strip()
-    return f"{name}, born {born[:4]}-{born[4:6]}-{born[6:]}" if len(born) == 8 else name
+    return (
+        phrase(
+            "{name}, born {born}-{other}-{born2}",
+            name=name,
+            born=born[:4],
+            other=born[4:6],
+            born2=born[6:],
+        )
+        if len(born) == 8
+        else name
+    )
 
 
 def describe_patient(record: Record) -> str:

@@ -17,6 +17,7 @@ from meshpacs.archive.index.stored_corrections import MOST_RULES, Rule, read_rul
 from meshpacs.archive.versions.active_version import Difference, StudyVersions
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import Value, attribute_by_tag
 from meshpacs.mesh.signed_notes.study_notes import SIGNER_BYTES, Act, SignedNote
 from meshpacs.node.core.context import NodeContext
@@ -198,11 +199,13 @@ class Corrections:
         """
         for signed, _ in _rules(self._store, study_uid, [self._context.node]):
             if not (self._is_ours(signed) or self._context.is_founder):
-                name = self._context.names().get(NodeId(signed.note.by), "The founding clinic")
-                raise LocalFault(
-                    f"{name} has corrected the study {study_uid}.",
-                    "That clinic or the founding one can withdraw this.",
+                name = self._context.names().get(
+                    NodeId(signed.note.by), phrase("The founding clinic")
                 )
+                raise LocalFault(
+                    "{name} has corrected the study {uid}.",
+                    "That clinic or the founding one can withdraw this.",
+                ).format(name=name, uid=study_uid)
 
     async def remove(self, study_uid: str) -> int:
         """Remove the versions of a study's images that are not used; returns their number.

@@ -15,6 +15,7 @@ from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import counted
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.protocol.effects import Effect
@@ -39,7 +40,6 @@ from meshpacs.mesh.signed_notes.study_notes import (
     parts_of,
 )
 from meshpacs.node.audit.audit_log import patient_of
-from meshpacs.node.core.checks import counted
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import logged, repeat
 from meshpacs.node.core.study_changes import StudyChanges

@@ -3,10 +3,11 @@
 from collections.abc import Collection, Iterator, Sequence
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S
-from meshpacs.node.core.checks import counted, day_of
+from meshpacs.node.core.checks import day_of
 from meshpacs.node.erasure.views import ErasureView
 from meshpacs.node.study_state.views import ReceiptState
 
@@ -24,18 +25,23 @@ def erasure_problems(
     if waiting:
         yield Problem(
             Health.DEGRADED if is_founder else Health.FINE,
-            counted(len(waiting), "erasure or restriction waits", "erasures or restrictions wait")
-            + " for the founding clinic's approval, as there were more than 20 in an hour.",
+            phrase(
+                "{erasures} for the founding clinic's approval, as there were more than 20 in an "
+                "hour.",
+                erasures=counted(
+                    len(waiting), "erasure or restriction waits", "erasures or restrictions wait"
+                ),
+            ),
             "`meshpacs erase --list` shows them. Approve each there with --approve, or --stop it.",
         )
     if held := [each for each in erasures if each.state == "applies" and each.held_by]:
         names = ", ".join(sorted({name for each in held for name in each.held_by}))
         yield Problem(
             Health.FINE,
-            f"{names} has a legal hold on {counted(len(held), 'study', 'studies')} with erased or "
-            "restricted copies: these stay hidden, and are not deleted.",
+            "{names} has a legal hold on {studies} with erased or restricted copies: these stay "
+            "hidden, and are not deleted.",
             "`meshpacs hold --list` shows the legal holds.",
-        )
+        ).format(names=names, studies=counted(len(held), "study", "studies"))
     times: dict[tuple[NodeId, str, ReceiptState], list[Micros]] = {}
     for erasure in erasures:
         for receipt in erasure.receipts if erasure.state == "applies" else ():
@@ -53,9 +59,13 @@ def erasure_problems(
         if overdue or state is not ReceiptState.HIDDEN:  # hidden for a week is as it should be
             yield Problem(
                 Health.DEGRADED if overdue and node not in away else Health.FINE,
-                f"{'This node' if node == own else name} {what}: "
-                f"{counted(len(since), 'study', 'studies')}, since {day_of(min(since))}.",
+                "{which} {what}: {studies}, since {day}.",
                 remedy,
+            ).format(
+                which=phrase("This node") if node == own else name,
+                what=what,
+                studies=counted(len(since), "study", "studies"),
+                day=day_of(min(since)),
             )
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,
@@ -69,9 +70,9 @@ def plan_erasure(
     unknown |= selection.instances - {entry.sop_uid for entry in listed}
     if listed and unknown and not rejected:
         raise LocalFault(
-            f"The study {uid} has no series or instance {min(unknown)}, or it is erased already.",
+            "The study {uid} has no series or instance {n}, or it is erased already.",
             "Copy a UID that `meshpacs find --level SERIES` or `--level IMAGE` shows.",
-        )
+        ).format(uid=uid, n=min(unknown))
     ours: dict[NodeId, list[InstanceEntry]] = {context.node: []} if rejected else {}
     theirs: dict[NodeId, list[InstanceEntry]] = {}
     for origin, entries in origins.items():
@@ -126,16 +127,16 @@ def _not_ours(
 ) -> LocalFault:
     if not owners:
         return LocalFault(
-            f"The study {study_uid} is not owned by this clinic.",
+            "The study {uid} is not owned by this clinic.",
             "Copy a Study Instance UID that `meshpacs find --scope local` shows.",
-        )
-    remedy = "Erase it there."
+        ).format(uid=study_uid)
+    remedy = phrase("Erase it there.")
     if any(map(ownership.has_left, owners)):
-        remedy = "For a clinic that has left the mesh, the founding clinic can erase it."
+        remedy = phrase("For a clinic that has left the mesh, the founding clinic can erase it.")
     return LocalFault(
-        f"The study {study_uid} is owned by {', '.join(map(context.name_of, owners))}.",
-        f"{remedy} `meshpacs delete STUDY_UID` deletes the copy here.",
-    )
+        "The study {uid} is owned by {owners}.",
+        "{remedy} `meshpacs delete STUDY_UID` deletes the copy here.",
+    ).format(uid=study_uid, owners=", ".join(map(context.name_of, owners)), remedy=remedy)
 
 
 async def patients_of(context: NodeContext, plan: ErasurePlan) -> tuple[ErasedPatient, ...]:

@@ -45,9 +45,9 @@ class LegalHolds:
             located = await locate_study(self._context, study_uid)
             if not located.holders:
                 raise LocalFault(
-                    f"No clinic that answered has the study {study_uid}.",
+                    "No clinic that answered has the study {uid}.",
                     "Copy a Study Instance UID that `meshpacs find` shows.",
-                )
+                ).format(uid=study_uid)
         await self._store.name_study(study_uid)
         hold = await self._store.write(Act.HOLD, digest, number=KEEPS_HIDDEN, reason=reason)
         self._audit.note(Event.CHANGED, study_uid, detail=f"legal hold placed: {reason}")
@@ -62,7 +62,7 @@ class LegalHolds:
         """
         holds = self._store.table.notes.holds(self._store.digest(study_uid))
         if not holds:
-            raise LocalFault(f"The study {study_uid} has no legal hold.")
+            raise LocalFault("The study {uid} has no legal hold.").format(uid=study_uid)
         ended = [hold for hold in holds if self._is_ours(hold) or self._context.is_founder]
         if not ended:
             raise self._held(study_uid, holds)
@@ -99,9 +99,9 @@ class LegalHolds:
     def _held(self, study_uid: str, holds: Collection[SignedNote]) -> LocalFault:
         names = ", ".join(sorted({self._context.name_of(hold.note.by) for hold in holds}))
         return LocalFault(
-            f"The study {study_uid} has a legal hold by {names}.",
+            "The study {uid} has a legal hold by {names}.",
             "That clinic or the founding clinic can end this: `meshpacs hold STUDY_UID --off`.",
-        )
+        ).format(uid=study_uid, names=names)
 
     async def holds(self) -> tuple[HoldView, ...]:
         """All current legal holds, the newest first."""

@@ -14,6 +14,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import phrase
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest_store import contents_of
@@ -86,9 +87,9 @@ class StudyDeletion:
         """Like `delete`, if the study still has `entries`. Only copies in `holdings` count."""
         if not entries and self._context.node not in holdings.lost_at:
             raise LocalFault(
-                f"The study {study_uid} is not in this archive.",
+                "The study {uid} is not in this archive.",
                 "Copy a Study Instance UID that `meshpacs find --scope local` shows.",
-            )
+            ).format(uid=study_uid)
         self._holds.check_not_held(study_uid)
         await self.retention.check(study_uid)
         await self._fetcher.wait_for_copy(study_uid)
@@ -102,9 +103,9 @@ class StudyDeletion:
             raise _last_copy(view)
         if not entries and not view.copies and not even_if_last:
             raise LocalFault(
-                f"The study {study_uid} is lost.",
+                "The study {uid} is lost.",
                 "Restore it from a backup, or use --even-if-last to give it up.",
-            )
+            ).format(uid=study_uid)
         view = await self._remove(view, entries, last_copies)
         return replace(view, wanted=await self._states.wanted(study_uid))
 
@@ -203,8 +204,10 @@ class StudyDeletion:
 def _last_copy(view: DeleteView) -> LastCopy:
     silent = ", ".join(view.names.get(node, short(node)) for node in view.unheard)
     return LastCopy(
-        f"{view.last} of the {view.instances + view.aside} instances of this study are in no other "
-        f"archive "
-        f"that answered{f'; no answer from: {silent}' if silent else ''}.",
+        "{last} of the {n} instances of this study are in no other archive that answered{which}.",
         "Let another clinic fetch the study first, or use --even-if-last to lose them for ever.",
+    ).format(
+        last=view.last,
+        n=view.instances + view.aside,
+        which=phrase("; no answer from: {silent}", silent=silent) if silent else "",
     )

@@ -254,8 +254,8 @@ class Erasures:
                 raise LocalFault(
                     "Only the clinic that has erased the study, or the founding clinic, can stop "
                     "this.",
-                    f"Ask {self._context.name_of(erasure.note.by)}.",
-                )
+                    "Ask {name}.",
+                ).format(name=self._context.name_of(erasure.note.by))
         for erasure in found:
             await self._store.write(Act.END, erasure.digest, as_founder=not self._is_ours(erasure))
         return await self._decided(found, "erasure stopped")
@@ -315,8 +315,8 @@ class Erasures:
         found = [each for each in found if each.note.act != Act.RESTRICT] or found
         if not found:
             raise LocalFault(
-                f"There is no such erasure of {which}.", "`meshpacs erase --list` shows all."
-            )
+                "There is no such erasure of {which}.", "`meshpacs erase --list` shows all."
+            ).format(which=which)
         if digest == found[0].note.about:
             await self._store.name_study(which)
         return found

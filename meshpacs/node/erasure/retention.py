@@ -79,9 +79,9 @@ class Retention:
                 )
             if until >= self._today():
                 raise LocalFault(
-                    f"This study must be kept until {until}.",
+                    "This study must be kept until {until}.",
                     "That follows from [retention] in config.toml.",
-                )
+                ).format(until=until)
 
     async def kept_until(self, study_uid: str) -> str:
         """The last day of a study's retention period as YYYY-MM-DD; empty if none is known."""

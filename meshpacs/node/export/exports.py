@@ -179,8 +179,8 @@ class Exports:
         if not all(self._patients.person(found[0]).has(each) for each in found[1:]):
             raise LocalFault(
                 "The study has images of two patients.",
-                f"Export the other studies, or first correct {study_uid}.",
-            )
+                "Export the other studies, or first correct {uid}.",
+            ).format(uid=study_uid)
 
     async def _open(
         self, to: Recipient, study_uid: str, series: Collection[str], missing: int = 0
@@ -197,10 +197,9 @@ class Exports:
         count = sum(len(each.entries) for each in selected)
         if count > MAX_EXPORT_INSTANCES:
             raise LocalFault(
-                f"The studies have {count} instances, and an export has at most "
-                f"{MAX_EXPORT_INSTANCES}.",
+                "The studies have {count} instances, and an export has at most {limit}.",
                 "Export fewer studies at a time.",
-            )
+            ).format(count=count, limit=MAX_EXPORT_INSTANCES)
         return Medium(self._context, self._transcoder.renderable, selected, sorted(unheard))
 
 

@@ -70,8 +70,8 @@ class Notifier:
         for channel, (used, fault) in self._faults.items():
             if settings.get(channel) == used:
                 yield Problem(
-                    Health.DEGRADED, f"An alert was not delivered. {fault.what}", fault.mend
-                )
+                    Health.DEGRADED, "An alert was not delivered. {cause}", fault.mend
+                ).format(cause=fault.what)
 
     async def run(self) -> None:
         """Send alerts until cancelled, and retry those that fail."""

@@ -17,6 +17,7 @@ from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.members import Role, version_number
+from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.replication.presence import GONE_HOURS
 from meshpacs.node.audit.syslog import unsent_entries
@@ -163,15 +164,17 @@ def _member_problems(copies: CopiesView, peers: Sequence[PeerView]) -> Iterator[
     if copies.away_until_us:
         yield Problem(
             Health.FINE,
-            f"This node has announced that it is away until {day_of(copies.away_until_us)}.",
+            "This node has announced that it is away until {day}.",
             "`meshpacs away --off` withdraws this.",
-        )
+        ).format(day=day_of(copies.away_until_us))
     members = {member.node: member for member in copies.members}
     expected = [peer for peer in peers if peer.expected]
     nobody = all(peer.state is PeerState.UNREACHABLE for peer in expected)
     for peer in peers:
         if peer.away_until_us:
-            yield Problem(Health.FINE, f"{peer.name} is away until {day_of(peer.away_until_us)}.")
+            yield Problem(Health.FINE, "{name} is away until {day}.").format(
+                name=peer.name, day=day_of(peer.away_until_us)
+            )
         else:
             yield from _absence(peer, members.get(peer.node), nobody=nobody)
 
@@ -179,9 +182,10 @@ def _member_problems(copies: CopiesView, peers: Sequence[PeerView]) -> Iterator[
 def _absence(peer: PeerView, member: CopyMemberView | None, *, nobody: bool) -> Iterator[Problem]:
     """Report a member that should be online. `nobody`: no member that should be online is."""
     if member is not None and member.absent_hours >= OVERDUE_HOURS:
-        what = (
-            f"{peer.name} has been absent for {member.absent_hours} hours in which it is usually "
-            "online."
+        what = phrase(
+            "{name} has been absent for {hours} hours in which it is usually online.",
+            name=peer.name,
+            hours=member.absent_hours,
         )
         if member.gone:
             what += " Its copies are being replaced at other clinics."
@@ -208,15 +212,13 @@ def _version_problems(own: str, peers: Sequence[PeerView]) -> Iterator[Problem]:
     if older:
         yield Problem(
             Health.FINE,
-            f"An older version than {own} runs at {', '.join(older)}.",
+            "An older version than {own} runs at {names}.",
             "Ask them to update; until then they may lack features of this version.",
-        )
+        ).format(own=own, names=", ".join(older))
     if newer:
         yield Problem(
-            Health.FINE,
-            f"A newer version than {own} runs at {', '.join(newer)}.",
-            "Update this node.",
-        )
+            Health.FINE, "A newer version than {own} runs at {names}.", "Update this node."
+        ).format(own=own, names=", ".join(newer))
 
 
 # ---------------------------------------------------------------- disk
@@ -233,7 +235,7 @@ def _growth_problems(
     if archive.disk is DiskState.FINE and left < FULL_DAYS * bytes_a_day:
         yield Problem(
             Health.DEGRADED,
-            f"The disk will be full in about {left / bytes_a_day:.0f} days: this clinic stores "
-            f"{7 * bytes_a_day / 1e9:.1f} GB a week. Then its images are refused.",
+            "The disk will be full in about {n:.0f} days: this clinic stores {m:.1f} GB a week. "
+            "Then its images are refused.",
             "Move the home to a larger disk, or free some space with `meshpacs delete STUDY_UID`.",
-        )
+        ).format(n=left / bytes_a_day, m=7 * bytes_a_day / 1000000000.0)

@@ -13,6 +13,7 @@ from meshpacs.archive.index.reader import Counts
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.members import Member, Role
+from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
@@ -298,9 +299,9 @@ class StatusReporter:
                 problems.append(
                     Problem(
                         Health.BROKEN,
-                        f"The archive could not be counted within {ARCHIVE_S:.0f} s.",
+                        "The archive could not be counted within {seconds:.0f} s.",
                         "Check whether its disk answers.",
-                    )
+                    ).format(seconds=ARCHIVE_S)
                 )
         except MeshError as error:
             if disk.state is not DiskState.MISSING:  # that is the reason
@@ -339,14 +340,17 @@ class StatusReporter:
         """Name the studies of which the disk has lost instances."""
         losses = await self._context.executor.read(self._context.archive.losses)
         studies = list(dict.fromkeys(loss.study_uid for loss in losses))
-        more = f" and {len(studies) - SHOWN_LOSSES} more" if len(studies) > SHOWN_LOSSES else ""
+        more = (
+            phrase(" and {n} more", n=len(studies) - SHOWN_LOSSES)
+            if len(studies) > SHOWN_LOSSES
+            else ""
+        )
         return Problem(
             Health.DEGRADED,
-            f"The disk has lost instances ({count} in all) of these studies: "
-            f"{', '.join(studies[:SHOWN_LOSSES])}{more}.",
+            "The disk has lost instances ({count} in all) of these studies: {studies}{more}.",
             "Check the disk. `meshpacs fetch STUDY_UID` gets them again from clinics that have "
             "them, `meshpacs restore FOLDER --archive` from a backup. Or send them again.",
-        )
+        ).format(count=count, studies=", ".join(studies[:SHOWN_LOSSES]), more=more)
 
     async def _commitments(self) -> tuple[CommitmentsView, list[Problem]]:
         try:
@@ -361,14 +365,20 @@ class StatusReporter:
             if request.what
         )
         for (calling, state, what, remedy), count in reasons.items():
-            outcome = "was given up after a day" if state == GIVEN_UP else "waits to be delivered"
-            reports = "A report" if count == 1 else f"Each of {count} reports"
+            outcome = (
+                phrase("was given up after a day")
+                if state == GIVEN_UP
+                else phrase("waits to be delivered")
+            )
+            reports = (
+                phrase("A report") if count == 1 else phrase("Each of {count} reports", count=count)
+            )
             problems.append(
                 Problem(
                     Health.DEGRADED,
-                    f"{reports} of storage commitment for {calling} {outcome}. {what}",
+                    "{reports} of storage commitment for {calling} {outcome}. {what}",
                     remedy,
-                )
+                ).format(reports=reports, calling=calling, outcome=outcome, what=what)
             )
         return view, problems
 
@@ -378,9 +388,9 @@ class StatusReporter:
         if why:
             yield Problem(
                 Health.BROKEN,
-                f"This node is no member of the mesh any more. {why}",
+                "This node is no member of the mesh any more. {why}",
                 "Ask the mesh's founder; a new invite makes a new node, with another --home.",
-            )
+            ).format(why=why)
         if context.roster_store.problem is not None:
             yield Problem(
                 Health.BROKEN, context.roster_store.problem.what, context.roster_store.problem.mend
@@ -388,16 +398,14 @@ class StatusReporter:
         config = context.config.view
         if config.refused:
             yield Problem(
-                Health.DEGRADED,
-                f"A change of the configuration was refused: {config.refused}",
-                config.mend,
-            )
+                Health.DEGRADED, "A change of the configuration was refused: {refused}", config.mend
+            ).format(refused=config.refused)
         if config.reverted:
             yield Problem(
                 Health.DEGRADED,
-                f"The node could not start with the changed settings: {config.reverted}",
+                "The node could not start with the changed settings: {reverted}",
                 "It runs with the previous ones. Change them again, and restart it.",
-            )
+            ).format(reverted=config.reverted)
         for fork in self._roster().forks:
             yield Problem(
                 Health.DEGRADED, fork, "That founder's key is used in two places, or stolen."
@@ -407,9 +415,9 @@ class StatusReporter:
             listed = ", ".join(f"{name} ({short(node)})" for node, name in duplicates.items())
             yield Problem(
                 Health.DEGRADED,
-                f"Members have the same name: {listed}.",
+                "Members have the same name: {listed}.",
                 "If one pretends to be another, revoke it; otherwise let one choose another name.",
-            )
+            ).format(listed=listed)
         yield from self._duplicates()
         yield from self._reach_problems(peers)
         for peer in peers:
@@ -426,18 +434,17 @@ class StatusReporter:
             if node == context.node:
                 yield Problem(
                     Health.DEGRADED,
-                    f"This home runs twice: a copy of it is in use{where and f' at {where}'}. "
-                    "Other clinics find the images of only one.",
+                    "This home runs twice: a copy of it is in use{where}. Other clinics find the "
+                    "images of only one.",
                     "Stop one of the two, import its folder `archive/blobs` at the other one, and "
                     "restart that.",
-                )
+                ).format(where=where and phrase(" at {where}", where=where))
             elif node in context.roster.members():
                 yield Problem(
                     Health.DEGRADED,
-                    f"The home of {names[node]} runs twice, at {where}. The images of only one are "
-                    "found.",
+                    "The home of {name} runs twice, at {where}. The images of only one are found.",
                     "Ask that clinic to stop one of the two, and to restart the other one.",
-                )
+                ).format(name=names[node], where=where)
 
     def _reach_problems(self, peers: tuple[PeerView, ...]) -> Iterator[Problem]:
         """Say that others cannot connect to this node, as soon as that is certain."""
@@ -448,37 +455,39 @@ class StatusReporter:
         if only_loopback(self._membership.advertised):
             elsewhere = any(not only_loopback(peer.addresses) for peer in linked)
             known = elsewhere and self._context.clock.now() > RELAYS_FOUND_US
-            remedy = "Set mesh.listen to 0.0.0.0:7117 in config.toml and start again."
+            remedy = phrase("Set mesh.listen to 0.0.0.0:7117 in config.toml and start again.")
         else:
             known = reached.dialled is False
-            remedy = "Open its mesh port in the firewall, and let the router forward it."
+            remedy = phrase("Open its mesh port in the firewall, and let the router forward it.")
         if known:
             yield Problem(
                 Health.DEGRADED,
                 "Other members cannot connect to this node, and none of them relays for it.",
-                f"{remedy} Or let a relay join: `meshpacs invite --role relay`.",
-            )
+                "{remedy} Or let a relay join: `meshpacs invite --role relay`.",
+            ).format(remedy=remedy)
 
     def _peer_problems(self, peer: PeerView) -> Iterator[Problem]:
         if peer.state is PeerState.SUSPENDED:
-            yield Problem(
-                Health.DEGRADED, f"{peer.name} is suspended. {peer.last_error}", peer.mend
+            yield Problem(Health.DEGRADED, "{name} is suspended. {error}", peer.mend).format(
+                name=peer.name, error=peer.last_error
             )
         offset = peer.clock_offset_us
         if offset is not None and abs(offset) > CLOCK_OFFSET_US:
-            direction = "ahead of" if offset > 0 else "behind"
+            direction = phrase("ahead of") if offset > 0 else "behind"
             yield Problem(
                 Health.DEGRADED,
-                f"The clock of {peer.name} is {abs(offset) // 1_000_000} s {direction} this one.",
+                "The clock of {name} is {n} s {direction} this one.",
                 "Set the clocks of both hosts by NTP.",
-            )
+            ).format(name=peer.name, n=abs(offset) // 1000000, direction=direction)
 
 
 def unreachable_problem(peer: PeerView) -> Problem:
     """The problem that a member cannot be reached."""
     new_address = f"`meshpacs peers --address {peer.name!r} HOST:PORT` tells its new address."
     remedy = f"{peer.mend} If the clinic has moved, {new_address}".strip()
-    return Problem(Health.DEGRADED, f"{peer.name} cannot be reached. {peer.last_error}", remedy)
+    return Problem(Health.DEGRADED, "{name} cannot be reached. {error}", remedy).format(
+        name=peer.name, error=peer.last_error
+    )
 
 
 def _trace_view(trace: Trail, heard_us: Micros) -> QueryTraceView:

@@ -15,6 +15,7 @@ from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.limits import MAX_ADDRESSES
 from meshpacs.common.members import Role
+from meshpacs.common.phrases import phrase
 from meshpacs.mesh.membership.founder_chains import Close, Founder, Retire, Revoke, write_entry
 from meshpacs.mesh.membership.invite import make_invite, read_invite, write_invite
 from meshpacs.mesh.membership.keys import FounderKey
@@ -122,9 +123,9 @@ class Membership:
             raise LocalFault("That day has begun already.", "Choose a later one.")
         if left_us > AWAY_MOST_S * 1_000_000:
             raise LocalFault(
-                f"An absence can be announced for {AWAY_MOST_S // 86_400} days at most.",
+                "An absence can be announced for {n} days at most.",
                 "Announce the rest later. If the clinic leaves for good, ask the mesh's founder.",
-            )
+            ).format(n=AWAY_MOST_S // 86400)
         self._away_until_s = until_us // 1_000_000
         await self.publish()
         connections = self._context.connections
@@ -211,9 +212,8 @@ class Membership:
         founder = self._founder()
         if not 60 <= expires_s <= INVITE_MOST_S:
             raise LocalFault(
-                f"An invite cannot be valid for {expires_s / 86_400:g} days.",
-                "Choose 1 minute to 1 year.",
-            )
+                "An invite cannot be valid for {n:g} days.", "Choose 1 minute to 1 year."
+            ).format(n=expires_s / 86400)
         addresses = on_this_host(context.listening) if local else self.advertised
         if not addresses:
             raise LocalFault(
@@ -222,12 +222,12 @@ class Membership:
             )
         if only_loopback(addresses) and not local:
             raise LocalFault(
-                f"This node is reached from this host only ({', '.join(addresses)}), so "
-                "the invite would be useless on another one.",
+                "This node is reached from this host only ({addresses}), so the invite would be "
+                "useless on another one.",
                 "Set mesh.listen and mesh.advertise in config.toml (or --mesh-listen and "
                 "--advertise) and start it again. With --local the invite is for other nodes on "
                 "this host.",
-            )
+            ).format(addresses=", ".join(addresses))
         addresses += self._addresses_of_others(local=local)
         invite = make_invite(
             founder,
@@ -329,9 +329,9 @@ class Membership:
             news = await self._write_entry(founder, terms)
         if not news:
             raise LocalFault(
-                f"The roster did not accept the entry: {' '.join(news.refused)}",
+                "The roster did not accept the entry: {names}",
                 "Check that the founder's key in this home is still one of the mesh's founders.",
-            )
+            ).format(names=" ".join(news.refused))
 
     async def _write_entry(self, founder: FounderKey, terms: Decision) -> RosterItems:
         """Add the founder's next entry to the roster, durable before any other node receives it.
@@ -406,8 +406,10 @@ class Membership:
             found = [node for node in nodes if node.hex().startswith(wanted.lower())]
         if len(found) != 1:
             known = ", ".join(f"{names.get(node, '?')} ({short(node)})" for node in found or nodes)
-            count = "more than one member" if found else "no member"
-            raise LocalFault(f"{who!r} is {count}.", f"Use the beginning of an id: {known}.")
+            count = phrase("more than one member") if found else phrase("no member")
+            raise LocalFault("{who!r} is {count}.", "Use the beginning of an id: {known}.").format(
+                who=who, count=count, known=known
+            )
         if found[0] == context.node:
-            raise LocalFault(f"{who!r} is this node itself.", "Name another clinic.")
+            raise LocalFault("{who!r} is this node itself.", "Name another clinic.").format(who=who)
         return found[0]

@@ -15,10 +15,10 @@ from meshpacs.archive.writers.instance_writer import Admit
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable, ungrouped
 from meshpacs.common.ids import SECOND
 from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.core.checks import counted
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import logged
 from meshpacs.node.core.study_events import RemovedStudy
@@ -163,7 +163,7 @@ class Migration:
                 file=place.filename,
                 line=place.lineno,
             )
-            self._fault = (
+            self._fault = phrase(
                 "It has failed because of an error in meshpacs. The node's log has the details."
             )
 
@@ -217,9 +217,9 @@ class Migration:
             settings.check()
             if self._is_active and source != before.settings.source:
                 raise LocalFault(
-                    f"The migration from {before.settings.source} is running.",
+                    "The migration from {source} is running.",
                     "First stop it: `meshpacs migrate --stop`.",
-                )
+                ).format(source=before.settings.source)
             store = await self._opened()
             assert self._open_source is not None
             async with (await self._open_source(settings)).session() as session:
@@ -279,7 +279,9 @@ class Migration:
         """
         for uid in study_uids or ():
             if uid not in self._unreleased:
-                raise LocalFault(f"{uid} is no migrated study that waits for its release.")
+                raise LocalFault("{uid} is no migrated study that waits for its release.").format(
+                    uid=uid
+                )
         count = await self._context.executor.write(partial(self._unreleased.release, study_uids))
         self._released.set()
         for uid in study_uids or ():
@@ -357,24 +359,29 @@ class Migration:
         if work and work.obstacle and trio.current_time() > work.obstacle_since_s + OBSTACLE_S:
             obstacle = work.obstacle
         if obstacle:
-            yield Problem(Health.DEGRADED, f"The migration waits. {obstacle}")
+            yield Problem(Health.DEGRADED, "The migration waits. {obstacle}").format(
+                obstacle=obstacle
+            )
         failed = self._failed if work is None else work.failed
         if failed and not progress.stopped:
             yield Problem(
                 Health.DEGRADED,
-                f"The migration could not copy {counted(failed, 'study', 'studies')} completely.",
+                "The migration could not copy {studies} completely.",
                 "`meshpacs migrate` shows the reasons, and `meshpacs migrate --stop` ends this "
                 "warning.",
-            )
+            ).format(studies=counted(failed, "study", "studies"))
         if count := len(self._unreleased):
             has_holders = context.config.config.copies_least > 1 and context.other_archives()
             is_early = progress.copying and not progress.settings.follow
             studies = counted(count, "study", "studies")
             yield Problem(
                 Health.DEGRADED if has_holders and not is_early else Health.FINE,
-                f"Other clinics neither find nor keep copies of {studies} from the migration."
-                + " Those that only the S3 bucket had count as migrated."
-                * context.archive.s3.is_on,
+                phrase(
+                    "Other clinics neither find nor keep copies of {studies} from the migration. "
+                    "Those that only the S3 bucket had count as migrated.{is_on}",
+                    studies=studies,
+                    is_on=context.archive.s3.is_on,
+                ),
                 "Enter the patients' objections, then run `meshpacs migrate --release`. Until then "
                 "keep the old PACS or a backup.",
             )

@@ -70,7 +70,9 @@ class Settings(msgspec.Struct, frozen=True):
         if not self.user and not self.secret.isascii():
             raise LocalFault("A token has only ASCII characters.", "A password needs a user.")
         if not 1 <= self.parallel <= MAX_MIGRATION_PARALLEL:
-            raise LocalFault(f"1 to {MAX_MIGRATION_PARALLEL} studies can be copied at a time.")
+            raise LocalFault("1 to {limit} studies can be copied at a time.").format(
+                limit=MAX_MIGRATION_PARALLEL
+            )
         _read_hours(self.hours)
         read_limits(self.speed)
 
@@ -118,8 +120,8 @@ def _read_hours(texts: tuple[str, ...]) -> tuple[SpeedLimit, ...]:
             found.append(SpeedLimit(days_of(rest) or EVERY_DAY, begin, end, math.inf))
         except ValueError as error:
             raise LocalFault(
-                f"{text!r}: {error}.", 'Write it like "mon-fri 19:00-06:00" or "sat,sun".'
-            ) from error
+                "{text!r}: {error}.", 'Write it like "mon-fri 19:00-06:00" or "sat,sun".'
+            ).format(text=text, error=error) from error
     return tuple(found)
 
 

@@ -11,9 +11,9 @@ from meshpacs.archive.writers.instance_writer import AnnouncedInstance
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Damaged, MeshError, Reason, Refused, Unavailable, ungrouped
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.phrases import counted
 from meshpacs.mesh.signed_notes.study_notes import ERASURES, part_name, parts_of
 from meshpacs.mesh.transport.pacer import SMALL_BYTES, TokenBucket
-from meshpacs.node.core.checks import counted
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.incoming.receiver import InstanceReceiver
 from meshpacs.node.migration.listing import (

@@ -73,7 +73,7 @@ class InstanceFrames:
             MeshError: it cannot be decoded; the error says why.
         """
         if frame.size > MAX_CONVERTED_BYTES:
-            raise Refused(Reason.TOO_LARGE, f"The frame has {frame.size} bytes.")
+            raise Refused(Reason.TOO_LARGE, "The frame has {size} bytes.").format(size=frame.size)
         stored = await self.stored(frame, 0, frame.size)
         if not self._index.is_compressed:
             return stored

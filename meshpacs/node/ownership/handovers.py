@@ -10,11 +10,12 @@ from enum import StrEnum
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId, short
 from meshpacs.common.members import Role
+from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, SignedNote
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.core.checks import counted, day_of
+from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.periodic import repeat
 from meshpacs.node.membership.membership import SHORTEST_ID, Membership
@@ -82,12 +83,15 @@ class Handovers:
         elif offer.note.sealed != new:
             other = short(NodeId(offer.note.sealed))
             raise LocalFault(
-                f"The studies of {name_of(old)} are handed to {name_of(offer.note.sealed)}.",
-                f"Only when that clinic leaves can they move on: `meshpacs handover {other} "
-                "--to NEW`."
+                "The studies of {name} are handed to {other}.",
+                phrase(
+                    "Only when that clinic leaves can they move on: `meshpacs handover {other} "
+                    "--to NEW`.",
+                    other=other,
+                )
                 if self._view(offer).state is HandoverState.FINAL
-                else f"Stop that first: `meshpacs handover {short(old)} --stop`.",
-            )
+                else phrase("Stop that first: `meshpacs handover {old} --stop`.", old=short(old)),
+            ).format(name=name_of(old), other=name_of(offer.note.sealed))
         return await self._accept(offer) if new == self._context.node else self._view(offer)
 
     async def accept(self, who: str) -> HandoverView:
@@ -101,9 +105,10 @@ class Handovers:
         offer = self._current(old)
         if offer is None or offer.note.sealed != self._context.node:
             raise LocalFault(
-                f"The studies of {self._context.name_of(old)} are not offered to this clinic.",
-                f"Ask the founding clinic for `meshpacs handover {short(old)} --to "
-                f"{short(self._context.node)}`.",
+                "The studies of {name} are not offered to this clinic.",
+                "Ask the founding clinic for `meshpacs handover {old} --to {node}`.",
+            ).format(
+                name=self._context.name_of(old), old=short(old), node=short(self._context.node)
             )
         return await self._accept(offer)
 
@@ -123,20 +128,19 @@ class Handovers:
         offer, name = self._current(old), self._context.name_of(old)
         if offer is None:
             raise LocalFault(
-                f"The studies of {name} are not handed over.",
+                "The studies of {name} are not handed over.",
                 "`meshpacs handover --list` shows all handovers.",
-            )
+            ).format(name=name)
         view, as_founder = self._view(offer), self._context.is_founder
         if not as_founder and view.successor != self._context.node:
             raise LocalFault(
-                f"Only {view.successor_name} and the founding clinic can stop this handover.",
-                "Ask one of them.",
-            )
+                "Only {name} and the founding clinic can stop this handover.", "Ask one of them."
+            ).format(name=view.successor_name)
         if view.state is HandoverState.FINAL:
             raise LocalFault(
-                f"The handover of {name} is final since {day_of(view.stoppable_until_us)}.",
-                f"Its studies can move on only when {view.successor_name} leaves the mesh.",
-            )
+                "The handover of {name} is final since {day}.",
+                "Its studies can move on only when {other} leaves the mesh.",
+            ).format(name=name, day=day_of(view.stoppable_until_us), other=view.successor_name)
         await self._store.write(Act.END, offer.digest, as_founder=as_founder)
         await self._announce(offer, "stopped")
         return self._view(offer)
@@ -199,17 +203,16 @@ class Handovers:
 
     def _former(self, who: str) -> NodeId:
         fix = "Run `meshpacs retire CLINIC` or `meshpacs revoke CLINIC` first."
-        return self._find(who, self._left(), "retired or revoked clinic", fix)
+        return self._find(who, self._left(), phrase("retired or revoked clinic"), fix)
 
     def _successor(self, who: str) -> NodeId:
         members = self._context.roster.members().values()
         staying = [each.node for each in members if each.role is Role.MEMBER and not each.retired]
-        node = self._find(who, staying, "clinic that stays in the mesh", "")
+        node = self._find(who, staying, phrase("clinic that stays in the mesh"), "")
         if node in self._context.outdated_members():
             raise LocalFault(
-                f"{self._context.name_of(node)} runs a version that knows no handovers.",
-                "Ask that clinic to update.",
-            )
+                "{name} runs a version that knows no handovers.", "Ask that clinic to update."
+            ).format(name=self._context.name_of(node))
         return node
 
     def _find(self, who: str, nodes: Collection[NodeId], kind: str, fix: str) -> NodeId:
@@ -226,10 +229,12 @@ class Handovers:
         if len(found) == 1:
             return found[0]
         known = ", ".join(f"{chosen.get(node, '?')} ({short(node)})" for node in found or nodes)
-        choice = f"Use the beginning of an id: {known}." if known else ""
+        choice = phrase("Use the beginning of an id: {known}.", known=known) if known else ""
         if found:
-            raise LocalFault(f"{who!r} is more than one {kind}.", choice)
-        raise LocalFault(f"{who!r} is no {kind}.", f"{fix} {choice}".strip())
+            raise LocalFault("{who!r} is more than one {kind}.", choice).format(who=who, kind=kind)
+        raise LocalFault("{who!r} is no {kind}.", f"{fix} {choice}".strip()).format(
+            who=who, kind=kind
+        )
 
     # ------------------------------------------------------------ the studies here
 
@@ -267,10 +272,13 @@ class Handovers:
                 found.append(
                     Problem(
                         Health.FINE,
-                        f"{context.name_of(old)} has no successor, and owns "
-                        f"{counted(count, 'study', 'studies')} here. Only founders can erase "
+                        "{name} has no successor, and owns {studies} here. Only founders can erase "
                         "or correct its studies.",
-                        f"`meshpacs handover {short(old)} --to NEW` gives them to another clinic.",
+                        "`meshpacs handover {old} --to NEW` gives them to another clinic.",
+                    ).format(
+                        name=context.name_of(old),
+                        studies=counted(count, "study", "studies"),
+                        old=short(old),
                     )
                 )
         return found
@@ -281,18 +289,24 @@ class Handovers:
         return len({uid for each in origins for uid in self._context.archive.studies_from(each)})
 
     def _alert(self, view: HandoverView) -> Iterator[Problem]:
-        command, new = f"meshpacs handover {short(view.node)}", view.successor_name
-        stop = f"If this is wrong, the founding clinic or {new} runs `{command} --stop`."
+        command, new = (
+            phrase("meshpacs handover {node}", node=short(view.node)),
+            view.successor_name,
+        )
+        stop = phrase(
+            "If this is wrong, the founding clinic or {new} runs `{command} --stop`.",
+            new=new,
+            command=command,
+        )
         if view.state is HandoverState.OFFERED:
             yield Problem(
                 Health.DEGRADED,
-                f"The founding clinic offers the studies of {view.name} to {new}.",
-                f"{new} accepts with `{command} --accept`. {stop}",
-            )
+                "The founding clinic offers the studies of {name} to {new}.",
+                "{new} accepts with `{command} --accept`. {stop}",
+            ).format(name=view.name, new=new, command=command, stop=stop)
         elif view.state is HandoverState.ACCEPTED:
             yield Problem(
                 Health.DEGRADED,
-                f"{new} has taken over the studies of {view.name}. This can be stopped until "
-                f"{day_of(view.stoppable_until_us)}.",
-                f"If this is right, do nothing. {stop}",
-            )
+                "{new} has taken over the studies of {name}. This can be stopped until {day}.",
+                "If this is right, do nothing. {stop}",
+            ).format(new=new, name=view.name, day=day_of(view.stoppable_until_us), stop=stop)

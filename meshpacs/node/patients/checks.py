@@ -19,8 +19,8 @@ def missing_issuer(context: NodeContext) -> Iterator[Problem]:
         yield Problem(
             Health.FINE,
             "This clinic has no Issuer of Patient ID, so staff cannot confirm priors.",
-            f"Set one with `meshpacs config set dicom.issuer={issuer} --restart`.",
-        )
+            "Set one with `meshpacs config set dicom.issuer={issuer} --restart`.",
+        ).format(issuer=issuer)
 
 
 def shared_issuer(context: NodeContext) -> Iterator[Problem]:
@@ -35,10 +35,10 @@ def shared_issuer(context: NodeContext) -> Iterator[Problem]:
     if others:
         yield Problem(
             Health.FINE,
-            f"{', '.join(others)} and this clinic use one Issuer of Patient ID, {own}: "
-            "people with the same ID are shown as one if name or birth date agree.",
+            "{others} and this clinic use one Issuer of Patient ID, {own}: people with the same ID "
+            "are shown as one if name or birth date agree.",
             "If you do not share your Patient IDs, set another `dicom.issuer`.",
-        )
+        ).format(others=", ".join(others), own=own)
 
 
 def former_issuer(context: NodeContext) -> Iterator[Problem]:
@@ -52,8 +52,7 @@ def former_issuer(context: NodeContext) -> Iterator[Problem]:
     if former and config.issuer not in former and is_default_issuer(config.issuer, context.node):
         yield Problem(
             Health.FINE,
-            f"A former member with this name had the Issuer of Patient ID {former[0]}. Its "
-            "studies are only possible priors of this clinic's patients.",
-            f"If that was this clinic: `meshpacs config set dicom.issuer={quote(former[0])} "
-            "--restart`.",
-        )
+            "A former member with this name had the Issuer of Patient ID {former}. Its studies are "
+            "only possible priors of this clinic's patients.",
+            "If that was this clinic: `meshpacs config set dicom.issuer={quote} --restart`.",
+        ).format(former=former[0], quote=quote(former[0]))

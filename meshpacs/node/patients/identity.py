@@ -16,6 +16,7 @@ from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_KNOWN_PATIENTS
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,
@@ -281,11 +282,15 @@ class Patients:
         if not views:
             silent = _silent(found)
             raise LocalFault(
-                f"No study has the Patient ID {patient_id}.",
-                "`meshpacs find PatientID=ID IssuerOfPatientID --json` shows the issuer. A "
-                "clinic without `dicom.issuer` has none."
-                + (f" {silent} clinics have not answered." if silent else ""),
-            )
+                "No study has the Patient ID {id}.",
+                phrase(
+                    "`meshpacs find PatientID=ID IssuerOfPatientID --json` shows the issuer. A "
+                    "clinic without `dicom.issuer` has none.{which}",
+                    which=phrase(" {silent} clinics have not answered.", silent=silent)
+                    if silent
+                    else "",
+                ),
+            ).format(id=patient_id)
         return views
 
     async def person_with(self, patient_id: PatientId) -> Person:
@@ -309,7 +314,7 @@ class Patients:
             silent = _silent(found)
             raise LocalFault(
                 "No study has this Patient ID.",
-                f"{silent} clinics have not answered. Try again later."
+                phrase("{silent} clinics have not answered. Try again later.", silent=silent)
                 if silent
                 else "Check whether the Patient ID belongs to another clinic.",
             )
@@ -422,8 +427,8 @@ class Patients:
         patient_id = self._with_issuer(patient_id)
         links = {each for each in self.decisions.all() if patient_id in (each.first, each.second)}
         if not links:
-            what = f"{patient_id} is linked with no other Patient ID."
-            raise LocalFault(what, "`meshpacs patient links` shows all.")
+            what = "{id} is linked with no other Patient ID."
+            raise LocalFault(what, "`meshpacs patient links` shows all.").format(id=patient_id)
         return await self.take_back(links.__contains__, by)
 
     async def take_back(self, is_wanted: Callable[[PatientLink], bool], by: str) -> int:

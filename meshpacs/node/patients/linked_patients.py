@@ -146,7 +146,9 @@ class PatientLinks:
         )
         if same is not None:
             if len(kept) + len(rejected) >= MAX_PATIENT_LINKS:
-                raise LocalFault(f"There are {MAX_PATIENT_LINKS} links.", "Unlink old ones.")
+                raise LocalFault("There are {limit} links.", "Unlink old ones.").format(
+                    limit=MAX_PATIENT_LINKS
+                )
             # The time identifies a decision.
             last_us = max((each.at_us for each in (*kept[-1:], *rejected[-1:])), default=0)
             at_us = max(time.time_ns() // 1000, last_us + 1)
@@ -160,9 +162,9 @@ class PatientLinks:
         links = {link for each in (one, other) for link, _ in self.links_of(each)} - former
         if len(links) + 2 > MAX_IDS_OF_PERSON:
             raise LocalFault(
-                f"One person would have {len(links) + 2} Patient IDs.",
+                "One person would have {n} Patient IDs.",
                 "`meshpacs patient links` shows them. Unlink those of other people.",
-            )
+            ).format(n=len(links) + 2)
 
     def remove(self, is_wanted: Callable[[PatientLink], bool]) -> list[PatientLink]:
         """Remove some links and rejections, and return them."""

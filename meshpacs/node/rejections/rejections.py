@@ -19,10 +19,10 @@ from meshpacs.common.errors import Damaged, LocalFault, MeshError, Refused
 from meshpacs.common.ids import Micros
 from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.limits import MAX_REJECTION_NOTE_BYTES
+from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.core.checks import counted
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import StudyChanges
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
@@ -218,8 +218,10 @@ class Rejections:
         if not waiting:
             return ()
         notes = counted(waiting, "rejection note waits", "rejection notes wait")
-        what = f"{notes} for a decision: rejected images may still be shown."
-        return (Problem(Health.DEGRADED, what, "`meshpacs rejections` says why."),)
+        what = "{notes} for a decision: rejected images may still be shown."
+        return (
+            Problem(Health.DEGRADED, what, "`meshpacs rejections` says why.").format(notes=notes),
+        )
 
     async def accept(self, note_uid: str) -> RejectionView:
         """Let a note count, whoever has sent it; also one that was dismissed or withdrawn.
@@ -244,9 +246,9 @@ class Rejections:
         async with self._deciding:
             if not self._waits(found := self._find(note_uid)):
                 raise LocalFault(
-                    f"The rejection note {note_uid} does not wait for a decision.",
+                    "The rejection note {note_uid} does not wait for a decision.",
                     "--withdraw shows its images again.",
-                )
+                ).format(note_uid=note_uid)
             found = await self._save(replace(found, dismissed=True, why=""))
             self._note(found, "dismissed")
             return self._view(found)
@@ -271,8 +273,8 @@ class Rejections:
     def _find(self, note_uid: str) -> _Rejection:
         if note_uid not in self._known:
             raise LocalFault(
-                f"There is no rejection note {note_uid}.", "`meshpacs rejections` shows all."
-            )
+                "There is no rejection note {note_uid}.", "`meshpacs rejections` shows all."
+            ).format(note_uid=note_uid)
         return self._known[note_uid]
 
     def _view(self, rejection: _Rejection, hidden: int = 0) -> RejectionView:

@@ -14,11 +14,12 @@ from msgspec.structs import replace
 from meshpacs.archive.scrub_cursor import RereadProgress
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Damaged, MeshError
+from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.selection import Selection
-from meshpacs.node.core.checks import CHECK_S, counted
+from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.context import NodeContext
 
 log = structlog.get_logger()
@@ -149,8 +150,8 @@ async def damaged_images(context: NodeContext) -> tuple[Problem, ...]:
     return (
         Problem(
             Health.DEGRADED,
-            f"The disk has damaged {images} so far, as a check of all images has found.",
-            "Check the disk, and replace it if this happens again. Damaged images are fetched "
-            "from other clinics; `meshpacs status` names those that are missing.",
-        ),
+            "The disk has damaged {images} so far, as a check of all images has found.",
+            "Check the disk, and replace it if this happens again. Damaged images are fetched from "
+            "other clinics; `meshpacs status` names those that are missing.",
+        ).format(images=images),
     )

@@ -3,8 +3,9 @@
 from collections.abc import Collection, Iterator, Sequence
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
-from meshpacs.node.core.checks import counted, day_of
+from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 
@@ -37,11 +38,11 @@ def copy_problems(
         if copies.arriving:
             yield Problem(Health.FINE, "Studies have just arrived. Their copies are made next.")
         elif own and not (risks or overdue or copies.failing):
-            each = "this clinic's unrestricted study"
+            each = phrase("this clinic's unrestricted study")
             if own > 1:
-                each = f"each of this clinic's {own} unrestricted studies"
-            what = f"{copies.least} clinics or more hold {each}, as last confirmed."
-            yield Problem(Health.FINE, what)
+                each = phrase("each of this clinic's {own} unrestricted studies", own=own)
+            what = "{least} clinics or more hold {each}, as last confirmed."
+            yield Problem(Health.FINE, what).format(least=copies.least, each=each)
     else:
         yield _owed(copies, absent, alone=alone, settled=settled)
     if copies.on and not copies.offered_bytes and not copies.failing:
@@ -54,17 +55,17 @@ def copy_problems(
     if copies.least > 1 and apart:
         yield Problem(
             Health.FINE,
-            f"No copies are exchanged with {', '.join(apart)}: an older version runs there, or "
-            "copies are switched off.",
-        )
+            "No copies are exchanged with {names}: an older version runs there, or copies are "
+            "switched off.",
+        ).format(names=", ".join(apart))
     older = [member.name for member in copies.members if member.takes_part and member.outdated]
     if older and not all(member.allowed for member in copies.members):
         yield Problem(
             Health.FINE,
-            f"The version at {', '.join(older)} does not know this clinic's copies.members. It "
-            "keeps its copies, and while this node is gone it may pass them on to each other.",
+            "The version at {names} does not know this clinic's copies.members. It keeps its "
+            "copies, and while this node is gone it may pass them on to each other.",
             "Ask them to update.",
-        )
+        ).format(names=", ".join(older))
 
 
 def missing_studies(
@@ -72,31 +73,31 @@ def missing_studies(
 ) -> Iterator[Problem]:
     """Report this clinic's studies that should be in its archive, or that nobody has."""
     if lost:
-        more = f" and {lost - SHOWN} more" if lost > SHOWN else ""
+        more = phrase(" and {n} more", n=lost - SHOWN) if lost > SHOWN else ""
         yield Problem(
             Health.DEGRADED,
-            f"{counted(lost, 'study', 'studies')} of this clinic may be lost: not here, and "
-            f"no other clinic is known to keep a copy: {', '.join(uids[:SHOWN])}"
-            f"{more}.",
+            "{studies} of this clinic may be lost: not here, and no other clinic is known to keep "
+            "a copy: {uids}{more}.",
             "`meshpacs copies STUDY_UID` asks all clinics. Fetch it, restore it from a backup, or "
             "send it again; `meshpacs delete STUDY_UID --even-if-last` gives it up.",
-        )
+        ).format(studies=counted(lost, "study", "studies"), uids=", ".join(uids[:SHOWN]), more=more)
     if incomplete:
         yield Problem(
             Health.DEGRADED,
-            f"Images of {counted(len(incomplete), 'study', 'studies')} of this clinic may be lost: "
-            "not here, and no other clinic is known to keep them: "
-            f"{', '.join(incomplete[:SHOWN])}.",
+            "Images of {studies} of this clinic may be lost: not here, and no other clinic is "
+            "known to keep them: {names}.",
             "Restore the study from a backup, or send it again. `meshpacs erase STUDY_UID "
             "--instance UID --reason other` gives an image up.",
+        ).format(
+            studies=counted(len(incomplete), "study", "studies"),
+            names=", ".join(incomplete[:SHOWN]),
         )
     if missing:
         yield Problem(
             Health.DEGRADED,
-            f"This archive lacks {counted(missing, 'study', 'studies')} of this clinic that "
-            "other clinics keep.",
+            "This archive lacks {studies} of this clinic that other clinics keep.",
             "Keep this node running: it fetches them from there.",
-        )
+        ).format(studies=counted(missing, "study", "studies"))
 
 
 def _holder_problems(
@@ -107,36 +108,35 @@ def _holder_problems(
     if member.unproved:
         yield Problem(
             Health.DEGRADED,
-            f"{name} could not prove that it still has its copies of "
-            f"{counted(member.unproved, 'study', 'studies')}. They do not count, and are made "
-            "again.",
+            "{name} could not prove that it still has its copies of {studies}. They do not count, "
+            "and are made again.",
             "Ask that clinic to check its disk.",
-        )
+        ).format(name=name, studies=counted(member.unproved, "study", "studies"))
     if member.failing and member.holds:
         yield Problem(
             Health.DEGRADED,
-            f"The archive's disk at {name} is missing, with its copies of {held}.",
+            "The archive's disk at {name} is missing, with its copies of {held}.",
             "Ask that clinic to run `meshpacs status`.",
-        )
+        ).format(name=name, held=held)
     silent = member.heard_us and not (member.online or member.gone or member.away_until_us)
     if member.holds and silent and is_absent and now_us - member.heard_us > UNCONFIRMED_US:
         yield Problem(
             Health.DEGRADED,
-            f"The last known confirmation of the copies of {held} at {name} is from "
-            f"{day_of(member.heard_us)}.",
+            "The last known confirmation of the copies of {held} at {name} is from {day}.",
             "Ask that clinic. If it does not return, the founder can revoke it.",
-        )
+        ).format(held=held, name=name, day=day_of(member.heard_us))
     if member.excluded:
-        what = (
-            f"{name} still keeps {counted(member.excluded, 'study', 'studies')}, although "
-            "copies.members does not allow it."
+        what = phrase(
+            "{name} still keeps {studies}, although copies.members does not allow it.",
+            name=name,
+            studies=counted(member.excluded, "study", "studies"),
         )
         if member.outdated:
             remedy = "Its version does not remove them. Ask that clinic to update."
             yield Problem(Health.DEGRADED, what, remedy)
         else:
-            when = "It removes them when their leases have ended and others have copies."
-            yield Problem(Health.FINE, f"{what} {when}")
+            when = phrase("It removes them when their leases have ended and others have copies.")
+            yield Problem(Health.FINE, "{what} {when}").format(what=what, when=when)
 
 
 def _owed(copies: CopiesView, absent: Collection[NodeId], *, alone: bool, settled: bool) -> Problem:
@@ -144,7 +144,9 @@ def _owed(copies: CopiesView, absent: Collection[NodeId], *, alone: bool, settle
 
     `settled`: this node has run long enough to have made some.
     """
-    what = f"{counted(copies.owed, 'study has', 'studies have')} too few copies"
+    what = phrase(
+        "{studies} too few copies", studies=counted(copies.owed, "study has", "studies have")
+    )
     if copies.only_here:
         what += f", and {counted(copies.only_here, 'exists', 'exist')} only "
         what += "once" if copies.deleted or copies.missing else "here"
@@ -157,64 +159,71 @@ def _owed(copies: CopiesView, absent: Collection[NodeId], *, alone: bool, settle
     spaces = [member.offered_bytes - member.used_bytes for member in asked]
     if alone:
         remedy = "Invite another clinic, and make backups until it has joined."
-        return Problem(Health.FINE, f"{what} There is no other clinic in the mesh.", remedy)
+        return Problem(Health.FINE, "{what} There is no other clinic in the mesh.", remedy).format(
+            what=what
+        )
     if len(taking) < copies.least - 1:
-        some = f"Only {counted(len(taking), 'other clinic takes', 'other clinics take')}"
+        some = phrase(
+            "Only {clinics}",
+            clinics=counted(len(taking), "other clinic takes", "other clinics take"),
+        )
         remedy = (
             "Ask the others to update, and to set least and space_gib under [copies] in their "
             "config.toml."
         )
         if sum(not member.gone for member in copies.members) < copies.least - 1:
             remedy = "Invite more clinics, or set a lower copies.least in config.toml."
-        return Problem(
-            Health.DEGRADED,
-            f"{what} {some if taking else 'No other clinic takes'} part in making copies.",
-            remedy,
+        return Problem(Health.DEGRADED, "{what} {which} part in making copies.", remedy).format(
+            what=what, which=some if taking else phrase("No other clinic takes")
         )
     if len(allowed) < copies.least - 1:
         return Problem(
             Health.DEGRADED,
-            f"{what} copies.members allows too few of the clinics that take part.",
+            "{what} copies.members allows too few of the clinics that take part.",
             "Add clinics to copies.members in config.toml.",
-        )
+        ).format(what=what)
     if copies.deleted and len(allowed) < copies.least:
         return Problem(
             Health.DEGRADED,
-            f"{what} {copies.deleted} of them cannot get enough, after being deleted here.",
+            "{what} {deleted} of them cannot get enough, after being deleted here.",
             "`meshpacs fetch STUDY_UID` brings a study back. Or invite another clinic.",
-        )
+        ).format(what=what, deleted=copies.deleted)
     if (failing := [member.name for member in asked if member.failing]) and max(spaces) <= 0:
         return Problem(
             Health.DEGRADED,
-            f"{what} The archive's disk at {', '.join(failing)} is missing.",
+            "{what} The archive's disk at {names} is missing.",
             "Ask that clinic to run `meshpacs status`.",
-        )
+        ).format(what=what, names=", ".join(failing))
     if spaces and max(spaces) <= 0 and copies.owed > copies.missing + copies.lost:
         remedy = (
             "Ask them to raise copies.space_gib in their config.toml. This node hears of it within "
             "an hour."
         )
         return Problem(
-            Health.DEGRADED, f"{what} The other clinics offer no more space for copies.", remedy
-        )
+            Health.DEGRADED, "{what} The other clinics offer no more space for copies.", remedy
+        ).format(what=what)
     if copies.ready_s is not None:
         level = Health.DEGRADED if copies.late and settled else Health.FINE
-        return Problem(level, f"{what} They will be copied in {_about(copies.ready_s)}.")
+        return Problem(level, "{what} They will be copied in {about}.").format(
+            what=what, about=_about(copies.ready_s)
+        )
     if copies.late and settled:
         return Problem(
             Health.DEGRADED,
-            f"{what} {copies.late} arrived more than three days ago, and no copy was made lately.",
+            "{what} {late} arrived more than three days ago, and no copy was made lately.",
             "`meshpacs copies` shows what is planned, `meshpacs peers` who can be reached.",
-        )
-    return Problem(Health.FINE, f"{what} Other clinics get them as soon as they can.")
+        ).format(what=what, late=copies.late)
+    return Problem(Health.FINE, "{what} Other clinics get them as soon as they can.").format(
+        what=what
+    )
 
 
 def _about(seconds: int) -> str:
     if seconds < 2 * 3600:
-        return f"about {max(1, seconds // 60)} min"
+        return phrase("about {n} min", n=max(1, seconds // 60))
     if seconds < 2 * 86_400:
-        return f"about {seconds // 3600} h"
-    return f"about {seconds // 86_400} days"
+        return phrase("about {n} h", n=seconds // 3600)
+    return phrase("about {n} days", n=seconds // 86400)
 
 
 def unknown_members(context: NodeContext) -> Iterator[Problem]:
@@ -224,7 +233,7 @@ def unknown_members(context: NodeContext) -> Iterator[Problem]:
         if entry != "*" and not any(context.is_listed(node, (entry,)) for node in members):
             yield Problem(
                 Health.DEGRADED,
-                f"copies.members in config.toml has {entry!r}. No other member, or more than "
-                "one, has this name.",
+                "copies.members in config.toml has {entry!r}. No other member, or more than one, "
+                "has this name.",
                 "`meshpacs peers` shows their names and ids.",
-            )
+            ).format(entry=entry)

@@ -255,7 +255,9 @@ class CopyMaker:
         if not await self._store.do(
             lambda _: self._store.offers.reserve(study_uid, size, offered_bytes)
         ):
-            raise OfferedSpaceUsed(f"Its {size // MIB} MiB exceed the space for other clinics.")
+            raise OfferedSpaceUsed("Its {n} MiB exceed the space for other clinics.").format(
+                n=size // MIB
+            )
 
     def _held(self, accepted: AcceptedStudy, done: FetchDone) -> LeasedStudy | None:
         """The study's state here, or None if the offerer had more. Runs in a worker thread.

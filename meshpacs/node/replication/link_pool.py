@@ -193,7 +193,9 @@ class Requests:
         with trio.move_on_after(ANSWER_S):
             await self._link.send(request)
             return await self._link.receive()
-        raise Unavailable(f"A request about copies was not answered within {ANSWER_S:.0f} s.")
+        raise Unavailable("A request about copies was not answered within {seconds:.0f} s.").format(
+            seconds=ANSWER_S
+        )
 
     async def exchange(self, store: CopyStore, begin: Callable[[LeaseTable], Exchange]) -> None:
         """Carry out an exchange about leases. Each step is durable before it is sent.

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from meshpacs.common.acting_user import ActingUser, acting_user
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
+from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
@@ -112,8 +113,8 @@ class Emergencies:
         if not any(map(str.isalpha, reason)) or len(reason) > REASON_CHARACTERS:
             raise LocalFault(
                 "Emergency access needs a reason.",
-                f"Write a few words, up to {REASON_CHARACTERS} characters.",
-            )
+                "Write a few words, up to {characters} characters.",
+            ).format(characters=REASON_CHARACTERS)
         narrow = (
             Query(Level.STUDY, tuple(key for key in query.keys if key[0] in PERSON))
             for query in queries
@@ -231,14 +232,16 @@ class Emergencies:
                 who = each.user, names.get(NodeId(each.node), short(NodeId(each.node)))
                 until[who] = max(until.get(who, 0), each.until_s)
         for (user, clinic), until_s in until.items():
-            person = clinic if user == clinic else f"{user} at {clinic}"
+            person = (
+                clinic if user == clinic else phrase("{user} at {clinic}", user=user, clinic=clinic)
+            )
             at = time.strftime("%A, %H:%M", time.localtime(until_s))
             yield Problem(
                 Health.DEGRADED,
-                f"{person} has emergency access, and can open a restricted patient's studies "
-                f"until {at}.",
+                "{person} has emergency access, and can open a restricted patient's studies until "
+                "{at}.",
                 "Check the reason with `meshpacs audit who`; ask that clinic if it is unclear.",
-            )
+            ).format(person=person, at=at)
 
 
 async def _ask(messages: Sequence[DeclareEmergency], link: Link) -> list[EmergencyAccess]:

@@ -6,9 +6,9 @@ from functools import partial
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.node.audit.audit_log import patient_of
-from meshpacs.node.core.checks import counted
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.ownership.owners import Ownership
@@ -66,12 +66,20 @@ class RestrictionReports:
             absent = partial(archive.absent_studies, coverage.studies)
             here -= len(await self._context.executor.read(absent))
         if here:
-            what = f"{counted(here, 'study', 'studies')} of restricted patients"
+            what = phrase(
+                "{studies} of restricted patients", studies=counted(here, "study", "studies")
+            )
             remedy = "Make backups: `meshpacs backup FOLDER`."
-            found.append(Problem(Health.FINE, f"{what}: no other clinic keeps copies.", remedy))
+            found.append(
+                Problem(Health.FINE, "{what}: no other clinic keeps copies.", remedy).format(
+                    what=what
+                )
+            )
         if unseen:
             studies = counted(unseen, "restricted study", "restricted studies")
-            what = f"This clinic has taken over {studies} that it does not have."
+            what = phrase(
+                "This clinic has taken over {studies} that it does not have.", studies=studies
+            )
             remedy = "Run `meshpacs import OLD_HOME`, with the former owner's home or a backup."
             found.append(Problem(Health.FINE, what, remedy))
         return tuple(found)

@@ -151,10 +151,10 @@ class Restrictions:
         """
         if not (await self._coverage()).covering(new_id):
             raise LocalFault(
-                f"The patient {patient} is restricted to this clinic, and {new_id} is not.",
-                f"If this is the same person, first run `meshpacs restrict {new_id}`. If "
-                "not, type the right name and birth date, too.",
-            )
+                "The patient {patient} is restricted to this clinic, and {new_id} is not.",
+                "If this is the same person, first run `meshpacs restrict {new_id}`. If not, type "
+                "the right name and birth date, too.",
+            ).format(patient=patient, new_id=new_id)
 
     # ------------------------------------------------------------ commands
 
@@ -244,13 +244,13 @@ class Restrictions:
         for each, patient in coverage.ids.get(wanted.number, ()):
             if may_be(each, wanted):
                 return LocalFault(
-                    f"The patient {wanted} is restricted under the Patient ID {patient}.",
-                    f"`meshpacs restrict {patient} --off` ends that.",
-                )
+                    "The patient {wanted} is restricted under the Patient ID {patient}.",
+                    "`meshpacs restrict {patient} --off` ends that.",
+                ).format(wanted=wanted, patient=patient)
         return LocalFault(
-            f"The patient {wanted} is not restricted.",
+            "The patient {wanted} is not restricted.",
             "`meshpacs restrict --list` shows all, with their issuers.",
-        )
+        ).format(wanted=wanted)
 
     async def _end(self, patient: PatientId, coverage: Coverage) -> None:
         """Lift a restriction. Needs `_publishing`.

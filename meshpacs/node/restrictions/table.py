@@ -61,9 +61,9 @@ class Restricted(msgspec.Struct, frozen=True):
         ]
         if len(found) > 1:
             raise LocalFault(
-                f"{wanted} is the Patient ID of {len(found)} restricted patients.",
+                "{wanted} is the Patient ID of {n} restricted patients.",
                 "`meshpacs restrict --list` shows all, with their issuers.",
-            )
+            ).format(wanted=wanted, n=len(found))
         return found[0] if found else None
 
 
@@ -91,8 +91,8 @@ class RestrictionTable:
             return
         if len(changed.patients) > max(len(self.now.patients), MAX_RESTRICTED_PATIENTS):
             raise LocalFault(
-                f"{len(self.now.patients)} patients are restricted, which is the limit.",
+                "{n} patients are restricted, which is the limit.",
                 "`meshpacs restrict --list` shows them.",
-            )
+            ).format(n=len(self.now.patients))
         write_json_file(self._file, changed)
         self.now = changed

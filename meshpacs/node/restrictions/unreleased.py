@@ -19,6 +19,7 @@ import trio
 from meshpacs.archive.unreleased_list import UnreleasedList
 from meshpacs.common.disk import disk_fault
 from meshpacs.common.errors import Damaged, MeshError, Unavailable
+from meshpacs.common.phrases import phrase
 from meshpacs.node.core.sqlite_store import open_sqlite
 
 SCHEMA = """
@@ -62,12 +63,19 @@ class UnreleasedStudies(Collection[str]):
         if damaged.exists():
             self._close()
             raise Damaged(
-                f"{path} was damaged. It lists the migrated studies that stay inside this clinic.",
-                f"Delete {damaged}: {beside_images.path} has the same list."
+                "{path} was damaged. It lists the migrated studies that stay inside this clinic.",
+                phrase(
+                    "Delete {damaged}: {path} has the same list.",
+                    damaged=damaged,
+                    path=beside_images.path,
+                )
                 if beside_images.path.is_file()
-                else f"Restore it from a backup, then delete {damaged}. If you only delete that "
-                "file, all these studies are released.",
-            )
+                else phrase(
+                    "Restore it from a backup, then delete {damaged}. If you only delete that "
+                    "file, all these studies are released.",
+                    damaged=damaged,
+                ),
+            ).format(path=path)
         if self._con is not None or any(beside_images):
             self._unite()
 
@@ -101,7 +109,9 @@ class UnreleasedStudies(Collection[str]):
     def _transaction(self) -> Iterator[sqlite3.Connection]:
         with self._lock:
             if self._closed:
-                raise Unavailable(f"{self._path.name} is closed.", "Try again later.")
+                raise Unavailable("{name} is closed.", "Try again later.").format(
+                    name=self._path.name
+                )
             if self._con is None:
                 self._con, _ = open_sqlite(self._path, SCHEMA)
             try:

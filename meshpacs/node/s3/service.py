@@ -12,8 +12,8 @@ from meshpacs.archive.s3.home_files import BucketAddress
 from meshpacs.archive.s3.storage import Backlog
 from meshpacs.common.errors import MeshError
 from meshpacs.common.limits import GIB, MIB
+from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
-from meshpacs.node.core.checks import counted
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.s3.views import S3View
@@ -139,9 +139,10 @@ class S3Service:
         if fault and backlog.waiting and self._context.config.config.s3:
             yield Problem(
                 Health.DEGRADED,
-                f"Not yet in the S3 bucket: {counted(backlog.waiting, 'image', 'images')}, "
-                f"{backlog.waiting_bytes // MIB} MiB.",
+                "Not yet in the S3 bucket: {images}, {n} MiB.",
                 "New images are stored while the local disk has space, and uploaded later.",
+            ).format(
+                images=counted(backlog.waiting, "image", "images"), n=backlog.waiting_bytes // MIB
             )
         if s3.is_on and (deletion := s3.deletion_fault):
             yield Problem(

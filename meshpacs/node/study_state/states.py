@@ -11,6 +11,7 @@ from functools import partial
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.phrases import phrase
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.signed_notes.study_notes import (
@@ -130,9 +131,11 @@ class StudyStates:
         if not (parts or leases or decided or holdings.held or holdings.lost_at):
             silent = ", ".join(self._names(holdings.unheard))
             raise LocalFault(
-                f"No clinic that answered has the study {study_uid}"
-                f"{f'; no answer from: {silent}' if silent else ''}.",
+                "No clinic that answered has the study {uid}{which}.",
                 "Copy a Study Instance UID that `meshpacs find` shows.",
+            ).format(
+                uid=study_uid,
+                which=phrase("; no answer from: {silent}", silent=silent) if silent else "",
             )
         owners = {owner: len(entries) for owner, entries in parts.items()}
         if not owners and leases is not None:  # the manifests were lost with the disk

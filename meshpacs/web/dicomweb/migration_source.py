@@ -19,6 +19,7 @@ import trio
 
 from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.limits import MAX_MIGRATION_MATCHES, MAX_MIGRATION_PAGE_BYTES, MIB
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import SERIES_INSTANCE_UID, STUDY_INSTANCE_UID, Level
 from meshpacs.node.incoming.receiver import InstanceReceiver
 from meshpacs.node.incoming.views import InstanceNotStored
@@ -98,11 +99,12 @@ class _Session:
             self.close()
             cause = getattr(error, "verify_message", "") or getattr(error, "strerror", "")
             raise Unavailable(
-                f"The connection to {self._address.netloc} has failed: "
-                f"{(cause or type(error).__name__).rstrip('.')}.",
+                "The connection to {netloc} has failed: {rstrip}.",
                 CHECK_CERTIFICATE
                 if isinstance(error, ssl.SSLCertVerificationError)
                 else "Check that it is on and that no firewall blocks the port.",
+            ).format(
+                netloc=self._address.netloc, rstrip=(cause or type(error).__name__).rstrip(".")
             ) from error
 
     async def _get(self, path: str, accept: str) -> HTTPResponse:
@@ -127,14 +129,18 @@ class _Session:
             self.close()
         if response.status == 401:
             raise LocalFault(
-                f"{self._address.netloc} refuses the access.", "Check user and password, or token."
-            )
+                "{netloc} refuses the access.", "Check user and password, or token."
+            ).format(netloc=self._address.netloc)
         if response.status in TEMPORARY:
             raise Unavailable(self._failure(response))
         return response
 
     def _failure(self, response: HTTPResponse) -> str:
-        return f"{self._address.netloc} has answered with the HTTP status {response.status}."
+        return phrase(
+            "{netloc} has answered with the HTTP status {status}.",
+            netloc=self._address.netloc,
+            status=response.status,
+        )
 
     async def find(self, level: Level, keys: Keys) -> Answer:
         path, matched = "/studies", dict(keys)

@@ -131,4 +131,6 @@ def _midnight(day: str, days_later: int) -> Micros:
         begins = datetime.combine(date.fromisoformat(day) + timedelta(days_later), time())
         return int(begins.timestamp()) * SECOND or 1
     except (ValueError, OverflowError) as error:
-        raise LocalFault(f"{day!r} is not a date.", "Choose one in the calendar.") from error
+        raise LocalFault("{day!r} is not a date.", "Choose one in the calendar.").format(
+            day=day
+        ) from error

@@ -146,8 +146,8 @@ class ModalityViews:
         entry = next((e for e in entries if (e.title, e.host) == (title, host) and e.port), None)
         if entry is None:
             raise LocalFault(
-                f"No AE {title!r} with a port is listed.", "Add it with the port, then test it."
-            )
+                "No AE {title!r} with a port is listed.", "Add it with the port, then test it."
+            ).format(title=title)
         tls = tls_context_for(entry, read_credentials(home) if entry.tls else None)
         own = self._node.context.config.config.ae_titles[0]
         return AeEndpoint(entry.host, entry.port, title, own, tls, entry.prefer)

@@ -153,9 +153,13 @@ def filters_in(pairs: Iterable[str]) -> Filters:
     form = {}
     for key, _, value in (pair.partition("=") for pair in pairs):
         if key not in keys:
-            raise LocalFault(f"A filter has no key {key}.", f"Use {', '.join(keys)}.")
+            raise LocalFault("A filter has no key {key}.", "Use {keys}.").format(
+                key=key, keys=", ".join(keys)
+            )
         if value not in choices.get(key, [value]):
-            raise LocalFault(f"{key} cannot be {value}.", f"Use {', '.join(choices[key])}.")
+            raise LocalFault("{key} cannot be {value}.", "Use {names}.").format(
+                key=key, value=value, names=", ".join(choices[key])
+            )
         form[key] = value.upper() if key == "modality" and value != X_RAY[0] else value
     return search_in(form).filters
 
@@ -190,12 +194,14 @@ def keep_filters(file: Path, user: str, name: str, filters: Filters | None) -> N
     """
     name = re.sub(r"\s+", " ", name).strip()
     if not 0 < len(name) <= NAME_CHARACTERS:
-        raise LocalFault("The filter needs a name.", f"Write up to {NAME_CHARACTERS} characters.")
+        raise LocalFault("The filter needs a name.", "Write up to {characters} characters.").format(
+            characters=NAME_CHARACTERS
+        )
     with disk_faults(file), locked(file):
         users = read_json_file(file, _Document, "keep the filters again").users
         kept = {each: value for each, value in users.get(user, {}).items() if each != name}
         if filters is not None:
             if len(kept) >= MAX_KEPT_FILTERS:
-                raise LocalFault(f"You keep {len(kept)} filters.", "Remove one first.")
+                raise LocalFault("You keep {n} filters.", "Remove one first.").format(n=len(kept))
             kept[name] = filters
         write_json_file(file, _Document(users | {user: kept}))

@@ -234,9 +234,9 @@ class ViewHandler:
             return redirect(request, f"/sign-in?next={quote(path_of(request))}")
         if not caller.role.includes(role):
             error = LocalFault(
-                f"This needs the role {role}, and you have the role {caller.role}.",
+                "This needs the role {role}, and you have the role {other}.",
                 "An administrator can change that under Settings.",
-            )
+            ).format(role=role, other=caller.role)
             return self._error(request, error, 403)
         return None
 

@@ -5,6 +5,7 @@ from urllib.parse import urlsplit
 
 from meshpacs.common.addresses import is_loopback, is_wildcard, parse_address, write_address
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.phrases import phrase
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.dicom.x509_certificates import hosts_of
 from meshpacs.node.service import NodeService
@@ -43,8 +44,11 @@ def link_address(node: NodeService, wanted: str = "", seen_at: str = "") -> Link
     }
     if not others:
         raise NoLinkAddress(
-            "No clinic of this mesh is a meeting place, at which browsers could open the link."
-            + ("" if wanted else " This node's page is open to its own host only."),
+            phrase(
+                "No clinic of this mesh is a meeting place, at which browsers could open the "
+                "link.{which}",
+                which="" if wanted else phrase(" This node's page is open to its own host only."),
+            ),
             "For links within the clinic's network, open the page to it (`web.listen`), and leave "
             "`sharing.through` empty. For others, a node that browsers can reach sets "
             "`sharing.meeting_place`.",
@@ -53,10 +57,12 @@ def link_address(node: NodeService, wanted: str = "", seen_at: str = "") -> Link
     if chosen is None:
         known = ", ".join(f"{names[each]} ({address})" for each, address in others.items())
         raise NoLinkAddress(
-            f"{wanted} is no meeting place." if wanted else "Choose a meeting place.",
+            phrase("{wanted} is no meeting place.", wanted=wanted)
+            if wanted
+            else "Choose a meeting place.",
             "Whoever runs it could read what is shared, so choose one that you trust with "
-            f"--through or with `sharing.through` in config.toml: {known}.",
-        )
+            "--through or with `sharing.through` in config.toml: {known}.",
+        ).format(known=known)
     return LinkAddress(chosen)
 
 

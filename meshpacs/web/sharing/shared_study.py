@@ -209,7 +209,9 @@ class SharedStudy:
             entries = entries_of_series(study, series, wanted)
             found = study.instance_metadata(entries)
             for reason in found.reasons.values():
-                raise LocalFault(f"The image cannot be read. {reason}", "Tell the clinic.")
+                raise LocalFault("The image cannot be read. {reason}", "Tell the clinic.").format(
+                    reason=reason
+                )
             return found.compressed
 
         return Response(await executor.read(work), media_type="application/zlib")

@@ -194,7 +194,9 @@ class Shares:
                 if each.until_us + KEPT_S * SECOND > now_us
             }
             if len(kept) >= MOST_SHARES:
-                raise LocalFault(f"There are {len(kept)} links.", "Revoke those not needed.")
+                raise LocalFault("There are {n} links.", "Revoke those not needed.").format(
+                    n=len(kept)
+                )
             await self._write(kept | {share.id: share})
         return share
 
@@ -212,9 +214,9 @@ class Shares:
             )
             if not found:
                 raise LocalFault(
-                    f"No link that can be opened is called {which!r}.",
+                    "No link that can be opened is called {which!r}.",
                     "`meshpacs share list` shows all.",
-                )
+                ).format(which=which)
             await self._replace(*found)
         return found
 

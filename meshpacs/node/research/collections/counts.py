@@ -71,7 +71,7 @@ def check_terms(text: str) -> set[str]:
             ends = (term.low, term.high) if term.low or term.high else (" ".join(term.words),) * 2
             pairs = zip(patterns, ends, strict=True)
             if term.is_prefix or not all(not end or re.fullmatch(p, end) for p, end in pairs):
-                raise LocalFault(f"In a cohort, {remedy}")
+                raise LocalFault("In a cohort, {remedy}").format(remedy=remedy)
         elif term.tag is None or term.tag in DESCRIPTIONS:
             if term.is_prefix or term.low or term.high:
                 raise LocalFault(
@@ -80,9 +80,9 @@ def check_terms(text: str) -> set[str]:
             words.update(term.words)
         elif term.tag not in TECHNIQUE:
             raise LocalFault(
-                f"A cohort cannot be chosen by the attribute {term.tag:08X}.",
+                "A cohort cannot be chosen by the attribute {tag:08X}.",
                 "Use words, technique, sex, decades of age and years; docs/research.md lists them.",
-            )
+            ).format(tag=term.tag)
     return words
 
 
@@ -182,5 +182,7 @@ def _use_one(asker: NodeId, month: str, con: sqlite3.Connection) -> int:
     con.execute("UPDATE counts SET used = used + 1 WHERE asker = ?", (asker,))
     (used,) = con.execute("SELECT max(used) FROM counts WHERE asker = ?", (asker,)).fetchone()
     if used > MAX_COUNTS_A_MONTH:
-        raise LocalFault(f"This node has had its {MAX_COUNTS_A_MONTH} counts of this month.")
+        raise LocalFault("This node has had its {limit} counts of this month.").format(
+            limit=MAX_COUNTS_A_MONTH
+        )
     return int(MAX_COUNTS_A_MONTH - used)

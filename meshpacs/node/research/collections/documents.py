@@ -64,13 +64,13 @@ class Definition:
         if any(len(t) > MAX_COLLECTION_TEXT_CHARACTERS or not t.isprintable() for t in texts):
             raise LocalFault(
                 "Purpose, permit and query must each be one line.",
-                f"Write up to {MAX_COLLECTION_TEXT_CHARACTERS} characters.",
-            )
+                "Write up to {limit} characters.",
+            ).format(limit=MAX_COLLECTION_TEXT_CHARACTERS)
         if not 0 < len(set(self.sources)) == len(self.sources) <= MAX_COLLECTION_MEMBERS:
             raise LocalFault(
-                f"A collection has 1 to {MAX_COLLECTION_MEMBERS} different clinics.",
+                "A collection has 1 to {limit} different clinics.",
                 "Name each with --from, or with --community.",
-            )
+            ).format(limit=MAX_COLLECTION_MEMBERS)
         if (self.until and not _is_day(self.until)) or not 0 <= self.created_us < LATEST_US:
             raise LocalFault("There is no such day.", "Write it like 2026-01-31.")
         if self.community != (self.creator in self.sources):

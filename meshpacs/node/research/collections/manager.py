@@ -10,6 +10,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import NodeId
 from meshpacs.common.members import Role
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.protocol.messages import OpenCollection, WantCount
 from meshpacs.node.audit.messages import Event
@@ -141,7 +142,9 @@ class Collections(Registry):
             if context.is_listed(node, [name]) or names[node] == name:
                 return node
         listed = ", ".join(sorted(names[node] for node in clinics))
-        raise LocalFault(f"No clinic is called {name}.", f"The clinics are: {listed}.")
+        raise LocalFault("No clinic is called {name}.", "The clinics are: {listed}.").format(
+            name=name, listed=listed
+        )
 
     async def act(self, collection: Collection, action: str, reason: str = "") -> None:
         """Carry out the action that a command or a button of the page names."""
@@ -225,7 +228,7 @@ class Collections(Registry):
             await self.sources.refresh(collection)
         if is_on and self.unopened:
             cause, remedy = self._not_open()
-            raise LocalFault(f"The opt-out is entered. {cause}", remedy)
+            raise LocalFault("The opt-out is entered. {cause}", remedy).format(cause=cause)
         views = await self.reports.opt_outs([patient])
         with trio.move_on_after(RECEIPTS_S):
             while any(each.deleted < each.studies for view in views for each in view.receipts):
@@ -311,7 +314,10 @@ class Collections(Registry):
     def _not_open(self) -> tuple[str, str]:
         folder = self._context.home.collections / min(self.unopened)
         return (
-            f"The collection in {folder} is not open, so nothing is withdrawn from it.",
+            phrase(
+                "The collection in {folder} is not open, so nothing is withdrawn from it.",
+                folder=folder,
+            ),
             "The log says why. Restart after a repair; if it has ended, delete that folder first.",
         )
 
@@ -321,11 +327,10 @@ class Collections(Registry):
         if collection in self.waiting():
             yield Problem(
                 Health.FINE,
-                f"{asker} asks this clinic to take part in the collection {name}.",
+                "{asker} asks this clinic to take part in the collection {name}.",
                 "`meshpacs collection list` and the page Requests show it.",
-            )
+            ).format(asker=asker, name=name)
         if collection.is_reader and definition.has_ended(self._today() + END_NOTICE):
             yield Problem(
-                Health.FINE,
-                f"The collection {name} is deleted after {definition.until}, with its labels.",
-            )
+                Health.FINE, "The collection {name} is deleted after {until}, with its labels."
+            ).format(name=name, until=definition.until)

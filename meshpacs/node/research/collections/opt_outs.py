@@ -66,7 +66,9 @@ class OptOuts:
                         "`meshpacs patient opt-out --list` shows who has.",
                     )
                 if len(others) >= MAX_OPT_OUTS:
-                    raise LocalFault(f"{len(others)} patients have opted out.", "End an old one.")
+                    raise LocalFault("{n} patients have opted out.", "End an old one.").format(
+                        n=len(others)
+                    )
                 if is_on != (others != self._read()):
                     changed = (*others, entry) if is_on else others
                     write_json_file(self._file, _Document(changed))

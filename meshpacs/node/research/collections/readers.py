@@ -176,8 +176,8 @@ class Readers:
         if study_uid in collection.withdrawn or not collection.takes_part:
             await collection.remove_study(study_uid)
         elif await read_root() != study.root:
-            raise Unavailable(
-                f"{self._context.name_of(source)} has not sent a study as it has released it."
+            raise Unavailable("{name} has not sent a study as it has released it.").format(
+                name=self._context.name_of(source)
             )
         else:
             await self._take_own_back(collection, study_uid)

@@ -83,7 +83,9 @@ class Registry(ABC):
             return found[0]
         if found:
             ids = ", ".join(each.id[:8] for each in found)
-            raise LocalFault("Several collections have this name.", f"Use an id: {ids}.")
+            raise LocalFault("Several collections have this name.", "Use an id: {ids}.").format(
+                ids=ids
+            )
         raise LocalFault("There is no such collection.", "`meshpacs collection list` shows all.")
 
     async def load(self) -> None:
@@ -110,7 +112,9 @@ class Registry(ABC):
             if collection in self.by_id:
                 return self.by_id[collection]
             if len(self.by_id) >= MAX_COLLECTIONS:
-                raise LocalFault(f"This node has {MAX_COLLECTIONS} collections.", "End one first.")
+                raise LocalFault("This node has {limit} collections.", "End one first.").format(
+                    limit=MAX_COLLECTIONS
+                )
             row = collection, msgspec.msgpack.encode(state)
             await self.execute("INSERT OR IGNORE INTO collections VALUES (?, ?)", *row)
             # One that could not be opened at the start keeps its key and its offers.

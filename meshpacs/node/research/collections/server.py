@@ -125,7 +125,9 @@ class CollectionServer:
             if each.definition.creator == creator.node and each.state.decision != "accepted"
         ]
         if len(waiting) >= MAX_WAITING_COLLECTIONS:
-            raise LocalFault(f"{len(waiting)} of this asker's collections wait or are declined.")
+            raise LocalFault("{n} of this asker's collections wait or are declined.").format(
+                n=len(waiting)
+            )
 
     async def _state(
         self, collection: Collection, peer: NodeId, message: OpenCollection

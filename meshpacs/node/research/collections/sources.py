@@ -84,10 +84,9 @@ class Sources:
             keys = [key for node in sources if len(key := getattr(answers.get(node), "key", b""))]
             if not keys:
                 raise Unavailable(
-                    f"{self._context.name_of(sources[0])} makes the key for the pseudonyms, and "
-                    "cannot be reached.",
+                    "{name} makes the key for the pseudonyms, and cannot be reached.",
                     "Try again when it is online.",
-                )
+                ).format(name=self._context.name_of(sources[0]))
             collection.state.key = keys[0]
         await collection.save()
         return collection.state.key
@@ -205,9 +204,9 @@ class Sources:
         uids = map(Pseudonyms(collection.state.key).uid, originals)
         if len({*collection.state.offers, *uids}) > MAX_COLLECTION_STUDIES:
             raise LocalFault(
-                f"A collection has at most {MAX_COLLECTION_STUDIES} studies of one clinic.",
+                "A collection has at most {limit} studies of one clinic.",
                 "Ask for several collections, such as one for each year.",
-            )
+            ).format(limit=MAX_COLLECTION_STUDIES)
 
     async def _begin(self, collection: Collection, work: Work) -> None:
         collection.state.work, collection.failure, collection.progress = work, "", (0, 0)

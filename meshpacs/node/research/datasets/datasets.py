@@ -97,9 +97,8 @@ class Datasets:
             count = "SELECT count(DISTINCT key) FROM labels WHERE collection = ?"
             if con.execute(count, (collection.id,)).fetchone()[0] > MAX_LABEL_KEYS:
                 raise LocalFault(
-                    f"The labels of a collection have at most {MAX_LABEL_KEYS} keys.",
-                    "Remove some first.",
-                )
+                    "The labels of a collection have at most {limit} keys.", "Remove some first."
+                ).format(limit=MAX_LABEL_KEYS)
             return con.total_changes - before, now
 
         changed, labels = await self._collections.store.do(write)
@@ -118,6 +117,6 @@ def _check_known(wanted: Labels, study_of: Mapping[str, str]) -> None:
         named = ", ".join(uid[:80] for uid in unknown[:NAMED])
         more = f" (+{len(unknown) - NAMED})" if len(unknown) > NAMED else ""
         raise LocalFault(
-            f"No label was changed, because the collection lacks these series: {named}{more}.",
+            "No label was changed, because the collection lacks these series: {named}{more}.",
             "They may be withdrawn, or not fetched yet.",
-        )
+        ).format(named=named, more=more)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_LABEL_CHARACTERS, MAX_LABEL_KEY_CHARACTERS, MAX_TYPED_BYTES
+from meshpacs.common.phrases import phrase
 from meshpacs.common.text_files import encoding_of
 from meshpacs.node.audit.browsing import as_text
 
@@ -55,11 +56,13 @@ def checked_key(text: str) -> str:
     key = folded_key(text)
     if not 0 < len(key) <= MAX_LABEL_KEY_CHARACTERS:
         raise LocalFault(
-            f"The key of a label has 1 to {MAX_LABEL_KEY_CHARACTERS} letters or digits.",
+            "The key of a label has 1 to {limit} letters or digits.",
             "Write a label like side=left.",
-        )
+        ).format(limit=MAX_LABEL_KEY_CHARACTERS)
     if key in COLUMNS:
-        raise LocalFault(f"The exported table has a column {key} already.", "Choose another key.")
+        raise LocalFault(
+            "The exported table has a column {key} already.", "Choose another key."
+        ).format(key=key)
     return key
 
 
@@ -69,7 +72,9 @@ def checked_value(text: str) -> str:
     if any(unicodedata.category(each) in ("Cc", "Cs") for each in value):
         raise LocalFault("The value of a label has a control character.", "Remove it.")
     if len(value) > MAX_LABEL_CHARACTERS:
-        raise LocalFault(f"The value of a label has at most {MAX_LABEL_CHARACTERS} characters.")
+        raise LocalFault("The value of a label has at most {limit} characters.").format(
+            limit=MAX_LABEL_CHARACTERS
+        )
     return value
 
 
@@ -110,9 +115,13 @@ def read_table(file: Path, encoding: str = "") -> LabelTable:
         try:
             _add_row(labels, headings, column, row)
         except LocalFault as fault:
-            raise LocalFault(f"{file}, line {line}: {fault.what}", fault.mend) from None
+            raise LocalFault("{file}, line {line}: {cause}", fault.mend).format(
+                file=file, line=line, cause=fault.what
+            ) from None
     if not labels:
-        raise LocalFault(f"{file} has no label.", "Add a column for each key, such as side.")
+        raise LocalFault("{file} has no label.", "Add a column for each key, such as side.").format(
+            file=file
+        )
     ignored = tuple(key for at, key in enumerate(headings) if key in COLUMNS and at != column)
     return LabelTable(labels, ignored, is_guessed)
 
@@ -123,12 +132,16 @@ def _add_row(labels: Labels, headings: list[str], column: int, row: list[str]) -
         if at == column or not typed or key in COLUMNS:
             continue
         if not key or not series_uid:
-            lacking = "Series Instance UID" if key else "heading"
-            raise LocalFault(f"The value in column {at + 1} has no {lacking}.", "Correct that.")
+            lacking = phrase("Series Instance UID") if key else "heading"
+            raise LocalFault("The value in column {n} has no {lacking}.", "Correct that.").format(
+                n=at + 1, lacking=lacking
+            )
         plain = _ADDED_APOSTROPHES.sub("", typed)
         value = checked_value(plain if cell(plain) == typed else typed)
         if labels.setdefault(series_uid, {}).setdefault(checked_key(key), value) != value:
-            raise LocalFault(f"This series has a second value for {key}.", "Keep one of them.")
+            raise LocalFault(
+                "This series has a second value for {key}.", "Keep one of them."
+            ).format(key=key)
 
 
 def _read_text(file: Path, encoding: str) -> tuple[str, bool]:
@@ -136,9 +149,13 @@ def _read_text(file: Path, encoding: str) -> tuple[str, bool]:
         with file.open("rb") as opened:
             raw = opened.read(MAX_TYPED_BYTES + 1)
     except OSError as error:
-        raise LocalFault(f"{file} cannot be read: {error.strerror}.") from error
+        raise LocalFault("{file} cannot be read: {cause}.").format(
+            file=file, cause=error.strerror
+        ) from error
     if len(raw) > MAX_TYPED_BYTES:
-        raise LocalFault(f"{file} has more than {MAX_TYPED_BYTES:,} bytes.", "Split it.")
+        raise LocalFault("{file} has more than {limit:,} bytes.", "Split it.").format(
+            file=file, limit=MAX_TYPED_BYTES
+        )
     unicode = encoding_of(raw, str(file))
     # Western Excel saves "CSV" in Windows-1252.
     guesses = ["cp1252"] * (unicode == "utf-8-sig" and not raw.startswith(b"\xef\xbb\xbf"))
@@ -148,9 +165,9 @@ def _read_text(file: Path, encoding: str) -> tuple[str, bool]:
         except (UnicodeError, LookupError):
             continue
     raise LocalFault(
-        f"{file} cannot be read as {encoding or 'Unicode'}.",
+        "{file} cannot be read as {encoding}.",
         "Save it as CSV in UTF-8, or name its encoding, as in --encoding cp1251.",
-    )
+    ).format(file=file, encoding=encoding or "Unicode")
 
 
 def _find_headings(text: str, file: Path) -> tuple[list[str], int, Iterator[tuple[int, list[str]]]]:
@@ -163,8 +180,8 @@ def _find_headings(text: str, file: Path) -> tuple[list[str], int, Iterator[tupl
                 rows = _rows(text, delimiter, file, strict=True)
                 return keys, joined.index(name), islice(rows, above, None)
     raise LocalFault(
-        f"{file} has no row of headings.", "It needs the column series_uid, and one for each key."
-    )
+        "{file} has no row of headings.", "It needs the column series_uid, and one for each key."
+    ).format(file=file)
 
 
 def _rows(
@@ -179,4 +196,6 @@ def _rows(
             line = reader.line_num + 1
     except csv.Error as error:
         if strict:
-            raise LocalFault(f"{file}, line {line}: {error}.", "Check its quotes.") from error
+            raise LocalFault("{file}, line {line}: {error}.", "Check its quotes.").format(
+                file=file, line=line, error=error
+            ) from error

@@ -221,7 +221,9 @@ class CaseSearch:
                 found = (await self._ask(community, [source], wanted))[source]
             if isinstance(found, NoAnswer):
                 clinic = self._context.name_of(source)
-                raise Unavailable(f"{clinic} has this case, and does not answer.", "Try it later.")
+                raise Unavailable(
+                    "{clinic} has this case, and does not answer.", "Try it later."
+                ).format(clinic=clinic)
             if found and found.cases and found.cases[0].study_uid == study_uid:
                 return community, source, found.cases[0]
         raise LocalFault("There is no such case.", "Its clinic may have withdrawn it.")

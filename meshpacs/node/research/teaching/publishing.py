@@ -286,7 +286,9 @@ def _own_values(document: Json) -> Iterator[str]:
 def _check_text(field: str, text: str, most: int, own: set[str]) -> None:
     """Refuse text that the de-identifier would never pass. Only the author may replace it."""
     if len(text) > most or any(each < " " for each in text.replace("\n", "")):
-        raise LocalFault(f"The {field} may have up to {most} characters of plain text.")
+        raise LocalFault("The {field} may have up to {most} characters of plain text.").format(
+            field=field, most=most
+        )
     patient, anybody = WordFilter(own, ()), WordFilter((), ())
     found: list[tuple[int, int]] = []
     for start, end, word in word_spans(text):
@@ -296,13 +298,12 @@ def _check_text(field: str, text: str, most: int, own: set[str]) -> None:
     words = (text[start:end] for start, end in found)
     if named := [each for each in words if len(each) > 1 + each.isdecimal()]:
         raise LocalFault(
-            f"The {field} has a name or number of the patient: {', '.join(dict.fromkeys(named))}.",
-            "Write it without that.",
-        )
+            "The {field} has a name or number of the patient: {fromkeys}.", "Write it without that."
+        ).format(field=field, fromkeys=", ".join(dict.fromkeys(named)))
     if (cleaned := anybody.clean(text, "", None)) != text:
         pairs = zip(text.split(), [*cleaned.split(), ""], strict=False)
         place = next(typed for typed, left in pairs if typed != left).strip(".,;()")
         raise LocalFault(
-            f"The {field} has a date or a long number, which can identify the patient: {place}.",
+            "The {field} has a date or a long number, which can identify the patient: {place}.",
             "Write intervals instead of dates, and large numbers like 15,000.",
-        )
+        ).format(field=field, place=place)
