@@ -6,7 +6,7 @@ from meshpacs.common.ids import Micros
 from meshpacs.common.phrases import phrase
 
 CHECK_S = 2.0
-"""Seconds that a health check may wait for the disk; all together less than a command waits."""
+"""Seconds that a health check may wait for the disk; the sum stays below a command's timeout."""
 
 WEEKDAYS = (
     phrase("Monday"), phrase("Tuesday"), phrase("Wednesday"), phrase("Thursday"), phrase("Friday"),

@@ -1,5 +1,3 @@
-"""Health checks of erasures: unfinished steps at each member."""
-
 from collections.abc import Collection, Iterator, Sequence
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
@@ -20,7 +18,6 @@ def erasure_problems(
     *,
     is_founder: bool,
 ) -> Iterator[Problem]:
-    """Report the unfinished steps of erasures."""
     waiting = [erasure for erasure in erasures if erasure.state == "waiting"]
     if waiting:
         yield Problem(
@@ -56,7 +53,7 @@ def erasure_problems(
             continue
         most_us, what, remedy = UNFINISHED[state]
         overdue = now_us - min(since) > most_us
-        if overdue or state is not ReceiptState.HIDDEN:  # hidden for a week is as it should be
+        if overdue or state is not ReceiptState.HIDDEN:  # being hidden during the week is normal
             yield Problem(
                 Health.DEGRADED if overdue and node not in away else Health.FINE,
                 "{which} {what}: {studies}, since {day}.",

@@ -30,7 +30,7 @@ from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.signed_notes.store import NoteStore
 
 PART_SIZES = (100, 1)
-"""Missing instances in one request, attempt by attempt. Many sources give up at a bad one."""
+"""Instances per request, for each attempt. Many sources give up at one bad instance."""
 
 FUTILE_REQUESTS = 20
 """Requests for instances that fail in a row, after which an attempt ends."""
@@ -48,7 +48,7 @@ class Local:
     entries: dict[str, InstanceEntry]
     """The instances that this clinic owns, by SOP Instance UID."""
     left_out: str
-    """Why it must not be copied."""
+    """Why the study must not be copied; empty if it may be."""
     erased_parts: frozenset[bytes]
 
     def result(self, state: State, reason: str = "") -> Result:
@@ -108,7 +108,7 @@ class Arrivals:
         if owned:
             uids = {each.sop_uid for each in owned}
             entries = {each.sop_uid: each for each in here if each.sop_uid in uids}
-        erasures = self._erasures(study_uid)  # last, so that it explains what has just vanished
+        erasures = self._erasures(study_uid)  # read last, to explain what has just vanished
         if not all(erasures):
             left_out = ERASED
         elif (
@@ -171,7 +171,7 @@ class _Sink:
 
 
 class StudyCopier:
-    """Its methods raise a `MeshError` if the fault is not that of one study."""
+    """Copies and compares studies. Raises `MeshError` for faults beyond one study."""
 
     def __init__(
         self, context: NodeContext, source: Source, arrivals: Arrivals, bucket: TokenBucket
@@ -181,7 +181,7 @@ class StudyCopier:
         self._arrivals = arrivals
         self._bucket = bucket
         self._methods = source.methods
-        """Only one, once it has worked."""
+        """The retrieve methods to try; only one, once it has worked."""
 
     async def _local(self, study_uid: str) -> Local:
         return await self._context.executor.read(partial(self._arrivals.local, study_uid))
@@ -244,7 +244,7 @@ class StudyCopier:
         after = before
         for method in self._methods:
             sink = _Sink(self._context, self._arrivals, self._bucket)
-            await self._bucket.take(SMALL_BYTES + 1)  # waits for what earlier requests owe
+            await self._bucket.take(SMALL_BYTES + 1)  # waits off the debt of earlier requests
             try:
                 with ungrouped():
                     reason = await session.retrieve(method, part, sink)

@@ -13,7 +13,7 @@ UNCONFIRMED_US = 7 * 86_400 * SECOND
 """Time without an answer after which a holder is reported, whatever its usual hours are."""
 
 SHOWN = 10
-"""Lost studies that a problem names."""
+"""Maximum lost studies that a problem names."""
 
 
 def copy_problems(

@@ -36,7 +36,7 @@ class RestrictionReports:
         coverage: Coverage,
         unheard: Mapping[PatientId, Collection[NodeId]],
     ) -> tuple[RestrictionView, ...]:
-        """The state of these restrictions. `unheard` have not answered the search for copies."""
+        """The state of these restrictions. `unheard` are the members that missed the search."""
         studies: dict[PatientId, list[str]] = {entry.patient: [] for entry in entries}
         for uid, patients in coverage.patients.items():
             for patient in studies.keys() & patients:
@@ -60,7 +60,7 @@ class RestrictionReports:
         )
 
     async def problems(self, coverage: Coverage, unseen: int) -> tuple[Problem, ...]:
-        """The notes of `health`. `unseen` inherited studies are not in the coverage."""
+        """The notices for `health`. `unseen` counts inherited studies outside the coverage."""
         found, here, archive = [], len(coverage.studies), self._context.archive
         if here:
             absent = partial(archive.absent_studies, coverage.studies)
