@@ -27,7 +27,7 @@ WAITS_S = (0.001, 0.004, 0.015, 0.03, 0.05, 0.1, 0.2, 0.3, 0.3, 0.5, 0.5, 0.5, 0
 """The pauses, 3 s in all, between attempts to rename or remove a file that is open on Windows."""
 
 IN_USE = frozenset({5, 32, 33, 145})
-"""The errors of Windows for that: access denied, sharing and lock violation, folder not empty."""
+"""Windows errors for an open file: access denied, sharing or lock violation, folder not empty."""
 
 
 def sync_file(handle: int) -> None:
@@ -193,7 +193,7 @@ def read_secret(path: Path) -> bytes:
 
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
-    """Let one process at a time read and replace a file; others wait."""
+    """Lock a file against other processes while the block reads and replaces it."""
     with path.with_name(f".{path.name}.lock").open("a+b") as file:
         lock_file(file.fileno(), wait=True)
         try:
@@ -242,7 +242,7 @@ def unlock_file(handle: int) -> None:
 
 
 def keep_private(path: Path) -> None:
-    """On Windows, close a file or folder that all users can open, and all that will be in it.
+    """On Windows, make a file or folder private if all users can open it, with its future content.
 
     Its ACL then admits this user, administrators and the service. The rights on a share are left to
     its server, and a file system without ACLs (FAT) must not prevent a start.
@@ -398,7 +398,7 @@ def write_all(file: BinaryIO, *pieces: bytes | bytearray | memoryview) -> None:
 
 
 def filled_bytes(size: int, fill: Callable[[memoryview], object]) -> bytes:
-    """New bytes that `fill` writes, which saves a copy."""
+    """Create a bytes object that `fill` writes in place, which saves a copy."""
     memory = BytesIO(bytes(size))
     with memory.getbuffer() as buffer:
         fill(buffer)

@@ -14,7 +14,7 @@ from meshpacs.common.phrases import joined, phrase
 
 
 class Reason(StrEnum):
-    """Why an instance was refused, as words for programs. They do not change."""
+    """Why an instance was refused. The values are for API clients, and do not change."""
 
     NOT_DICOM = "not-dicom"
     TRUNCATED = "truncated"

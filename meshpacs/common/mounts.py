@@ -1,4 +1,4 @@
-"""What the operating system says of the file system that a path is on."""
+"""Finds the file system that a path is on: network shares, and missing mounts."""
 
 import errno
 import os

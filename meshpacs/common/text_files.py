@@ -19,7 +19,7 @@ _OTHER_FORMATS = {
     b"\xd0\xcf\x11\xe0": "a document of Microsoft Office",
     b"{\\rtf": "a formatted document (RTF)",
 }
-"""By their first bytes: what an editor or spreadsheet saves if nobody chooses the format."""
+"""Formats that editors and spreadsheets save by default, by their first bytes."""
 
 _TYPOGRAPHIC_QUOTES = frozenset("“”„‟«»‘’‚")
 _NUMBER_WITH_COMMA = re.compile(r"=\s*[0-9]+,[0-9]")

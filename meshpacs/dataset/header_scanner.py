@@ -59,7 +59,7 @@ signatures or padding. Within the frames only lower groups follow one."""
 
 FALSE_ENDS = 64
 ELEMENTS_AFTER_FRAMES = 1_024
-"""With more of either, the frames are read instead of skipped: the search would be quadratic."""
+"""Limits of the search for the end of the frames, which would otherwise be quadratic."""
 
 PLAIN_LONG_VRS = LONG_VRS - {b"SQ"}
 SPECIAL_GROUPS = frozenset({0x0000, 0x7FE0, 0xFFFE})
@@ -265,7 +265,7 @@ class Scanner:
         return False
 
     def _skip_frames(self, position: _Elements, length: int) -> bool:
-        """Skip the attributes of single frames, if their end is certain. Reads but no elements."""
+        """Skip the attributes of single frames without parsing them, if their end is certain."""
         if length != UNDEFINED:
             self._skip(position, length)
             return True

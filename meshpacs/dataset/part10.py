@@ -32,7 +32,7 @@ FIRST_ELEMENTS = 3
 """Elements that show whether a file without preamble is DICOM."""
 
 MAX_FIRST_LENGTH = 1024
-"""Longest value among them."""
+"""Maximum value length of the first elements of a file without preamble."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class FileMeta:
     media_class: str = ""
     media_uid: str = ""
     source: str = ""
-    """The AE title that has sent it (0002,0016)."""
+    """The AE title that has sent the instance (0002,0016)."""
     made: bytes = b""
     """Preamble and file meta information to store, if the file lacks only the preamble."""
     usable: bool = True
@@ -200,7 +200,7 @@ def _begins_with_elements(head: Head, syntax: str) -> bool:
 def make_file_meta(
     sop_class: str, sop_uid: str, transfer_syntax: str, calling_ae: str = "", private: bytes = b""
 ) -> bytes:
-    """Generate preamble and file meta information (PS3.10 7.1). They end with what is `private`."""
+    """Generate preamble and file meta information (PS3.10 7.1), ending with `private`."""
     elements = [
         _element(0x0002_0001, "OB", b"\0\1"),
         _element(0x0002_0002, "UI", sop_class.encode("ascii")),

@@ -70,7 +70,7 @@ class DicomServer:
         *,
         task_status: trio.TaskStatus[tuple[str, ...]] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Do the same over TLS."""
+        """Like `serve`, over TLS."""
         await self._listen(addresses, "--dicom-tls-listen", self._serve_tls, stop, task_status)
 
     async def _listen(

@@ -213,7 +213,7 @@ def subject_of(certificate: Certificate) -> str:
 
 
 def hosts_of(certificate: Certificate) -> tuple[str, ...]:
-    """The host names and addresses that it is valid for."""
+    """The host names and addresses for which a certificate is valid."""
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (x509.ExtensionNotFound, ValueError):
@@ -228,5 +228,5 @@ def fingerprint_of(certificate: Certificate) -> str:
 
 
 def expiry_us(certificate: Certificate) -> int:
-    """The time at which it expires, in Unix microseconds."""
+    """The time at which a certificate expires, in Unix microseconds."""
     return int(certificate.not_valid_after_utc.timestamp()) * 1_000_000

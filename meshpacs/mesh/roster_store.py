@@ -207,13 +207,13 @@ class RosterStore:
         # How much of the log is obsolete is known only after it was rewritten once.
         self._rewrite_at = SLACK_BYTES
         self._records: list[tuple[Kind, bytes]] = []
-        """Not yet written; at most twice the roster."""
+        """Items that are not written yet; at most twice the roster."""
         self._boots: dict[NodeId, int] = {}
-        """Not yet written; at most one for each member."""
+        """Boot numbers that are not written yet; at most one for each member."""
         self._append_lock = Lock()
         self._rewrite_lock = trio.Lock()
         self._not_in_roster: list[tuple[Kind, bytes]] = []
-        """Written by `write_ahead`, and not yet merged into the roster."""
+        """Items that `write_ahead` has written, and that are not merged into the roster yet."""
         self._changes = 0
         self._written = 0
         """How many of the changes are durable."""

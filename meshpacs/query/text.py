@@ -48,13 +48,13 @@ class Term:
     """Words that follow each other in one value, or a range of values."""
 
     tag: int | None
-    """None: any attribute."""
+    """The attribute to search; None for any."""
     words: tuple[str, ...] = ()
-    """Folded; empty for a range."""
+    """The folded words; empty for a range."""
     is_prefix: bool = False
     """Whether the last word may go on."""
     low: str = ""
-    """As typed; empty if the range is open there, or the term is no range. Likewise `high`."""
+    """The lower bound as typed; empty if it is open, or the term is no range. Likewise `high`."""
     high: str = ""
     typed: str = ""
     """The words as typed, which may also mean a number, a date or a time."""

@@ -8,7 +8,7 @@ from meshpacs.dataset.person_names import GROUPS
 from meshpacs.query.typed_search import birth_dates
 
 MOST_CHARACTERS = 64
-"""Characters of a Patient ID, and of each component group of a name (PS3.5 table 6.2-1)."""
+"""Maximum length of a Patient ID, and of each group of a name (PS3.5 table 6.2-1)."""
 
 SEXES = {
     "": "", "f": "F", "female": "F", "w": "F", "m": "M", "male": "M", "o": "O", "other": "O",

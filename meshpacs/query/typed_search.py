@@ -38,7 +38,7 @@ FIRST_YEAR = 1850
 """Eight digits that mean a year before this one are no birth date."""
 
 MOST_UMLAUTS = 3
-"""Places in a name at which both spellings are searched. Each doubles the values of the key."""
+"""Maximum places in a name at which both spellings are searched. Each doubles the key's values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,14 +46,14 @@ class TypedSearch:
     """A search for studies by a text."""
 
     queries: tuple[Query, ...]
-    """Each study that is searched matches at least one of them."""
+    """The queries for candidates. Each wanted study matches at least one of them."""
     _words: tuple[str, ...]
     _today: date
     _description: tuple[str, ...] = ()
     _referrer: tuple[str, ...] = ()
 
     def has(self, record: Record) -> bool:
-        """Whether a study that one of the queries has found is searched."""
+        """Whether a candidate that one of the queries has found matches the typed text."""
         description = [fold_text(first_text(record, DESCRIPTION))]
         if not all(any(_is_one_of(f"*{word}*", description)) for word in self._description):
             return False

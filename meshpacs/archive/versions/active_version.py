@@ -81,7 +81,7 @@ def list_versions(storage: Storage) -> tuple[StudyVersions, ...]:
 
 
 def _find(con: sqlite3.Connection) -> tuple[dict[str, StudyVersions], dict[str, Conflict]]:
-    """The studies, and of each an image without decision."""
+    """The studies with several versions, and for each one undecided conflict."""
     settled = set(con.execute("SELECT sop_uid, root FROM settled"))
     found: dict[str, StudyVersions] = {}
     first: dict[str, Conflict] = {}
@@ -225,7 +225,7 @@ def _exchange(
         "UPDATE conflicts SET content = ?, own = ?, came_from = '', record = ? WHERE conflict = ?",
         (visible.number, row[0], pack(headers[visible.number].record), conflict.number),
     )
-    # If this node has vouched for the other version, it vouches for this one (protocol 9.2).
+    # If this node's manifest listed the other version, it lists this one (protocol 9.2).
     con.execute(
         "UPDATE instances SET content = ? WHERE sop_uid = ?", (aside.number, conflict.sop_uid)
     )

@@ -43,7 +43,7 @@ class PatientCorrection:
     came_from: str
     """The correcting member's id in hexadecimal digits."""
     scope: int = 0
-    """The place in `SCOPES`: which images that arrive later are corrected, too."""
+    """Index in `SCOPES`: which images that arrive later are corrected, too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ def preview_correction(storage: Storage, wanted: PatientCorrection) -> Corrected
     """Say what a correction changes.
 
     Raises:
-        LocalFault: the images say too many different things of their patient.
+        LocalFault: the images have too many different patient attributes.
     """
     headers = read_headers(storage, wanted.study_uid)
     with storage.index.reading() as con:
@@ -71,7 +71,7 @@ def correct_patient(storage: Storage, wanted: PatientCorrection) -> CorrectedIma
     """Correct a study; returns what has changed.
 
     Raises:
-        LocalFault: the images say too many different things of their patient.
+        LocalFault: the images have too many different patient attributes.
         MeshError: the disk is full or failing. Nothing was changed.
     """
     source = common_source(storage, wanted.study_uid)

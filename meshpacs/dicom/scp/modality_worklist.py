@@ -75,7 +75,7 @@ LOCK_POLL_S = 0.02
 """Seconds between two attempts to lock."""
 
 FAULTS_PER_FILE = 20
-"""Wrong entries of one file that are listed. A program makes the same mistake in all."""
+"""Maximum invalid entries of one file that are listed. A program makes the same mistake in all."""
 
 RULES = Rules(combined_datetime=True)
 """The ranges of start date and start time are one range (PS3.4 table K.6-1)."""
@@ -165,7 +165,7 @@ class Listing:
     """The content of a worklist."""
 
     steps: tuple[Step, ...] = ()
-    """By date, time and file."""
+    """The scheduled steps, sorted by date, time and file."""
     unusable: tuple[Unusable, ...] = ()
 
 
@@ -181,9 +181,9 @@ class Worklist:
     charset: str
     """The defined term of the character set of files that declare none."""
     entries_folder: Path | None = None
-    """Has the entries that staff have made, which are for every modality."""
+    """The folder of the entries that staff have made, which are for every modality."""
     performed_file: Path | None = None
-    """Has the steps that modalities have reported."""
+    """The file of the steps that modalities have reported (MPPS)."""
     _cache: dict[Path, tuple[Stamp, Listing]] = field(default_factory=dict)
 
     @classmethod
@@ -193,13 +193,13 @@ class Worklist:
         return cls(folder, config.default_charset, home.scheduled, home.performed_steps)
 
     def progress(self, steps: Sequence[Step]) -> list[Progress]:
-        """How far each of these steps is."""
+        """The progress of each step, as modalities have reported it by MPPS."""
         if self.performed_file is None or not self.performed_file.exists():
             return [Progress()] * len(steps)
         return read_progress(self.performed_file, [step.scheduled for step in steps])
 
     def to_do(self, steps: Sequence[Step]) -> list[Step]:
-        """Those of these steps that have not ended, with their status (PS3.3 C.4.10)."""
+        """The given steps that have not ended, with their status (PS3.3 C.4.10)."""
         found = []
         for step, progress in zip(steps, self.progress(steps), strict=True):
             if not progress.state.final:

@@ -22,16 +22,16 @@ from meshpacs.dicom.scu.requestor import (
 )
 
 RESPONSE_S = 60.0
-"""Seconds between two responses. Some archives search for long."""
+"""Maximum seconds between two responses. Some archives search for long."""
 
 CANCEL_S = 10.0
-"""Seconds to end after a C-CANCEL. Some archives continue to the last match."""
+"""Seconds for the SCP to end after a C-CANCEL. Some archives continue to the last match."""
 
 CLASSES_S = 20.0
-"""Seconds to name the SOP classes of studies, before a C-GET continues without them."""
+"""Seconds to wait for the SOP classes of studies, before a C-GET continues without them."""
 
 CLASSES_STUDIES = 1000
-"""Studies whose SOP classes are considered."""
+"""Maximum studies whose SOP classes are considered."""
 
 SOP_CLASSES_IN_STUDY = 0x0008_0062
 

@@ -65,11 +65,11 @@ if TYPE_CHECKING:
 
 
 RESPONSE_S = 300.0
-"""Seconds between two messages. An archive may send nothing for long while it fetches from tapes or
-other clinics."""
+"""Maximum seconds between two messages. An archive may send nothing for long while it fetches from
+tapes or other clinics."""
 
 CANCEL_S = 10.0
-"""Seconds to end after a C-CANCEL."""
+"""Seconds for the SCP to end after a C-CANCEL."""
 
 STUDY_KEYS = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, STUDY_INSTANCE_UID})
 """Keys that select studies; others select parts of them."""
@@ -85,7 +85,7 @@ class RetrieveOrder:
 
     @property
     def of_patient(self) -> bool:
-        """Whether it needs the Patient Root information model."""
+        """Whether the request needs the Patient Root information model."""
         return any(tag == PATIENT_ID for tag, _ in self.keys)
 
 
@@ -104,7 +104,7 @@ class RetrieveResult:
     stored: set[str] = field(default_factory=set)
     """SOP Instance UIDs that a C-GET has stored here."""
     refused: dict[str, str] = field(default_factory=dict)
-    """Those that a C-GET has sent and this node has refused, with the reason."""
+    """SOP Instance UIDs that a C-GET has sent and this node has refused, with the reason."""
     studies: dict[str, None] = field(default_factory=dict)
     """Study Instance UIDs of the stored instances, in order."""
 
@@ -417,7 +417,7 @@ def _compressed(sop_classes: Sequence[str]) -> list[Pair]:
 
 
 def _storage_classes() -> tuple[str, ...]:
-    """All of the standard, the most frequent first."""
+    """All storage SOP classes of the standard, the most frequent first."""
     from pydicom import uid as uids
 
     known = [

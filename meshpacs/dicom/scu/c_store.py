@@ -50,7 +50,7 @@ SUB_OPERATION_S = 120.0
 """Seconds to answer one C-STORE. Some receivers write to slow network shares."""
 
 ATTEMPTS = 2
-"""For one instance: the receiver may have ended the association while this node waited for the
+"""Attempts per instance: the receiver may have ended the association while this node waited for the
 mesh. Orthanc does so by default after 30 s without a message."""
 
 FAILED_ASSOCIATIONS = 4
@@ -237,8 +237,8 @@ def pairs_for(
 def _pairs_of(
     entry: InstanceEntry, decodable: frozenset[str], prefer: str | None
 ) -> tuple[Pair, ...]:
-    """Those of one instance, the best first. The best syntax is proposed alone, or the acceptor
-    might choose another.
+    """The contexts for one instance, the best first. The best syntax is proposed alone, or the
+    acceptor might choose another.
     """
     syntaxes = syntaxes_for(entry, decodable, prefer)
     proposed: list[tuple[str, ...]] = [(syntaxes[0],), (entry.transfer_syntax,)]

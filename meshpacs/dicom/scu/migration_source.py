@@ -36,7 +36,7 @@ from meshpacs.node.migration.source import Answer, Keys, Part, Sink
 
 
 class AeSource:
-    """See `Source`."""
+    """An AE of the registry as a migration's `Source`."""
 
     def __init__(
         self,

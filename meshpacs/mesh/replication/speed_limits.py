@@ -17,7 +17,8 @@ from meshpacs.mesh.replication.weekly_hours import (
 )
 
 LEAST_BIT_S = 100_000
-"""With less, other nodes would take the links for lost (`COPY_STALL_S` in `bulk_server.py`)."""
+"""The lowest limit. Below it peers would take the links for lost (`COPY_STALL_S` in
+`bulk_server.py`)."""
 
 EXAMPLES = (
     'Write it like "mon-fri 08:00-18:00 2 Mbit/s", "sat,sun unlimited" or "20 Mbit/s" (at all '
@@ -35,16 +36,16 @@ class SpeedLimit:
     """A limit for some hours of some days. Hours over midnight belong to the day they begin on."""
 
     days: frozenset[int]
-    """From 0, Monday."""
+    """The weekdays; 0 is Monday."""
     begin: int
-    """Minutes after midnight."""
+    """The start, in minutes after midnight."""
     end: int
-    """Later than `begin`, by at most a day."""
+    """The end in the same unit: later than `begin`, by at most a day."""
     bytes_s: float
-    """Infinity: no limit."""
+    """Bytes per second; infinity for no limit."""
 
     def applies(self, weekday: int, minute: int) -> bool:
-        """Whether it applies in this minute of this day."""
+        """Whether the limit applies in this minute of this day."""
         if weekday in self.days and self.begin <= minute < self.end:
             return True
         return (weekday - 1) % 7 in self.days and minute + DAY_MINUTES < self.end
