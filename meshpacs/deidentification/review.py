@@ -18,6 +18,7 @@ from meshpacs.common.disk import disk_fault, sqlite_uri
 from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused, ungrouped
 from meshpacs.common.limits import MAX_DECODERS, REVIEW_BATCH
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import from_stored
 from meshpacs.deidentification import store
 from meshpacs.deidentification.jobs import Cleaning, Findings, Inspection, Series, TextSearch, Why
 from meshpacs.deidentification.views import ReviewView
@@ -175,7 +176,7 @@ class Review:
 
         def read(con: sqlite3.Connection) -> ReviewView:
             if not store.setting(con, "is_ready"):
-                fault = store.setting(con, "fault", "")
+                fault = from_stored(store.setting(con, "fault", ""))
                 return ReviewView(self.done, self.total, False, 0, (), (), (), (), fault)
             series = store.all_series(con)
             shown = sorted(

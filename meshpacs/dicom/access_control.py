@@ -8,6 +8,7 @@ import structlog
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_ae_title, is_loopback
 from meshpacs.common.limits import MIN_PDU_BYTES
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.uids import Service
 from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.protocol.pdu import (
@@ -97,13 +98,15 @@ class AccessControl:
             )
         elif 0 < request.user.max_length < MIN_PDU_BYTES:
             reject = NO_REASON_GIVEN
-            mend = f"Set its maximum PDU length to at least {MIN_PDU_BYTES}; 0 is no limit."
+            mend = phrase(
+                "Set its maximum PDU length to at least {n}; 0 is no limit.", n=MIN_PDU_BYTES
+            )
         elif not self.services(request.calling, host):
             reject = CALLING_TITLE_NOT_RECOGNIZED
             fault = self.ae_registry.fault
             kind = "other" if fault else "unlisted"
             mend = (
-                f"{fault.what} {fault.mend}"
+                str(fault)
                 if fault
                 else f"meshpacs dicom ae add {quoting.quote(request.calling)} {host}"
             )

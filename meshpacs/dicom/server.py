@@ -22,6 +22,7 @@ from meshpacs.common.limits import (
     MAX_ASSOCIATIONS_PER_ADDRESS,
     TLS_HANDSHAKE_TIMEOUT_S,
 )
+from meshpacs.common.phrases import phrase
 from meshpacs.dicom.access_control import RepeatFilter
 from meshpacs.dicom.association_driver import DicomConnection
 from meshpacs.dicom.scp.acceptor import ScpContext, serve_association
@@ -191,7 +192,9 @@ async def _open_listeners(addresses: Sequence[str], option: str) -> list[trio.So
             raise LocalFault(
                 "DICOM cannot be served on {address}: {cause}.",
                 "Stop what uses that port, or choose another with {option}.",
-            ).format(address=address, cause=error.strerror or error, option=option) from error
+            ).format(
+                address=address, cause=phrase(error.strerror or str(error)), option=option
+            ) from error
     return listeners
 
 

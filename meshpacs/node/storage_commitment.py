@@ -31,6 +31,7 @@ from meshpacs.common.limits import (
     MAX_OPEN_COMMITMENTS,
     MAX_OPEN_COMMITMENTS_PER_AE,
 )
+from meshpacs.common.phrases import from_stored, to_stored
 from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
 
 RETRY_LEAST_US = 60 * SECOND
@@ -349,8 +350,8 @@ def _update(con: sqlite3.Connection, transaction: CommitmentTransaction) -> None
             transaction.state,
             transaction.attempts,
             transaction.next_us,
-            transaction.what,
-            transaction.mend,
+            to_stored(transaction.what),
+            to_stored(transaction.mend),
             transaction.number,
         ),
     )
@@ -371,7 +372,8 @@ def _transactions(rows: Iterable[Sequence[Any]]) -> tuple[CommitmentTransaction,
 
 def _transaction(row: Sequence[Any]) -> CommitmentTransaction:
     transaction = CommitmentTransaction(*row)
-    return replace(transaction, duplicate=bool(transaction.duplicate))
+    what, mend = from_stored(transaction.what), from_stored(transaction.mend)
+    return replace(transaction, duplicate=bool(transaction.duplicate), what=what, mend=mend)
 
 
 def _view(transaction: CommitmentTransaction) -> TransactionView:

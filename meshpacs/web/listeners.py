@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.phrases import phrase
 from meshpacs.dicom.tls_key_store import create_credentials, read_credentials
 from meshpacs.dicom.x509_certificates import hosts_of
 from meshpacs.node.core.config import WEB_LISTEN, Config
@@ -120,4 +121,4 @@ def _check_address(address: str, *, is_own: bool) -> None:
         if error.errno not in (errno.EADDRINUSE, errno.EACCES):
             raise LocalFault(
                 "Cannot listen on {address}: {cause}.", "Choose an address of this host."
-            ).format(address=address, cause=error.strerror or error) from error
+            ).format(address=address, cause=phrase(error.strerror or str(error))) from error

@@ -38,6 +38,7 @@ from meshpacs.common.connection_limits import (
 )
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
+from meshpacs.common.phrases import phrase
 from meshpacs.web.admin_authentication import ON_TOKEN
 
 log = structlog.get_logger()
@@ -92,7 +93,9 @@ async def serve_http(
                 "Cannot listen on {address}: {cause}.",
                 "Choose another address with --{setting}-listen, or {setting}.listen in "
                 "config.toml.",
-            ).format(address=address, cause=error.strerror or error, setting=setting) from error
+            ).format(
+                address=address, cause=phrase(error.strerror or str(error)), setting=setting
+            ) from error
         listener = await _listen(write_address(parse_address(address)[0], 0))
     name = listener.socket.getsockname()
     server = _Server(app, callers or admin_connection_limiter(), tls, send_s)

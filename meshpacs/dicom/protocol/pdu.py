@@ -243,7 +243,7 @@ _REJECT_REASONS = {
 
 def describe_reject(reject: AssociateReject) -> str:
     """Describe a rejection in the terms of PS3.8 table 9-21."""
-    result = "permanent" if reject.result == 1 else "transient"
+    result = phrase("permanent") if reject.result == 1 else phrase("transient")
     reason = _REJECT_REASONS.get((reject.source, reject.reason))
     return phrase(
         "{result}: {reason}",

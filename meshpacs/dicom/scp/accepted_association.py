@@ -29,6 +29,7 @@ from meshpacs.dicom.protocol.messages import (
 )
 from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.pdu import Pdu, PdvFragment
+from meshpacs.dicom.scu.requestor import NotReached
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.incoming.views import InstanceNotStored, NotStoredReason
 from meshpacs.node.service import NodeService
@@ -257,7 +258,7 @@ def error_comment(fault: MeshError, calling_title: str) -> str:
             return LATER
 
 
-def destination_comment(fault: MeshError, title: str, host: str, port: int) -> str:
+def destination_comment(fault: MeshError, title: str, host: str) -> str:
     """The comment on a C-MOVE destination that failed, without its address. Details are logged.
 
     It may be sent to another member (PROTOCOL 12.4).
@@ -266,7 +267,7 @@ def destination_comment(fault: MeshError, title: str, host: str, port: int) -> s
     if isinstance(fault, LocalFault):  # this node's TLS files
         return NO_TLS
     # The operating system's message follows the address, and may contain what a name resolves to.
-    comment = fault.what.partition(f" at {host}:{port}")[0]
+    comment = f"{title} cannot be reached" if isinstance(fault, NotReached) else fault.what
     return LATER if host in comment else comment
 
 

@@ -341,7 +341,7 @@ class _Move(_Retrieval):
         try:
             tls = tls_context_for(known, association.credentials())
         except LocalFault as fault:
-            comment = destination_comment(fault, known.title, known.host, known.port)
+            comment = destination_comment(fault, known.title, known.host)
             raise RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
         endpoint = AeEndpoint(
             known.host, known.port, known.title, association.called_title, tls, known.prefer

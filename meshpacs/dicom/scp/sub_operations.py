@@ -211,7 +211,7 @@ def connect_to(
             try:
                 await delivery.begin()
             except (Unavailable, PeerFault) as fault:
-                comment = destination_comment(fault, endpoint.called, endpoint.host, endpoint.port)
+                comment = destination_comment(fault, endpoint.called, endpoint.host)
                 raise RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
             yield delivery.store
 
@@ -303,7 +303,7 @@ async def deliver_to_ae(
         log.warning("delivery_refused_there", destination=known.title, what=failure.comment)
         return DeliveryResult(failure.status, failure.comment[:COMMENT_CHARACTERS])
     except MeshError as fault:
-        comment = destination_comment(fault, known.title, known.host, known.port)
+        comment = destination_comment(fault, known.title, known.host)
         return DeliveryResult(CANNOT_PERFORM_SUB_OPERATIONS, comment[:COMMENT_CHARACTERS])
     finally:
         log_failures(tally, order.originator)

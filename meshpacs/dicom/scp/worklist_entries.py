@@ -209,10 +209,11 @@ def checked_entry(typed: Entry, now: datetime) -> Entry:
         time=read_moment("TM", typed.time.strip() or f"{now:%H%M}", "The time").ljust(6, "0"),
         modality=modality,
         station=station,
-        description=_text(typed.description, "description", 64),
+        description=_text(typed.description, phrase("description"), 64),
         accession=typed.accession.strip()
         and _text(typed.accession, phrase("accession number"), 16),
-        referrer=referrer and _text(re.sub(r"\s*,\s*", "^", referrer, count=1), "referrer", 64),
+        referrer=referrer
+        and _text(re.sub(r"\s*,\s*", "^", referrer, count=1), phrase("referrer"), 64),
     )
     if entry.date < f"{now - timedelta(days=KEPT_DAYS):%Y%m%d}":
         raise LocalFault("The date is more than {days} days ago.", "Check its year.").format(

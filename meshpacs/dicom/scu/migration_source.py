@@ -7,6 +7,7 @@ import trio
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_MIGRATION_MATCHES
+from meshpacs.common.phrases import joined, phrase
 from meshpacs.dataset.attributes import (
     SERIES_INSTANCE_UID,
     SOP_INSTANCE_UID,
@@ -123,13 +124,16 @@ class _Session:
         if result.refused:
             return next(iter(result.refused.values()))
         if result.status == MOVE_DESTINATION_UNKNOWN:
-            return f"{to.called} does not know {to.calling} as the destination of a C-MOVE."
+            what = "{title} does not know {own} as the destination of a C-MOVE."
+            return phrase(what, title=to.called, own=to.calling)
         failure = _failure(to.called, f"C-{method.upper()}", result.status, result.comment)
         if result.status == CANNOT_PERFORM_SUB_OPERATIONS:
-            failure += " Check that it reaches this node, and may send compressed images."
+            remedy = "Check that it reaches this node, and may send compressed images."
+            failure = joined(failure, remedy)
         return "" if is_whole else failure
 
 
 def _failure(title: str, operation: str, status: int, comment: str) -> str:
     said = f": {comment.rstrip('. ')}" if comment else ""
-    return f"{title} has ended the {operation} with the status {status:04X}{said}."
+    what = "{title} has ended the {operation} with the status {status:04X}{said}."
+    return phrase(what, title=title, operation=operation, status=status, said=said)

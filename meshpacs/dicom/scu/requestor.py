@@ -96,6 +96,10 @@ class AssociationProposal:
     roles: tuple[RoleSelection, ...] = ()
 
 
+class NotReached(Unavailable):
+    """No connection to an AE could be opened."""
+
+
 class NotAnswered(Unavailable):
     """An AE accepted the connection, but gave no answer: TLS may be missing, or unexpected."""
 
@@ -226,20 +230,19 @@ async def open_association(
 
 
 async def _connect(host: str, port: int, title: str) -> trio.SocketStream:
-    failed = phrase("{title} cannot be reached at {host}:{port}", title=title, host=host, port=port)
+    cause, remedy = phrase("no answer"), ""
     with trio.move_on_after(CONNECT_S):
         try:
             return await trio.open_tcp_stream(host, port)
-        except socket.gaierror as error:
-            raise Unavailable(
-                "{failed}: nobody knows that name.",
-                "Check the spelling, or use the AE's IP address.",
-            ).format(failed=failed) from error
+        except socket.gaierror:
+            cause = phrase("nobody knows that name")
+            remedy = "Check the spelling, or use the AE's IP address."
         except OSError as error:
-            raise Unavailable(
-                "{failed}: {cause}.", "Check that it is on and that no firewall blocks the port."
-            ).format(failed=failed, cause=_reason(error)) from error
-    raise Unavailable("{failed}: no answer.").format(failed=failed)
+            cause = _reason(error)
+            remedy = "Check that it is on and that no firewall blocks the port."
+    raise NotReached("{title} cannot be reached at {host}:{port}: {cause}.", remedy).format(
+        title=title, host=host, port=port, cause=cause
+    )
 
 
 def _reason(error: OSError) -> str:
@@ -247,7 +250,7 @@ def _reason(error: OSError) -> str:
     while isinstance(inner.__cause__, BaseExceptionGroup):  # trio tries several addresses
         inner = inner.__cause__.exceptions[0]
     number = getattr(inner, "errno", None)  # trio's own text contains the address as Python code
-    return os.strerror(number) if number else str(inner)
+    return phrase(os.strerror(number)) if number else str(inner)
 
 
 def _no_tls(title: str, fault: MeshError) -> Unavailable:

@@ -15,7 +15,7 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
 from meshpacs.common.members import Member
-from meshpacs.common.phrases import phrase
+from meshpacs.common.phrases import joined, phrase
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.membership.invite import Invite
 from meshpacs.mesh.membership.keys import Identity
@@ -187,7 +187,7 @@ def _cause(error: OSError) -> str:
     # If a name cannot be resolved, the number is an EAI code, which `os.strerror` does not know.
     if chosen.errno is None or isinstance(chosen, socket.gaierror):
         return chosen.strerror or str(chosen)
-    return os.strerror(chosen.errno)
+    return phrase(os.strerror(chosen.errno))
 
 
 def _combined_error(errors: Sequence[MeshError], name: str) -> MeshError:
@@ -201,4 +201,4 @@ def _combined_error(errors: Sequence[MeshError], name: str) -> MeshError:
             return error
     mend = next((error.mend for error in reversed(errors) if error.mend), "")
     kind = RelayBusy if any(isinstance(error, RelayBusy) for error in errors) else Unavailable
-    return kind(" ".join(error.what for error in errors), mend)
+    return kind(joined(*(error.what for error in errors)), mend)

@@ -11,6 +11,7 @@ from meshpacs.common.addresses import parse_address, write_address
 from meshpacs.common.connection_limits import ConnectionLimiter, peer_address
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S, MAX_HANDSHAKES, MAX_UNIDENTIFIED_PEERS
+from meshpacs.common.phrases import phrase
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.transport.handshake import answer
 from meshpacs.mesh.transport.link import Link
@@ -102,7 +103,7 @@ class Listener:
                 raise LocalFault(
                     "The mesh cannot be served on {address}: {cause}.",
                     "Stop what uses that port, or choose another with --mesh-listen.",
-                ).format(address=address, cause=error.strerror or error) from error
+                ).format(address=address, cause=phrase(error.strerror or str(error))) from error
         return tuple(
             write_address(*listener.socket.getsockname()[:2]) for listener in self._listeners
         )

@@ -19,7 +19,7 @@ from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.ids import MeshId, NodeId, short
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
-from meshpacs.common.phrases import joined, phrase
+from meshpacs.common.phrases import joined
 from meshpacs.mesh.membership import founder_chains
 from meshpacs.mesh.membership.invite import Invite, read_invite
 from meshpacs.mesh.membership.keys import FounderKey, Identity
@@ -275,12 +275,9 @@ async def join(home: Home, invite_text: str, config: Config) -> JoinedMesh:
     invite = read_invite(invite_text)
     if invite.expires_s < time.time():
         raise LocalFault(
-            phrase(
-                "This invite has expired{strftime}",
-                strftime=time.strftime(" on %d %B %Y.", time.gmtime(invite.expires_s)),
-            ),
+            "This invite has expired on {day}.",
             "Ask for a new one. If it should not have expired, check this host's clock.",
-        )
+        ).format(day=time.strftime("%d %B %Y", time.gmtime(invite.expires_s)))
     with home.lock():
         home.require_no_node()
         identity = _stored_or_new_identity(home)

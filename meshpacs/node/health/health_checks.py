@@ -182,18 +182,16 @@ def _member_problems(copies: CopiesView, peers: Sequence[PeerView]) -> Iterator[
 def _absence(peer: PeerView, member: CopyMemberView | None, *, nobody: bool) -> Iterator[Problem]:
     """Report a member that should be online. `nobody`: no member that should be online is."""
     if member is not None and member.absent_hours >= OVERDUE_HOURS:
-        what = phrase(
-            "{name} has been absent for {hours} hours in which it is usually online.",
-            name=peer.name,
-            hours=member.absent_hours,
-        )
+        what = "{name} has been absent for {hours} hours in which it is usually online. {copies}"
         if member.gone:
-            what += " Its copies are being replaced at other clinics."
+            copies = phrase("Its copies are being replaced at other clinics.")
             remedy = "Ask that clinic. If it does not return, the founder can revoke it."
         else:
-            what += f" After {GONE_HOURS} such hours its copies are replaced."
+            copies = phrase("After {hours} such hours its copies are replaced.", hours=GONE_HOURS)
             remedy = "Ask that clinic. If it is closed, `meshpacs away --until DAY` announces that."
-        yield Problem(Health.DEGRADED, what, remedy)
+        yield Problem(Health.DEGRADED, what, remedy).format(
+            name=peer.name, hours=member.absent_hours, copies=copies
+        )
     elif (
         peer.state is PeerState.UNREACHABLE
         and peer.expected

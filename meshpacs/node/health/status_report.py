@@ -13,7 +13,7 @@ from meshpacs.archive.index.reader import Counts
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.members import Member, Role
-from meshpacs.common.phrases import phrase
+from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
@@ -430,7 +430,7 @@ class StatusReporter:
         context = self._context
         names = context.names()
         for node, duplicate in context.connections.duplicates.found.items():
-            where = " and ".join(duplicate.hosts)
+            where = ", ".join(duplicate.hosts)
             if node == context.node:
                 yield Problem(
                     Health.DEGRADED,
@@ -473,7 +473,7 @@ class StatusReporter:
             )
         offset = peer.clock_offset_us
         if offset is not None and abs(offset) > CLOCK_OFFSET_US:
-            direction = phrase("ahead of") if offset > 0 else "behind"
+            direction = phrase("ahead of") if offset > 0 else phrase("behind")
             yield Problem(
                 Health.DEGRADED,
                 "The clock of {name} is {n} s {direction} this one.",
@@ -483,8 +483,11 @@ class StatusReporter:
 
 def unreachable_problem(peer: PeerView) -> Problem:
     """The problem that a member cannot be reached."""
-    new_address = f"`meshpacs peers --address {peer.name!r} HOST:PORT` tells its new address."
-    remedy = f"{peer.mend} If the clinic has moved, {new_address}".strip()
+    moved = (
+        "If the clinic has moved, `meshpacs peers --address {name!r} HOST:PORT` tells its new "
+        "address."
+    )
+    remedy = joined(peer.mend, phrase(moved, name=peer.name))
     return Problem(Health.DEGRADED, "{name} cannot be reached. {error}", remedy).format(
         name=peer.name, error=peer.last_error
     )

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Self
 
 import trio
 
+from meshpacs.common.phrases import from_stored, to_stored
 from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
 from meshpacs.node.migration.listing import ListedStudy
 from meshpacs.node.migration.views import FailedStudy, Finding
@@ -163,7 +164,7 @@ class MigrationStore(SqliteStore):
 
         It still waits if it has grown at the source meanwhile.
         """
-        values = result.state, result.instances, result.size_bytes, result.reason
+        values = result.state, result.instances, result.size_bytes, to_stored(result.reason)
 
         def store(con: sqlite3.Connection) -> bool:
             before = con.execute("SELECT reason FROM studies WHERE uid = ?", (study.uid,))
@@ -187,16 +188,17 @@ class MigrationStore(SqliteStore):
             " ORDER BY moment DESC LIMIT ?",
             limit,
         )
-        return tuple(FailedStudy(*row) for row in rows)
+        return tuple(FailedStudy(uid, day, from_stored(reason)) for uid, day, reason in rows)
 
     async def studies_after(self, uid: str) -> list[tuple[str, str, str, int, str]]:
         """UID, date, state, instances and reason of the next studies, in the order of UIDs."""
-        return await self._select(
+        rows = await self._select(
             "SELECT uid, substr(moment, 1, 8), state, instances, reason FROM studies"
             " WHERE uid > ? ORDER BY uid LIMIT ?",
             uid,
             AT_ONCE,
         )
+        return [(*row[:4], from_stored(row[4])) for row in rows]
 
     # ------------------------------------------------------------ verification
 

@@ -11,7 +11,7 @@ from meshpacs.archive.writers.instance_writer import AnnouncedInstance
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Damaged, MeshError, Reason, Refused, Unavailable, ungrouped
 from meshpacs.common.instances import InstanceEntry
-from meshpacs.common.phrases import counted
+from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.mesh.signed_notes.study_notes import ERASURES, part_name, parts_of
 from meshpacs.mesh.transport.pacer import SMALL_BYTES, TokenBucket
 from meshpacs.node.core.context import NodeContext
@@ -231,12 +231,12 @@ class StudyCopier:
         if is_clear and not is_last:
             return None
         if not is_clear:
-            reason = MAY_BE_ERASED
+            reason = phrase(MAY_BE_ERASED)
         elif not count and local.entries:
-            reason = reason or CUT_OFF
-        reason = reason or "The source reports no failure, but they have not arrived in this study."
-        what = f"It lacks {counted(count, 'instance', 'instances')}. " if count else ""
-        return local.result(State.FAILED, what + reason)
+            reason = reason or phrase(CUT_OFF)
+        unexplained = "The source reports no failure, but they have not arrived in this study."
+        what = phrase("It lacks {instances}.", instances=counted(count, "instance", "instances"))
+        return local.result(State.FAILED, joined(what if count else "", reason or unexplained))
 
     async def _retrieve(self, session: Session, part: Part, before: Local) -> tuple[Local, str]:
         """Retrieve by the first method that works. Returns the study, and what has failed."""
@@ -258,7 +258,7 @@ class StudyCopier:
                 self._methods = (method,)
                 return after, reason
             reasons[reason] = None
-        return after, " ".join(filter(None, reasons))
+        return after, joined(*reasons)
 
     async def compare(self, study: ListedStudy, limit: int) -> tuple[list[Compared], Result | None]:
         """Compare a study by the UIDs of its instances, and read each file of it here.

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator, Sequence
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
-from meshpacs.common.phrases import counted, phrase
+from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.context import NodeContext
@@ -144,15 +144,15 @@ def _owed(copies: CopiesView, absent: Collection[NodeId], *, alone: bool, settle
 
     `settled`: this node has run long enough to have made some.
     """
-    what = phrase(
-        "{studies} too few copies", studies=counted(copies.owed, "study has", "studies have")
-    )
+    studies = counted(copies.owed, "study has", "studies have")
+    what = phrase("{studies} too few copies.", studies=studies)
     if copies.only_here:
-        what += f", and {counted(copies.only_here, 'exists', 'exist')} only "
-        what += "once" if copies.deleted or copies.missing else "here"
-    what += "."
+        some = counted(copies.only_here, "exists", "exist")
+        place = phrase("once") if copies.deleted or copies.missing else phrase("here")
+        template = "{studies} too few copies, and {some} only {place}."
+        what = phrase(template, studies=studies, some=some, place=place)
     if gone := [member.name for member in copies.members if member.gone and member.holds]:
-        what += f" Copies at {', '.join(gone)} do not count."
+        what = joined(what, phrase("Copies at {names} do not count.", names=", ".join(gone)))
     taking = [member for member in copies.members if member.takes_part and not member.gone]
     allowed = [member for member in taking if member.allowed]
     asked = [member for member in allowed if member.online and member.node not in absent]

@@ -99,12 +99,12 @@ class _Session:
             self.close()
             cause = getattr(error, "verify_message", "") or getattr(error, "strerror", "")
             raise Unavailable(
-                "The connection to {netloc} has failed: {rstrip}.",
+                "The connection to {netloc} has failed: {cause}.",
                 CHECK_CERTIFICATE
                 if isinstance(error, ssl.SSLCertVerificationError)
                 else "Check that it is on and that no firewall blocks the port.",
             ).format(
-                netloc=self._address.netloc, rstrip=(cause or type(error).__name__).rstrip(".")
+                netloc=self._address.netloc, cause=(cause or type(error).__name__).rstrip(".")
             ) from error
 
     async def _get(self, path: str, accept: str) -> HTTPResponse:

@@ -233,10 +233,11 @@ class ViewHandler:
                 return _json_error(request, error, 401)
             return redirect(request, f"/sign-in?next={quote(path_of(request))}")
         if not caller.role.includes(role):
+            texts = texts_of(request)
             error = LocalFault(
                 "This needs the role {role}, and you have the role {other}.",
                 "An administrator can change that under Settings.",
-            ).format(role=role, other=caller.role)
+            ).format(role=texts(f"roles.{role}"), other=texts(f"roles.{caller.role}"))
             return self._error(request, error, 403)
         return None
 

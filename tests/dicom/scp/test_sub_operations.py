@@ -282,7 +282,7 @@ async def test_comments_for_other_members_have_no_addresses() -> None:
         ("WARD has hung up.", "WARD has hung up."),
     ):
         fault = Unavailable(what)
-        assert destination_comment(fault, "WARD", "ward.clinic.example", 104) == comment
+        assert destination_comment(fault, "WARD", "ward.clinic.example") == comment
 
 
 async def test_a_stopped_order_ends_between_two_instances() -> None:

@@ -80,6 +80,9 @@ class Module:
                 self.assigned.setdefault((scope, target.id), []).append(value)
             case ast.Attribute(value=ast.Name(id="self")), _:
                 self.assigned.setdefault(("self", target.attr), []).append(value)
+            case ast.Tuple(), ast.Subscript():  # a row of a table
+                for name in target.elts:
+                    self._assign(scope, name, value)
             case ast.Tuple(), ast.Tuple():
                 for pair in zip(target.elts, value.elts, strict=False):
                     self._assign(scope, *pair)
@@ -235,9 +238,10 @@ def templates():
 
 
 def _is_english(node):
-    """Whether a literal in an expression has a word beside a space, unlike a key or a path."""
+    """Whether a literal in an expression has a word beside a space, unlike a key or a command."""
     texts = [each.value for each in ast.walk(node) if isinstance(each, ast.Constant)]
-    return any(re.search("[a-z]{2} | [a-z]{2}", each) for each in texts if isinstance(each, str))
+    texts = [each for each in texts if isinstance(each, str) and not each.startswith("meshpacs ")]
+    return any(re.search("[a-z]{2} | [a-z]{2}", each) for each in texts)
 
 
 def untranslatable():

@@ -132,7 +132,7 @@ def _add_row(labels: Labels, headings: list[str], column: int, row: list[str]) -
         if at == column or not typed or key in COLUMNS:
             continue
         if not key or not series_uid:
-            lacking = phrase("Series Instance UID") if key else "heading"
+            lacking = phrase("Series Instance UID") if key else phrase("heading")
             raise LocalFault("The value in column {n} has no {lacking}.", "Correct that.").format(
                 n=at + 1, lacking=lacking
             )

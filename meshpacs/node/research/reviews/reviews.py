@@ -23,6 +23,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import phrase, to_stored
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.deidentification import store
 from meshpacs.deidentification.review import FILE, Review, Workers, batches, check_ready
@@ -110,7 +111,7 @@ class Reviews:
                     await self._inspect(review, subjects, to)
         except MeshError as error:
             with suppress(MeshError), trio.move_on_after(NOTE_FAULT_S, shield=True):
-                await review.do(partial(store.set_settings, fault=str(error)))
+                await review.do(partial(store.set_settings, fault=to_stored(str(error))))
             raise
         finally:
             self._preparing[name].discard(scope)
@@ -208,7 +209,7 @@ class Reviews:
         view = await (await self._existing(name)).view()
         if view.is_ready or view.fault or was_preparing or self.is_preparing(name):
             return view
-        return replace(view, fault=INTERRUPTED)
+        return replace(view, fault=phrase(INTERRUPTED))
 
     async def role(self, name: str) -> str | None:
         """The least role that may see a review; None if there is none."""

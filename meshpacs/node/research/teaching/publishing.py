@@ -14,6 +14,7 @@ import msgspec
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND
 from meshpacs.common.limits import MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dataset.words import word_spans
@@ -133,8 +134,8 @@ class Publishing:
         discussion = "\n".join(" ".join(line.split()) for line in draft.discussion.splitlines())
         if not diagnosis:
             raise LocalFault("A case needs a diagnosis.")
-        _check_text("diagnosis", diagnosis, MAX_DIAGNOSIS_CHARACTERS, own)
-        _check_text("discussion", discussion, MAX_DISCUSSION_CHARACTERS, own)
+        _check_text(phrase("diagnosis"), diagnosis, MAX_DIAGNOSIS_CHARACTERS, own)
+        _check_text(phrase("discussion"), discussion, MAX_DISCUSSION_CHARACTERS, own)
         series = tuple(sorted({each.series_uid for each in (*chosen, *with_key)}))
         draft = Draft(draft.community, draft.study_uid, diagnosis, discussion.strip(), series, *key)
         return draft, replace(subject, series=series)
