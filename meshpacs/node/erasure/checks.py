@@ -69,18 +69,20 @@ def erasure_problems(
 UNFINISHED = {
     ReceiptState.OPEN: (
         STOPPABLE_S * SECOND + DAY_US,
-        "is not known to have heard that studies were erased or restricted",
-        "It hides its copies before it answers again. If it does not return, revoke it.",
+        phrase("is not known to have heard that studies were erased or restricted"),
+        phrase("It hides its copies before it answers again. If it does not return, revoke it."),
     ),
     ReceiptState.POSTPONED: (
         DAY_US,
-        "could not hide copies of erased or restricted studies yet",
-        "It tries again by itself. The log of that node says why.",
+        phrase("could not hide copies of erased or restricted studies yet"),
+        phrase("It tries again by itself. The log of that node says why."),
     ),
     ReceiptState.HIDDEN: (
         STOPPABLE_S * SECOND + DAY_US,
-        "has not deleted its hidden copies of erased or restricted studies",
-        "Its node is off, its clock is wrong, or the owner has not confirmed that it has them.",
+        phrase("has not deleted its hidden copies of erased or restricted studies"),
+        phrase(
+            "Its node is off, its clock is wrong, or the owner has not confirmed that it has them."
+        ),
     ),
 }
 """For each unfinished step: the time after which it is a problem, and the text."""

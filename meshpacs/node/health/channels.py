@@ -19,6 +19,7 @@ import msgspec
 from meshpacs import __version__
 from meshpacs.common.addresses import is_loopback
 from meshpacs.common.errors import Unavailable
+from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Problem
 from meshpacs.node.core.config import Config, WebhookFormat, mail_server
 
@@ -60,9 +61,8 @@ def _tls(config: Config) -> ssl.SSLContext:
             context.load_verify_locations(config.notify_ca)
         except OSError as error:
             raise Unavailable(
-                f"{config.notify_ca} has no readable certificate.",
-                "Check notify.ca in config.toml.",
-            ) from error
+                "{ca} has no readable certificate.", "Check notify.ca in config.toml."
+            ).format(ca=config.notify_ca) from error
     return context
 
 
@@ -120,35 +120,37 @@ def send_mail(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -
                 smtp.starttls(context=tls)
             elif server.scheme == "smtp" and server.username and not is_loopback(host):
                 raise Unavailable(
-                    f"The mail server {host}:{port} offers no encryption, so it got no password.",
+                    "The mail server {host}:{port} offers no encryption, so it got no password.",
                     "Use smtps:// in notify.smtp, or a mail server that supports STARTTLS.",
-                )
+                ).format(host=host, port=port)
             if server.username:
                 smtp.login(unquote(server.username), unquote(server.password or ""))
             refused = smtp.send_message(message)
     except (OSError, ValueError) as error:  # ValueError: e.g. a password with umlauts
         raise Unavailable(
-            f"The mail server {host}:{port} has not accepted the mail: "
-            f"{_mail_cause(error, server)}.",
+            "The mail server {host}:{port} has not accepted the mail: {cause}.",
             "Check notify.smtp in config.toml, and try `meshpacs notify`.",
-        ) from error
+        ).format(host=host, port=port, cause=_mail_cause(error, server)) from error
     if refused:
         raise PartlyDelivered(
-            f"The mail server has refused some recipients: {_recipients(refused, server)}.",
+            "The mail server has refused some recipients: {recipients}.",
             "The others have got the mail. Check the addresses.",
-        )
+        ).format(recipients=_recipients(refused, server))
 
 
 def _mail_cause(error: Exception, server: SplitResult) -> str:
     match error:
         case smtplib.SMTPAuthenticationError():  # its text may repeat the encoded password
-            return "wrong user or password"
+            return phrase("wrong user or password")
         case smtplib.SMTPRecipientsRefused():
-            return f"the recipients are refused: {_recipients(error.recipients, server)}"
+            return phrase(
+                "the recipients are refused: {recipients}",
+                recipients=_recipients(error.recipients, server),
+            )
         case smtplib.SMTPResponseException():
             reason = _reason(error.smtp_code, error.smtp_error, [server.password])
             is_sender = isinstance(error, smtplib.SMTPSenderRefused)
-            return f"the sender is refused: {reason}" if is_sender else reason
+            return phrase("the sender is refused: {reason}", reason=reason) if is_sender else reason
         case _:
             return _cause(error)
 
@@ -232,9 +234,9 @@ def post_webhook(config: Config, new: Sequence[Problem], over: Sequence[Problem]
             secrets = url.password, login, url.query, url.path.rstrip("/").rpartition("/")[2]
             why = _reason(error.code, _words(error), secrets)
         raise Unavailable(
-            f"The webhook has refused: {why}.",
+            "The webhook has refused: {why}.",
             "Check notify.webhook in config.toml, and try `meshpacs notify`.",
-        ) from error
+        ).format(why=why) from error
 
 
 def _words(answer: HTTPError) -> bytes | str:

@@ -18,6 +18,7 @@ from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.scp import c_get_move as module
 from meshpacs.dicom.scp.accepted_association import LATER, NO_TLS, destination_comment
 from meshpacs.dicom.scp.sub_operations import DeliverySender
+from meshpacs.dicom.scu.requestor import NotReached
 from meshpacs.mesh.protocol.messages import Ping
 from meshpacs.node.delivery import DeliveryInterrupted
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
@@ -281,7 +282,7 @@ async def test_comments_for_other_members_have_no_addresses() -> None:
         ("WARD, which is ward.clinic.example, has hung up.", LATER),
         ("WARD has hung up.", "WARD has hung up."),
     ):
-        fault = Unavailable(what)
+        fault = (NotReached if "reached" in what else Unavailable)(what)
         assert destination_comment(fault, "WARD", "ward.clinic.example") == comment
 
 

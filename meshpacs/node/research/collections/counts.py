@@ -13,6 +13,7 @@ from meshpacs.common.errors import LocalFault, MeshError, PeerFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_COUNTS_A_MONTH
 from meshpacs.common.members import Role
+from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import tag_of
 from meshpacs.mesh.protocol.messages import Count, WantCount
 from meshpacs.mesh.transport.link import Link
@@ -52,8 +53,16 @@ DESCRIPTIONS = {
 AGE = 0x0010_1010
 
 WHOLE = {
-    tag_of("StudyDate"): (r"\d{4}", r"\d{4}", "StudyDate takes whole years: StudyDate:2018..2024."),
-    AGE: (r"0*[1-9]?0Y?", r"0*[1-8]?9Y?", "PatientAge takes decades up to 90: PatientAge:40..59."),
+    tag_of("StudyDate"): (
+        r"\d{4}",
+        r"\d{4}",
+        phrase("StudyDate takes whole years: StudyDate:2018..2024."),
+    ),
+    AGE: (
+        r"0*[1-9]?0Y?",
+        r"0*[1-8]?9Y?",
+        phrase("PatientAge takes decades up to 90: PatientAge:40..59."),
+    ),
 }
 """Range attributes, with the pattern that both ends of a range must match."""
 
