@@ -139,9 +139,9 @@ class UserInformation:
     extended: tuple[ExtendedNegotiation, ...] = ()
     common_extended: tuple[CommonExtendedNegotiation, ...] = ()
     identity: UserIdentity | None = None
-    """Only in a request."""
+    """The user identity; only in a request."""
     identity_answer: bytes | None = None
-    """Only in an acceptance, if the requestor wants an answer."""
+    """The response to the user identity; only in an acceptance, if the requestor wants one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,11 +211,11 @@ class PdvFragment:
 
     context: int
     command: bool
-    """Whether it belongs to a command set, and not to a data set."""
+    """Whether the fragment belongs to a command set, and not to a data set."""
     last: bool
-    """Whether it is the last of its command set or data set."""
+    """Whether the fragment is the last of its command set or data set."""
     data: memoryview
-    """Valid until `PduReader.feed` is called again."""
+    """The fragment's bytes; valid until `PduReader.feed` is called again."""
 
 
 # ---------------------------------------------------------------- rejections
@@ -226,7 +226,7 @@ CALLING_TITLE_NOT_RECOGNIZED = AssociateReject(1, 1, 3)
 CALLED_TITLE_NOT_RECOGNIZED = AssociateReject(1, 1, 7)
 PROTOCOL_VERSION_NOT_SUPPORTED = AssociateReject(1, 2, 2)
 LOCAL_LIMIT_EXCEEDED = AssociateReject(2, 3, 2)
-"""PS3.8 table 9-21."""
+"""The rejection when a limit on associations is reached (PS3.8 table 9-21)."""
 
 _REJECT_REASONS = {
     (1, 1): phrase("no reason given"),

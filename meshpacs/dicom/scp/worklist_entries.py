@@ -36,7 +36,7 @@ from meshpacs.node.worklist.entry_files import changing, remove_entry
 from meshpacs.query.typed_patient import check_characters, read_birth_date, read_name, read_sex
 
 KEPT_DAYS = 30
-"""Days after its date from which an entry is removed, when another one is added."""
+"""Days after an entry's date after which it is removed, when another entry is added."""
 
 OF_ENTRY = {
     "patient_name": "PatientName", "patient_id": "PatientID", "birth_date": "PatientBirthDate",
@@ -59,14 +59,14 @@ class Entry:
     birth_date: str = ""
     sex: str = ""
     date: str = ""
-    """Empty: today."""
+    """The scheduled date; empty: today."""
     time: str = ""
-    """Empty: now."""
+    """The scheduled time; empty: now."""
     modality: str = ""
     station: str = ""
     description: str = ""
     accession: str = ""
-    """Empty: a new one. It identifies the entry in commands."""
+    """The accession number, which identifies the entry in commands; empty: a new one."""
     referrer: str = ""
 
     @property
@@ -75,7 +75,7 @@ class Entry:
 
 
 def entry_of(step: Step) -> Entry:
-    """A step of any file of the worklist."""
+    """The entry for a step from any file of the worklist."""
 
     def read(record: Record, keywords: dict[str, str]) -> dict[str, str]:
         return {
@@ -100,7 +100,7 @@ def find_entry(home: Home, name: str) -> Step:
     """The entry with this accession number, or with this name of its file.
 
     Raises:
-        LocalFault: there is none.
+        LocalFault: there is no such entry.
     """
     for step in read_entries(home):
         if name.strip().casefold() in (step.file.stem, entry_of(step).accession.casefold()):
@@ -147,7 +147,7 @@ def cancel_entry(home: Home, name: str) -> Entry:
     """Remove the entry that `find_entry` finds, and return it.
 
     Raises:
-        LocalFault: there is none.
+        LocalFault: there is no such entry.
     """
     step = find_entry(home, name)
     entry = entry_of(step)
@@ -156,7 +156,7 @@ def cancel_entry(home: Home, name: str) -> Entry:
 
 
 def _without_old(steps: list[Step], today: date) -> list[Step]:
-    """Remove the entries of long ago, and return the others if there is room for one more."""
+    """Remove entries older than `KEPT_DAYS`; return the others if one more can be added."""
     oldest, kept = f"{today - timedelta(days=KEPT_DAYS):%Y%m%d}", []
     for step in steps:
         if entry_of(step).date < oldest:
@@ -190,7 +190,7 @@ def json_entry(entry: Entry, study_uid: str, step_id: str = "") -> dict[str, obj
 
 
 def checked_entry(typed: Entry, now: datetime) -> Entry:
-    """An entry as DICOM has it, with what PS3.4 table K.6-1 requires."""
+    """Convert a typed entry to DICOM values, with what PS3.4 table K.6-1 requires."""
     modality, station, referrer = (
         typed.modality.strip().upper(),
         typed.station.strip(),

@@ -51,7 +51,7 @@ from meshpacs.dicom.tcp_transport import TcpTransport, Transport
 from meshpacs.dicom.tls_transport import ALERT, HANDSHAKE, TlsTransport
 
 CONNECT_S = 10.0
-"""Seconds to connect to an AE in the same building."""
+"""Connection time-out in seconds, for an AE in the same building."""
 
 ANSWER_S = 30.0
 """Seconds to answer an A-ASSOCIATE-RQ or a C-ECHO. DCMTK's default."""
@@ -76,11 +76,11 @@ class AeEndpoint:
     host: str
     port: int
     called: str
-    """Its AE title."""
+    """The other AE's title."""
     calling: str
     """This node's AE title."""
     tls: ssl.SSLContext | None = None
-    """None: without TLS."""
+    """The TLS context; None for a connection without TLS."""
     prefer: str = ""
     """The transfer syntax to send if possible, by UID or name; empty: as stored."""
 
