@@ -3,6 +3,7 @@
 import re
 import shlex
 from pathlib import Path
+from typing import get_args
 
 import click
 import pytest
@@ -10,6 +11,7 @@ import pytest
 import update_references
 from meshpacs.cli.main import meshpacs
 from meshpacs.cli.options import CommandWithOthers
+from meshpacs.mesh.protocol.messages import Message
 
 ROOT = Path(__file__).parents[1]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")])
@@ -39,6 +41,18 @@ def anchors_of(page: Path) -> set[str]:
 def test_the_generated_references_are_current() -> None:
     for page, text in update_references.pages().items():
         assert text_of(page) == text, "Run `.venv/bin/python scripts/update_references.py`."
+
+
+def test_the_protocol_lists_every_message_with_its_type() -> None:
+    rows = re.findall(
+        r"^\| ([\d, ]+) \| (`.*?`) \|", text_of(ROOT / "docs" / "protocol.md"), re.MULTILINE
+    )
+    listed = {
+        (int(number), name)
+        for numbers, names in rows
+        for number, name in zip(numbers.split(","), re.findall(r"\w+", names), strict=True)
+    }
+    assert listed == {(each.TYPE, each.__name__) for each in get_args(Message)}
 
 
 @each_page
