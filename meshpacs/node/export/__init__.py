@@ -1,1 +1,1 @@
-"""Exports for a patient: DICOM files with a DICOMDIR, and pictures for a browser."""
+"""Exports with a DICOMDIR: studies for a patient, or the whole archive."""

@@ -1,1 +1,1 @@
-"""Work items of UPS-RS."""
+"""Scheduled examinations, their performed steps (MPPS), and work items of UPS-RS."""
