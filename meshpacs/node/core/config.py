@@ -1,15 +1,22 @@
-"""A node's settings: their values and defaults (`Config`), and their descriptions (`SETTINGS`)."""
+"""A node's settings: each is declared once, as a field of `Config`.
+
+The file, its checks, the forms of the page and docs/settings.md all read that declaration.
+"""
 
 import re
 from dataclasses import dataclass
 from math import inf
 from pathlib import Path
-from typing import Literal
+from typing import Annotated, Literal
 from urllib.parse import SplitResult, quote, urlsplit
 
 from meshpacs.archive.context import CorrectionPolicy
 from meshpacs.common.limits import (
     KEEP_FREE_BYTES,
+    MAX_LINKS,
+    MAX_MEMBERS,
+    MAX_PREFETCH_DAYS,
+    MAX_PREFETCH_PRIORS,
     MIN_KEEP_FREE_BYTES,
     PREFETCH_DAYS,
     PREFETCH_PRIORS,
@@ -49,76 +56,8 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 WebhookFormat = Literal["auto", "json", "slack", "teams", "discord", "ntfy"]
 LogFormat = Literal["auto", "console", "json"]
 
-
-@dataclass(frozen=True, slots=True)
-class Config:
-    """The values of a configuration. `SETTINGS` describes each."""
-
-    name: str
-    mesh_listen: tuple[str, ...] = (MESH_LISTEN,)
-    advertise: tuple[str, ...] = ()
-    map_port: bool = True
-    discover: bool = True
-    http_listen: str = HTTP_LISTEN
-    web_listen: str = WEB_LISTEN
-    web_public_url: str = ""
-    web_trusted_proxies: tuple[str, ...] = ()
-    web_cors_origins: tuple[str, ...] = ()
-    dicom_listen: tuple[str, ...] = (DICOM_LISTEN,)
-    dicom_tls_listen: tuple[str, ...] = ()
-    ae_titles: tuple[str, ...] = (AE_TITLE,)
-    private_classes: tuple[str, ...] = ()
-    worklist: str = WORKLIST
-    issuer: str = ""
-    shared_for: tuple[str, ...] = ("*",)
-    commit_copies: int = 1
-    images: str = ""
-    s3: str = ""
-    s3_region: str = ""
-    s3_cache_gib: float = 100.0
-    s3_backup: bool = True
-    default_charset: str = "ISO_IR 100"
-    keep_free_mib: int = KEEP_FREE_MIB
-    check_days: int = CHECK_DAYS
-    corrections: CorrectionPolicy = CorrectionPolicy.NEWER
-    search_text: bool = True
-    copies_least: int = 0
-    copies_most: int = COPIES_MOST
-    copies_space_gib: int = 0
-    copies_cache_gib: float = inf
-    copies_members: tuple[str, ...] = ("*",)
-    copies_limits: tuple[str, ...] = ()
-    prefetch_enabled: bool = False
-    prefetch_priors: int = PREFETCH_PRIORS
-    prefetch_days: int = PREFETCH_DAYS
-    relay_connections: int = 16
-    relay_day_gib: int = 50
-    relay_limits: tuple[str, ...] = ("20 Mbit/s",)
-    retention_years: int = 0
-    retention_birthday: int = 0
-    backup_folder: str = ""
-    backup_days: tuple[str, ...] = WEEKDAYS
-    backup_time: str = "01:30"
-    notify_mail: tuple[str, ...] = ()
-    notify_smtp: str = NOTIFY_SMTP
-    notify_from: str = ""
-    notify_webhook: str = ""
-    notify_format: WebhookFormat = "auto"
-    notify_ca: str = ""
-    research_count_for: tuple[str, ...] = ()
-    access_share: tuple[str, ...] = ()
-    access_syslog: str = ""
-    access_syslog_ca: str = ""
-    sharing_meeting_place: str = ""
-    sharing_through: str = ""
-    sharing_turn: tuple[str, ...] = ()
-    sharing_turn_secret: str = ""
-    log_level: LogLevel = "info"
-    log_format: LogFormat = "auto"
-
-    def worklist_folder(self, home: Path) -> Path:
-        """The folder with the worklist's files."""
-        return home / Path(self.worklist).expanduser()
+Kind = Literal["listen", "address", "members", "bandwidth"]
+"""Checks that several settings share; see `config_checks.py`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +70,10 @@ class Setting:
     comment: str
     restart: bool = False
     """A new value takes effect only at the next start."""
+    range: tuple[float, float] | None = None
+    """The lowest and the highest number. The default is allowed in any case."""
+    kind: Kind | None = None
+    """What the text, or each text of the list, must be."""
 
     @property
     def table(self) -> str:
@@ -143,268 +86,301 @@ class Setting:
         return self.key.rpartition(".")[2]
 
 
-SETTINGS = {
-    "name": Setting("name", '"Clinic North"', "The clinic's name, which the other clinics see."),
-    "mesh_listen": Setting(
+@dataclass(frozen=True, slots=True)
+class Config:
+    """The values of a configuration. Each field declares its `Setting`."""
+
+    # fmt: off
+    name: Annotated[str, Setting(
+        "name", '"Clinic North"', "The clinic's name, which the other clinics see.",
+    )]
+    mesh_listen: Annotated[tuple[str, ...], Setting(
         "mesh.listen", '["0.0.0.0:7117"]',
         'Where other nodes connect. 127.0.0.1 is this host only; "0.0.0.0:7117" is all its IPv4 '
-        'and "[::]:7117" all its IPv6 addresses.', restart=True,
-    ),
-    "advertise": Setting(
+        'and "[::]:7117" all its IPv6 addresses.', restart=True, kind="listen",
+    )] = (MESH_LISTEN,)
+    advertise: Annotated[tuple[str, ...], Setting(
         "mesh.advertise", '["clinic.example.org:7117"]',
         "The addresses that other nodes use, if they differ: a public name or a forwarded port.",
-    ),
-    "map_port": Setting(
-        "mesh.map_port", "false",
-        'Ask the router to forward the port, unless "advertise" is set.', restart=True,
-    ),
-    "discover": Setting(
-        "mesh.discover", "false",
-        "Find members on the local network, and be found there, by mDNS.", restart=True,
-    ),
-    "http_listen": Setting(
+        kind="address",
+    )] = ()
+    map_port: Annotated[bool, Setting(
+        "mesh.map_port", "false", 'Ask the router to forward the port, unless "advertise" is set.',
+        restart=True,
+    )] = True
+    discover: Annotated[bool, Setting(
+        "mesh.discover", "false", "Find members on the local network, and be found there, by mDNS.",
+        restart=True,
+    )] = True
+    http_listen: Annotated[str, Setting(
         "http.listen", f'"{HTTP_LISTEN}"',
         "The address of the admin API, which the commands use. It is not encrypted, so keep it on "
-        "this host.", restart=True,
-    ),
-    "web_listen": Setting(
+        "this host.", restart=True, kind="listen",
+    )] = HTTP_LISTEN
+    web_listen: Annotated[str, Setting(
         "web.listen", '"0.0.0.0:8117"',
         "The address of the web page and DICOMweb. Other hosts need TLS (`meshpacs dicom tls "
         'init`). If the default port is in use, the node takes another. "" turns both off.',
-        restart=True,
-    ),
-    "web_public_url": Setting(
+        restart=True, kind="listen",
+    )] = WEB_LISTEN
+    web_public_url: Annotated[str, Setting(
         "web.public_url", '"https://pacs.example.org/archive"',
         "The address of a reverse proxy in front of the node.", restart=True,
-    ),
-    "web_trusted_proxies": Setting(
+    )] = ""
+    web_trusted_proxies: Annotated[tuple[str, ...], Setting(
         "web.trusted_proxies", '["192.168.1.5"]',
         "The addresses or networks of reverse proxies on other hosts. The audit log takes the "
         "caller's address from their `X-Forwarded-For`, as it does for a proxy on this host.",
         restart=True,
-    ),
-    "web_cors_origins": Setting(
+    )] = ()
+    web_cors_origins: Annotated[tuple[str, ...], Setting(
         "web.cors_origins", '["https://viewer.example.org"]',
         'Other sites whose viewers may use DICOMweb from a browser, or "*" for all. They also need '
         "a token.", restart=True,
-    ),
-    "dicom_listen": Setting(
+    )] = ()
+    dicom_listen: Annotated[tuple[str, ...], Setting(
         "dicom.listen", '["0.0.0.0:11112"]',
         "Where modalities and workstations connect without TLS; [] for nowhere. AEs on other hosts "
-        "must be listed with `meshpacs dicom ae add`.", restart=True,
-    ),
-    "dicom_tls_listen": Setting(
+        "must be listed with `meshpacs dicom ae add`.", restart=True, kind="listen",
+    )] = (DICOM_LISTEN,)
+    dicom_tls_listen: Annotated[tuple[str, ...], Setting(
         "dicom.tls_listen", '["0.0.0.0:2762"]',
         "Where they connect with TLS. `meshpacs dicom tls init` creates the node's certificate.",
-        restart=True,
-    ),
-    "ae_titles": Setting(
-        "dicom.ae_titles", f'["{AE_TITLE}", "NORTH"]', f"The node's AE titles, up to {TITLES}."
-    ),
-    "private_classes": Setting(
+        restart=True, kind="listen",
+    )] = ()
+    ae_titles: Annotated[tuple[str, ...], Setting(
+        "dicom.ae_titles", f'["{AE_TITLE}", "NORTH"]', f"The node's AE titles, up to {TITLES}.",
+    )] = (AE_TITLE,)
+    private_classes: Annotated[tuple[str, ...], Setting(
         "dicom.private_classes", '["1.2.276.0.19.55.1.5.1.1.1"]',
         "UIDs of private SOP classes to store. Standard classes are always stored.",
-    ),
-    "worklist": Setting(
+    )] = ()
+    worklist: Annotated[str, Setting(
         "dicom.worklist", '"/srv/worklist"',
         "The folder with the *.wl and *.json files of the modality worklist; absolute, or relative "
         "to config.toml.", restart=True,
-    ),
-    "issuer": Setting(
+    )] = WORKLIST
+    issuer: Annotated[str, Setting(
         "dicom.issuer", '"CLINIC-NORTH"',
         "This clinic's Issuer of Patient ID, a name that no other clinic uses. It applies to "
         "received instances and to queries that name no issuer.", restart=True,
-    ),
-    "shared_for": Setting(
+    )] = ""
+    shared_for: Annotated[tuple[str, ...], Setting(
         "dicom.shared_for", '["Clinic South"]',
         'Members that may send to the AEs that this node shares: "*" for all, or names or ids. Ids '
-        "are safer, because a member can choose any free name.",
-    ),
-    "commit_copies": Setting(
+        "are safer, because a member can choose any free name.", kind="members",
+    )] = ("*",)
+    commit_copies: Annotated[int, Setting(
         "dicom.commit_copies", "2",
         "How many clinics, including this one, must store an image before storage commitment "
         "confirms it. With 2, committed images survive the loss of this host.",
-    ),
-    "images": Setting(
+    )] = 1
+    images: Annotated[str, Setting(
         "archive.images", '"/mnt/images/north"',
         'The folder for the images, on another disk or a share; "" for the home. The index stays '
         "in the home. Move the images first (docs/disks.md).", restart=True,
-    ),
-    "s3": Setting(
+    )] = ""
+    s3: Annotated[str, Setting(
         "archive.s3", '"https://s3.example.org/north"',
-        "The bucket for the images; `meshpacs s3 move` sets it (docs/s3.md). If it is emptied, "
-        "the images move back to the local disk.",
-    ),
-    "s3_region": Setting("archive.s3_region", '"eu-central-1"', "The region of that bucket."),
-    "s3_cache_gib": Setting(
+        "The bucket for the images; `meshpacs s3 move` sets it (docs/s3.md). If it is emptied, the "
+        "images move back to the local disk.",
+    )] = ""
+    s3_region: Annotated[str, Setting(
+        "archive.s3_region", '"eu-central-1"', "The region of that bucket.",
+    )] = ""
+    s3_cache_gib: Annotated[float, Setting(
         "archive.s3_cache_gib", "500",
         "GiB of images that stay on the local disk while the bucket has them.",
-    ),
-    "s3_backup": Setting(
+        range=(0, MAX_SPACE_GIB),
+    )] = 100.0
+    s3_backup: Annotated[bool, Setting(
         "archive.s3_backup", "false",
         "Whether backups also have the images that are in the bucket.",
-    ),
-    "default_charset": Setting(
+    )] = True
+    default_charset: Annotated[str, Setting(
         "archive.default_charset", '"ISO_IR 192"',
         "The character set of new instances and queries that declare none (PS3.3 C.12.1.1.2).",
         restart=True,
-    ),
-    "keep_free_mib": Setting(
+    )] = "ISO_IR 100"
+    keep_free_mib: Annotated[int, Setting(
         "archive.keep_free_mib", "1024",
         "MiB of the archive's disk that stay free for the node itself. Images that would need them "
-        "are refused.", restart=True,
-    ),
-    "check_days": Setting(
+        "are refused.", restart=True, range=(KEEP_FREE_LEAST_MIB, inf),
+    )] = KEEP_FREE_MIB
+    check_days: Annotated[int, Setting(
         "archive.check_days", "30",
         "All images are verified within this many days, and damaged ones are fetched from other "
-        "clinics. 0 turns this off.",
-    ),
-    "corrections": Setting(
+        "clinics. 0 turns this off.", range=(0, 3650),
+    )] = CHECK_DAYS
+    corrections: Annotated[CorrectionPolicy, Setting(
         "archive.corrections", '"newer"',
         'What to use if an AE resends a study with corrected attributes: the "newer" or the '
         '"first" ones. With "ask", the first stay until you decide with `meshpacs conflicts`.',
         restart=True,
-    ),
-    "search_text": Setting(
+    )] = CorrectionPolicy.NEWER
+    search_text: Annotated[bool, Setting(
         "search.text", "false",
         "Index all attributes and reports, so that `meshpacs find --text` finds this clinic's "
         "studies.", restart=True,
-    ),
-    "copies_least": Setting(
+    )] = True
+    copies_least: Annotated[int, Setting(
         "copies.least", f"{COPIES_LEAST}",
         "How many clinics store each study, including this one. 1: our studies are not replicated. "
-        f"0: we also store no copies for others. `init`, `join` and an empty table [copies] set "
-        f"{COPIES_LEAST}.",
-    ),
-    "copies_most": Setting("copies.most", "6", "The same for studies that many clinics use."),
-    "copies_space_gib": Setting(
+        "0: we also store no copies for others. `init`, `join` and an empty table [copies] set "
+        f"{COPIES_LEAST}.", range=(0, MAX_MEMBERS),
+    )] = 0
+    copies_most: Annotated[int, Setting(
+        "copies.most", "6", "The same for studies that many clinics use.", range=(0, MAX_MEMBERS),
+    )] = COPIES_MOST
+    copies_space_gib: Annotated[int, Setting(
         "copies.space_gib", "100",
         "GiB for other clinics' studies. `init` and `join` set half of the free space.",
-    ),
-    "copies_cache_gib": Setting(
+        range=(0, MAX_SPACE_GIB),
+    )] = 0
+    copies_cache_gib: Annotated[float, Setting(
         "copies.cache_gib", "50",
         "GiB for studies that users here have fetched. The least recently used ones are dropped "
         "once other clinics keep enough copies. inf: none is dropped. `init` and `join` set a "
-        "quarter of the free space.",
-    ),
-    "copies_members": Setting(
+        "quarter of the free space.", range=(0, MAX_SPACE_GIB),
+    )] = inf
+    copies_members: Annotated[tuple[str, ...], Setting(
         "copies.members", '["Clinic South"]',
         'Members that may store the studies of this clinic: "*" for all, or names or ids.',
-    ),
-    "copies_limits": Setting(
+        kind="members",
+    )] = ("*",)
+    copies_limits: Annotated[tuple[str, ...], Setting(
         "copies.limits", '["mon-fri 08:00-18:00 2 Mbit/s", "sat,sun unlimited", "20 Mbit/s"]',
         "Bandwidth limits for replication in each direction, by local time, of at least 0.1 "
-        "Mbit/s. The first that matches applies.",
-    ),
-    "prefetch_enabled": Setting(
+        "Mbit/s. The first that matches applies.", kind="bandwidth",
+    )] = ()
+    prefetch_enabled: Annotated[bool, Setting(
         "prefetch.enabled", "true",
         "Fetch the priors of scheduled and newly examined patients from other clinics into the "
         "cache. This tells the other clinics who is expected here.",
-    ),
-    "prefetch_priors": Setting(
+    )] = False
+    prefetch_priors: Annotated[int, Setting(
         "prefetch.priors", "5",
         "How many priors of each examination: those of its body region first, then the newest.",
-    ),
-    "prefetch_days": Setting(
-        "prefetch.days", "1", "For how many days after today the worklist's entries count."
-    ),
-    "relay_connections": Setting(
+        range=(1, MAX_PREFETCH_PRIORS),
+    )] = PREFETCH_PRIORS
+    prefetch_days: Annotated[int, Setting(
+        "prefetch.days", "1", "For how many days after today the worklist's entries count.",
+        range=(0, MAX_PREFETCH_DAYS),
+    )] = PREFETCH_DAYS
+    relay_connections: Annotated[int, Setting(
         "relay.connections", "0",
         "How many connections this node relays at once for members behind routers; one member gets "
-        "at most half. 0: it is not a relay.",
-    ),
-    "relay_day_gib": Setting("relay.day_gib", "200", "GiB that it relays per day."),
-    "relay_limits": Setting(
+        "at most half. 0: it is not a relay.", range=(0, MAX_LINKS),
+    )] = 16
+    relay_day_gib: Annotated[int, Setting(
+        "relay.day_gib", "200", "GiB that it relays per day.", range=(0, MAX_SPACE_GIB),
+    )] = 50
+    relay_limits: Annotated[tuple[str, ...], Setting(
         "relay.limits", '["mon-fri 08:00-18:00 5 Mbit/s", "20 Mbit/s"]',
         "Bandwidth limits for all relayed connections together, written like copies.limits.",
-    ),
-    "retention_years": Setting(
+        kind="bandwidth",
+    )] = ("20 Mbit/s",)
+    retention_years: Annotated[int, Setting(
         "retention.years", "10",
         "For how many years `delete` and `erase` refuse the studies that this clinic owns. For "
-        "X-rays in Germany, use 10 years and the 28th birthday.",
-    ),
-    "retention_birthday": Setting(
-        "retention.birthday", "28", "Studies of minors are kept at least until this birthday."
-    ),
-    "backup_folder": Setting(
+        "X-rays in Germany, use 10 years and the 28th birthday.", range=(0, 200),
+    )] = 0
+    retention_birthday: Annotated[int, Setting(
+        "retention.birthday", "28", "Studies of minors are kept at least until this birthday.",
+        range=(0, 200),
+    )] = 0
+    backup_folder: Annotated[str, Setting(
         "backup.folder", '"/media/disk/north"',
         'The folder, on another disk, into which the node backs itself up; "" for none.',
-    ),
-    "backup_days": Setting("backup.days", '["tue", "fri"]', "The days on which it does so."),
-    "backup_time": Setting(
+    )] = ""
+    backup_days: Annotated[tuple[str, ...], Setting(
+        "backup.days", '["tue", "fri"]', "The days on which it does so.",
+    )] = WEEKDAYS
+    backup_time: Annotated[str, Setting(
         "backup.time", '"18:30"',
         "The local time. If the node is off then, it makes the backup after its next start.",
-    ),
-    "notify_mail": Setting(
+    )] = "01:30"
+    notify_mail: Annotated[tuple[str, ...], Setting(
         "notify.mail", '["technician@example.org"]',
         "Who gets an alert when a problem has lasted ten minutes. `meshpacs notify` sends a test.",
-    ),
-    "notify_smtp": Setting(
+    )] = ()
+    notify_smtp: Annotated[str, Setting(
         "notify.smtp", '"smtps://user:password@mail.example.org"',
         "The mail server: smtps:// for TLS, or smtp:// for port 587 with STARTTLS.",
-    ),
-    "notify_from": Setting(
-        "notify.from", '"meshpacs@example.org"', 'The sender; "" means the first recipient.'
-    ),
-    "notify_webhook": Setting(
+    )] = NOTIFY_SMTP
+    notify_from: Annotated[str, Setting(
+        "notify.from", '"meshpacs@example.org"', 'The sender; "" means the first recipient.',
+    )] = ""
+    notify_webhook: Annotated[str, Setting(
         "notify.webhook", '"https://chat.example.org/hooks/meshpacs"',
         "An address to which alerts are posted, such as a chat's.",
-    ),
-    "notify_format": Setting(
+    )] = ""
+    notify_format: Annotated[WebhookFormat, Setting(
         "notify.format", '"ntfy"',
         "What the webhook expects: json (also Mattermost), slack, teams, discord, ntfy, or auto, "
         "which goes by the address.",
-    ),
-    "notify_ca": Setting(
+    )] = "auto"
+    notify_ca: Annotated[str, Setting(
         "notify.ca", '"/etc/ssl/clinic-ca.pem"',
         "The absolute path of further certificates to trust for the mail server and the webhook.",
-    ),
-    "research_count_for": Setting(
+    )] = ""
+    research_count_for: Annotated[tuple[str, ...], Setting(
         "research.count_for", '["Imaging Lab"]',
-        'Researchers and clinics that may count this clinic\'s patients (`meshpacs count`): '
-        '"*" for all, or names or ids.',
-    ),
-    "access_share": Setting(
+        "Researchers and clinics that may count this clinic's patients (`meshpacs count`): \"*\" "
+        "for all, or names or ids.", kind="members",
+    )] = ()
+    access_share: Annotated[tuple[str, ...], Setting(
         "access.share", '["Clinic South"]',
         "Members that may query this node's audit log about a patient or study (`meshpacs audit "
-        'who --everywhere`): "*" for all, or names or ids.',
-    ),
-    "access_syslog": Setting(
+        'who --everywhere`): "*" for all, or names or ids.', kind="members",
+    )] = ()
+    access_syslog: Annotated[str, Setting(
         "access.syslog", '"syslog.example.org:6514"',
-        "A syslog server that receives the audit log over TLS.",
-    ),
-    "access_syslog_ca": Setting(
+        "A syslog server that receives the audit log over TLS.", kind="address",
+    )] = ""
+    access_syslog_ca: Annotated[str, Setting(
         "access.syslog_ca", '"/etc/ssl/syslog-ca.pem"',
         "The certificate of that server's authority, unless this host already trusts it; absolute, "
         "or relative to config.toml.",
-    ),
-    "sharing_meeting_place": Setting(
+    )] = ""
+    sharing_meeting_place: Annotated[str, Setting(
         "sharing.meeting_place", '"https://images.example.org"',
         "Makes this node a meeting place, at which browsers open share links. An HTTPS proxy at "
         "this address must forward the path /s to web.listen.",
-    ),
-    "sharing_through": Setting(
+    )] = ""
+    sharing_through: Annotated[str, Setting(
         "sharing.through", '"Clinic South"',
         'The meeting place for links of this clinic; "" means this node. Its administrator could '
         "read the shared images, so choose a member that you trust.",
-    ),
-    "sharing_turn": Setting(
+    )] = ""
+    sharing_turn: Annotated[tuple[str, ...], Setting(
         "sharing.turn", '["turn:turn.example.org:3478"]',
         "STUN and TURN servers for direct connections between browsers and clinics.",
-    ),
-    "sharing_turn_secret": Setting(
+    )] = ()
+    sharing_turn_secret: Annotated[str, Setting(
         "sharing.turn_secret", '"the static-auth-secret of coturn"',
         "The secret that the TURN servers share with this node.",
-    ),
-    "log_level": Setting(
-        "log.level", '"debug"', "debug, info, warning or error. The log goes to standard error."
-    ),
-    "log_format": Setting(
+    )] = ""
+    log_level: Annotated[LogLevel, Setting(
+        "log.level", '"debug"', "debug, info, warning or error. The log goes to standard error.",
+    )] = "info"
+    log_format: Annotated[LogFormat, Setting(
         "log.format", '"json"',
         "console, json (one object per line), or auto: console on a terminal, otherwise json.",
-    ),
-}  # fmt: skip
-"""The setting of each field of `Config`, in the order of the file."""
+    )] = "auto"
+    # fmt: on
+
+    def worklist_folder(self, home: Path) -> Path:
+        """The folder with the worklist's files."""
+        return home / Path(self.worklist).expanduser()
+
+
+SETTINGS: dict[str, Setting] = {
+    field: annotation.__metadata__[0] for field, annotation in Config.__annotations__.items()
+}
+"""The setting of each field of `Config`."""
+
+DEFAULTS = Config(name="")
 
 
 def mail_server(address: str) -> SplitResult:

@@ -11,7 +11,7 @@ from typing import Any
 from meshpacs.common.disk import disk_faults, locked, write_durably
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.text_files import parse_toml, read_text
-from meshpacs.node.core.config import SETTINGS, Config, Value, see_example, shown_value
+from meshpacs.node.core.config import DEFAULTS, SETTINGS, Config, Value, see_example, shown_value
 from meshpacs.node.core.config_file import (
     field_of,
     parse_config,
@@ -67,7 +67,7 @@ def typed_value(key: str, text: str) -> Value:
     Raises:
         LocalFault: the key is unknown, or the text is not of its type.
     """
-    default, text = getattr(Config(""), field_of(key, "config.toml")), text.strip()
+    default, text = getattr(DEFAULTS, field_of(key, "config.toml")), text.strip()
     if isinstance(default, tuple):
         with suppress(tomllib.TOMLDecodeError):
             if isinstance(listed := tomllib.loads(f"list = {text}")["list"], list):

@@ -18,22 +18,20 @@ from meshpacs.common.addresses import (
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import (
     MAX_ADDRESSES,
-    MAX_LINKS,
     MAX_MEMBERS,
     MAX_NAME_CHARACTERS,
-    MAX_PREFETCH_DAYS,
-    MAX_PREFETCH_PRIORS,
     MAX_WEB_ADDRESS_CHARACTERS,
 )
 from meshpacs.common.phrases import phrase
 from meshpacs.mesh.replication.speed_limits import read_limits
 from meshpacs.node.core.config import (
-    KEEP_FREE_LEAST_MIB,
-    MAX_SPACE_GIB,
+    DEFAULTS,
     PRIVATE_CLASSES,
+    SETTINGS,
     TITLES,
     WEEKDAYS,
     Config,
+    Setting,
     mail_server,
     see_example,
 )
@@ -58,43 +56,30 @@ def check_config(config: Config, file: str) -> None:
             "{file}: name must be 1 to {limit} printable characters.",
             "The other clinics see it. No-break spaces do not count as printable.",
         ).format(file=file, limit=MAX_NAME_CHARACTERS)
-    if not config.mesh_listen:
-        raise LocalFault("{file}: mesh.listen is empty.", see_example("mesh.listen")).format(
-            file=file
-        )
-    _check_addresses(file, "mesh.listen", config.mesh_listen, any_port=True)
-    _check_addresses(file, "mesh.advertise", config.advertise, any_port=False)
-    _check_addresses(file, "http.listen", (config.http_listen,), any_port=True)
-    if config.web_listen:
-        _check_addresses(file, "web.listen", (config.web_listen,), any_port=True)
-    if config.access_syslog:
-        _check_addresses(file, "access.syslog", (config.access_syslog,), any_port=False)
+    for field, setting in SETTINGS.items():
+        value = getattr(config, field)
+        if setting.range is not None and value != getattr(DEFAULTS, field):
+            _check_range(file, field, value, *setting.range)
+        if setting.kind is not None and value:
+            _check_kind(file, setting, (value,) if isinstance(value, str) else value)
+    for key, value in (
+        ("mesh.listen", config.mesh_listen),
+        ("http.listen", config.http_listen),
+        ("dicom.worklist", config.worklist.strip()),
+    ):
+        if not value:
+            raise LocalFault("{file}: {key} is empty.", see_example(key)).format(file=file, key=key)
     _check_web(file, config)
     _check_backup(file, config)
     _check_notify(file, config)
     _check_sharing(file, config)
-    _check_addresses(file, "dicom.listen", config.dicom_listen, any_port=True)
-    _check_addresses(file, "dicom.tls_listen", config.dicom_tls_listen, any_port=True)
     _check_titles(file, config.ae_titles)
     _check_classes(file, config.private_classes)
-    if not config.worklist.strip():
-        raise LocalFault("{file}: dicom.worklist is empty.", see_example("dicom.worklist")).format(
-            file=file
-        )
     if len(config.issuer) > 64 or not config.issuer.isprintable() or set(config.issuer) & {*"*?\\"}:
         raise LocalFault(
             "{file}: dicom.issuer: {issuer!r} is not an Issuer of Patient ID.",
             "It has at most 64 printable characters, without backslash, * and ?.",
         ).format(file=file, issuer=config.issuer)
-    for key, members in (
-        ("dicom.shared_for", config.shared_for),
-        ("access.share", config.access_share),
-        ("research.count_for", config.research_count_for),
-    ):
-        if len(members) > MAX_MEMBERS:
-            raise LocalFault("{file}: {key} has {n} entries.", 'Use ["*"] for all members.').format(
-                file=file, key=key, n=len(members)
-            )
     for address in config.advertise:
         if is_wildcard(parse_address(address)[0]):
             raise LocalFault(
@@ -102,41 +87,44 @@ def check_config(config: Config, file: str) -> None:
                 "Use the address or name by which the other clinics reach this host.",
             ).format(file=file, address=address)
     _check_archive(config, file)
-    for key, value, largest in (
-        ("copies.least", config.copies_least, MAX_MEMBERS),
-        ("copies.most", config.copies_most, MAX_MEMBERS),
-        ("copies.space_gib", config.copies_space_gib, MAX_SPACE_GIB),
-        ("prefetch.days", config.prefetch_days, MAX_PREFETCH_DAYS),
-        ("relay.connections", config.relay_connections, MAX_LINKS),
-        ("archive.s3_cache_gib", config.s3_cache_gib, MAX_SPACE_GIB),
-        ("archive.check_days", config.check_days, 3650),
-        ("retention.years", config.retention_years, 200),
-        ("retention.birthday", config.retention_birthday, 200),
-        ("relay.day_gib", config.relay_day_gib, MAX_SPACE_GIB),
-    ):
-        if not 0 <= value <= largest:
-            raise LocalFault("{file}: {key} is {value}.", "Use 0 to {largest}.").format(
-                file=file, key=key, value=value, largest=largest
-            )
-    if not 1 <= config.prefetch_priors <= MAX_PREFETCH_PRIORS:
-        raise LocalFault("{file}: prefetch.priors is {priors}.", "Use 1 to {limit}.").format(
-            file=file, priors=config.prefetch_priors, limit=MAX_PREFETCH_PRIORS
-        )
-    if not (0 <= config.copies_cache_gib <= MAX_SPACE_GIB or config.copies_cache_gib == inf):
-        raise LocalFault(
-            "{file}: copies.cache_gib is {gib:g}.", "Use 0 to {limit}, or inf for no limit."
-        ).format(file=file, gib=config.copies_cache_gib, limit=MAX_SPACE_GIB)
-    for key, limits in (
-        ("copies.limits", config.copies_limits),
-        ("relay.limits", config.relay_limits),
-    ):
-        try:
-            read_limits(limits)
-        except LocalFault as error:
-            raise LocalFault("{file}: {key}: {cause}", error.mend).format(
-                file=file, key=key, cause=error.what
-            ) from error
     _check_copies(file, config)
+
+
+def _check_range(file: str, field: str, value: float, lowest: float, highest: float) -> None:
+    if lowest <= value <= highest:
+        return
+    remedy = phrase("Use {lowest} to {highest}.", lowest=lowest, highest=highest)
+    if highest == inf:
+        remedy = phrase("Use at least {lowest}.", lowest=lowest)
+    elif getattr(DEFAULTS, field) == inf:
+        remedy = phrase(
+            "Use {lowest} to {highest}, or inf for no limit.", lowest=lowest, highest=highest
+        )
+    raise LocalFault("{file}: {key} is {value}.", remedy).format(
+        file=file, key=SETTINGS[field].key, value=value
+    )
+
+
+def _check_kind(file: str, setting: Setting, texts: tuple[str, ...]) -> None:
+    kind, key = setting.kind, setting.key
+    if kind == "members" and len(texts) > MAX_MEMBERS:
+        raise LocalFault("{file}: {key} has {n} entries.", 'Use ["*"] for all members.').format(
+            file=file, key=key, n=len(texts)
+        )
+    addresses = texts if kind in ("listen", "address") else ()
+    if len(addresses) > MAX_ADDRESSES:
+        raise LocalFault("{file}: {key} has {n} addresses.", "Use at most {limit}.").format(
+            file=file, key=key, n=len(addresses), limit=MAX_ADDRESSES
+        )
+    try:
+        for address in addresses:
+            parse_address(address, any_port=kind == "listen")
+        if kind == "bandwidth":
+            read_limits(texts)
+    except LocalFault as error:
+        raise LocalFault("{file}: {key}: {cause}", error.mend).format(
+            file=file, key=key, cause=error.what
+        ) from error
 
 
 def _check_archive(config: Config, file: str) -> None:
@@ -161,25 +149,6 @@ def _check_archive(config: Config, file: str) -> None:
             raise LocalFault("{file}: {cause}", fault.mend).format(
                 file=file, cause=fault.what
             ) from None
-    if config.keep_free_mib < KEEP_FREE_LEAST_MIB:
-        raise LocalFault(
-            "{file}: archive.keep_free_mib is {mib}.",
-            "Use at least {other}: the index itself needs space.",
-        ).format(file=file, mib=config.keep_free_mib, other=KEEP_FREE_LEAST_MIB)
-
-
-def _check_addresses(file: str, key: str, addresses: tuple[str, ...], *, any_port: bool) -> None:
-    if len(addresses) > MAX_ADDRESSES:
-        raise LocalFault("{file}: {key} has {n} addresses.", "Use at most {limit}.").format(
-            file=file, key=key, n=len(addresses), limit=MAX_ADDRESSES
-        )
-    for address in addresses:
-        try:
-            parse_address(address, any_port=any_port)
-        except LocalFault as error:
-            raise LocalFault("{file}: {key}: {cause}", error.mend).format(
-                file=file, key=key, cause=error.what
-            ) from error
 
 
 def _check_web(file: str, config: Config) -> None:
@@ -329,7 +298,3 @@ def _check_copies(file: str, config: Config) -> None:
             "{file}: copies.most is {most}, and copies.least is {least}.",
             "Raise copies.most, or lower copies.least.",
         ).format(file=file, most=config.copies_most, least=config.copies_least)
-    if len(config.copies_members) > MAX_MEMBERS:
-        raise LocalFault(
-            "{file}: copies.members has {n} entries.", 'Use ["*"] for all members.'
-        ).format(file=file, n=len(config.copies_members))

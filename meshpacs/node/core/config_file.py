@@ -7,11 +7,10 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any, get_args, get_type_hints
 
 import msgspec
 
-from meshpacs.archive.context import CorrectionPolicy
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import Micros
 from meshpacs.common.phrases import phrase
@@ -21,11 +20,8 @@ from meshpacs.node.core.config import (
     COPIES_MOST,
     SETTINGS,
     Config,
-    LogFormat,
-    LogLevel,
     Setting,
     Value,
-    WebhookFormat,
     see_example,
 )
 from meshpacs.node.core.config_checks import check_config
@@ -127,7 +123,8 @@ def _explained(message: str, file: str) -> LocalFault:
         ).format(file=file)
     what, key = in_toml_terms(found["what"]), SETTINGS[found["field"]].key
     if what.startswith("Invalid enum value"):
-        choices = ", ".join(_CHOICES[key])
+        kind = get_type_hints(Config)[found["field"]]
+        choices = ", ".join(get_args(kind) or kind)
         what = phrase(
             "{replace} is not one of {choices}",
             replace=what.replace("Invalid enum value", "the value"),
@@ -136,14 +133,6 @@ def _explained(message: str, file: str) -> LocalFault:
     return LocalFault("{file}: {key}{index}: {what}.", see_example(key)).format(
         file=file, key=key, index=found["index"], what=what
     )
-
-
-_CHOICES = {
-    "archive.corrections": tuple(CorrectionPolicy),
-    "notify.format": get_args(WebhookFormat),
-    "log.level": get_args(LogLevel),
-    "log.format": get_args(LogFormat),
-}
 
 
 class ConfigFile:

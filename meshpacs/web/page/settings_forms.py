@@ -18,9 +18,17 @@ from meshpacs.dicom.tls_key_store import missing_key_error, read_credentials
 from meshpacs.dicom.x509_certificates import as_pem, expiry_us, fingerprint_of, hosts_of
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.backup.schedule import scheduled
-from meshpacs.node.core.config import NOTIFY_SMTP, WEEKDAYS, Config, Value, mail_server
+from meshpacs.node.core.config import (
+    DEFAULTS,
+    NOTIFY_SMTP,
+    SETTINGS,
+    WEEKDAYS,
+    Config,
+    Value,
+    mail_server,
+)
 from meshpacs.node.core.config_change import typed_value
-from meshpacs.node.core.config_file import load_config
+from meshpacs.node.core.config_file import FIELDS, load_config, toml_value
 from meshpacs.node.core.init_join import default_issuer
 from meshpacs.node.health.channels import SMTP_PORTS
 from meshpacs.node.service import NodeService
@@ -39,46 +47,54 @@ from meshpacs.web.users import UserRole
 Fields = Mapping[str, str]
 """The texts in a form, by name. A box that is not ticked is missing."""
 
+RANGES = {each.key: each.range for each in SETTINGS.values() if each.range}
+"""The lowest and highest value of each number field, by its key."""
+
 
 class Form:
     """One form, at `/settings/NAME` and in `settings_NAME.html`."""
 
     name: str
+    keys: tuple[str, ...] = ()
+    """The settings that have one field each, which is named by their key."""
 
     def __init__(self, node: NodeService) -> None:
         self.node = node
 
     def fields(self, config: Config) -> Fields:
         """The form's field texts for a configuration."""
-        raise NotImplementedError
+        values = {key: getattr(config, FIELDS[key]) for key in self.keys}
+        return {key: _text(value) for key, value in values.items() if value is not False}
 
-    def values(self, fields: Fields, config: Config) -> dict[str, Value]:
-        """The settings that the field texts stand for. `config` has the present ones."""
-        raise NotImplementedError
+    def values(self, fields: Fields, _config: Config) -> dict[str, Value]:
+        """The settings that its texts stand for. `_config` has the present ones."""
+        values: dict[str, Value] = {}
+        for key in self.keys:
+            default = getattr(DEFAULTS, FIELDS[key])
+            if isinstance(default, bool):
+                values[key] = key in fields
+            elif key in fields:
+                is_unlimited = default == inf and not fields[key]
+                values[key] = inf if is_unlimited else typed_value(key, fields[key])
+        return values
 
     def facts(self) -> Mapping[str, object]:
         """Further values for its template. It may read files."""
         return {}
 
 
-def _typed(fields: Fields, *keys: str) -> dict[str, Value]:
-    """The values of fields that are named by their settings."""
-    return {key: typed_value(key, fields.get(key, "")) for key in keys}
+def _text(value: Value | bool) -> str:
+    """A setting's value in its field: a list has an entry in each line, and no limit is empty."""
+    if isinstance(value, tuple):
+        return "\n".join(value)
+    if isinstance(value, str):
+        return value
+    return "on" if value is True else "" if value == inf else toml_value(value)
 
 
 class ClinicForm(Form):
     name = "clinic"
-
-    def fields(self, config: Config) -> Fields:
-        return {
-            "name": config.name,
-            "dicom.issuer": config.issuer,
-            "retention.years": str(config.retention_years),
-            "retention.birthday": str(config.retention_birthday),
-        }
-
-    def values(self, fields: Fields, _config: Config) -> dict[str, Value]:
-        return _typed(fields, "name", "dicom.issuer", "retention.years", "retention.birthday")
+    keys = ("name", "dicom.issuer", "retention.years", "retention.birthday")
 
     def facts(self) -> Mapping[str, object]:
         config = self.node.context.config.config
@@ -87,9 +103,10 @@ class ClinicForm(Form):
 
 class NetworkForm(Form):
     name = "network"
+    keys = ("mesh.advertise",)
 
     def fields(self, config: Config) -> Fields:
-        fields = {"mesh.advertise": "\n".join(config.advertise), "title": config.ae_titles[0]}
+        fields = {**super().fields(config), "title": config.ae_titles[0]}
         context = self.node.context
         running, waiting = context.home.running() or {}, context.config.view.waits_for_restart
         for server, addresses in _listening(config).items():
@@ -104,7 +121,7 @@ class NetworkForm(Form):
         return fields
 
     def values(self, fields: Fields, config: Config) -> dict[str, Value]:
-        values = _typed(fields, "mesh.advertise")
+        values = super().values(fields, config)
         values["dicom.ae_titles"] = (fields.get("title", "").strip(), *config.ae_titles[1:])
         for server, addresses in _listening(config).items():
             scope, port = fields.get(server, ""), fields.get(f"{server}_port", "").strip()
@@ -144,38 +161,26 @@ def _listening(config: Config) -> dict[str, Sequence[str]]:
 
 class ReplicationForm(Form):
     name = "replication"
+    keys = (
+        *("copies.least", "copies.most", "copies.space_gib", "copies.cache_gib", "copies.limits"),
+        *("prefetch.enabled", "prefetch.priors", "prefetch.days"),
+    )
 
     def fields(self, config: Config) -> Fields:
-        context, cache = self.node.context, config.copies_cache_gib
+        context = self.node.context
         listed = (
             n for n in context.other_archives() if context.is_listed(n, config.copies_members)
         )
         return {
-            "copies.least": str(config.copies_least),
-            "copies.most": str(config.copies_most),
-            "copies.space_gib": str(config.copies_space_gib),
-            "copies.cache_gib": "" if cache == inf else f"{cache:g}",
-            "copies.limits": "\n".join(config.copies_limits),
-            "prefetch.priors": str(config.prefetch_priors),
-            "prefetch.days": str(config.prefetch_days),
-            **({"prefetch.enabled": "on"} if config.prefetch_enabled else {}),
+            **super().fields(config),
             "members": "all" if "*" in config.copies_members else "chosen",
             **{node.hex(): "on" for node in listed},
         }
 
-    def values(self, fields: Fields, _config: Config) -> dict[str, Value]:
+    def values(self, fields: Fields, config: Config) -> dict[str, Value]:
         chosen = (node.hex() for node in self.node.context.other_archives() if node.hex() in fields)
-        return {
-            **_typed(fields, "copies.least", "copies.most", "copies.space_gib", "copies.limits"),
-            "copies.cache_gib": typed_value(
-                "copies.cache_gib", fields.get("copies.cache_gib") or "inf"
-            ),
-            "copies.members": tuple(chosen) if fields.get("members") == "chosen" else ("*",),
-            "prefetch.enabled": "prefetch.enabled" in fields,
-            **_typed(
-                fields, *(key for key in ("prefetch.priors", "prefetch.days") if key in fields)
-            ),
-        }
+        members = tuple(chosen) if fields.get("members") == "chosen" else ("*",)
+        return {**super().values(fields, config), "copies.members": members}
 
     def facts(self) -> Mapping[str, object]:
         context, names = self.node.context, self.node.names()
@@ -185,15 +190,15 @@ class ReplicationForm(Form):
 
 class BackupForm(Form):
     name = "backup"
+    keys = ("backup.folder", "backup.time")
 
     def fields(self, config: Config) -> Fields:
         days = dict.fromkeys(config.backup_days, "on")
-        time = config.backup_time.zfill(5)
-        return {"backup.folder": config.backup_folder, "backup.time": time, **days}
+        return {**super().fields(config), "backup.time": config.backup_time.zfill(5), **days}
 
-    def values(self, fields: Fields, _config: Config) -> dict[str, Value]:
+    def values(self, fields: Fields, config: Config) -> dict[str, Value]:
         days = tuple(day for day in WEEKDAYS if day in fields)
-        return {**_typed(fields, "backup.folder", "backup.time"), "backup.days": days}
+        return {**super().values(fields, config), "backup.days": days}
 
     def facts(self) -> Mapping[str, object]:
         context, schedule = self.node.context, self.node.backup_schedule
@@ -209,6 +214,7 @@ class BackupForm(Form):
 
 class MailForm(Form):
     name = "mail"
+    keys = ("notify.from", "notify.format")
 
     def fields(self, config: Config) -> Fields:
         """The fields without password and webhook, which stay unless new ones are typed."""
@@ -216,12 +222,11 @@ class MailForm(Form):
         server = mail_server("smtp://" if is_default else config.notify_smtp)
         return {
             "recipients": ", ".join(config.notify_mail),
-            "notify.from": config.notify_from,
+            **super().fields(config),
             "scheme": server.scheme,
             "server": server.hostname or "",
             "port": str(server.port or ""),
             "user": unquote(server.username or ""),
-            "notify.format": config.notify_format,
         }
 
     def values(self, fields: Fields, config: Config) -> dict[str, Value]:
@@ -237,10 +242,9 @@ class MailForm(Form):
         webhook = fields.get("webhook", "").strip() or config.notify_webhook
         return {
             "notify.mail": tuple(re.findall(r"[^\s,;]+", fields.get("recipients", ""))),
-            **_typed(fields, "notify.from"),
+            **super().values(fields, config),
             "notify.smtp": f"{fields.get('scheme')}://{login}{place}" if server else NOTIFY_SMTP,
             "notify.webhook": "" if "no_webhook" in fields else webhook,
-            "notify.format": fields.get("notify.format", config.notify_format),
         }
 
     def facts(self) -> Mapping[str, object]:
@@ -291,7 +295,7 @@ class SettingsForms:
     async def _page(
         self, request: Request, form: Form, fields: Fields, error: MeshError | None, done: str = ""
     ) -> Response:
-        facts = await trio.to_thread.run_sync(form.facts)
+        facts = {**await trio.to_thread.run_sync(form.facts), "ranges": RANGES}
         template = f"settings_{form.name}.html"
         return settings_page(self._writer, request, template, error, done, fields=fields, **facts)
 

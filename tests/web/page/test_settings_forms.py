@@ -76,6 +76,14 @@ async def test_an_invalid_value_is_explained_in_german_and_stays_in_the_form(bro
         assert (reply.status, HTML in reply.body.decode()) == (400, False)
 
 
+async def test_a_number_field_has_the_range_that_its_setting_declares(browser):
+    page = (await browser.get("/settings/clinic")).body.decode()
+    assert 'name="retention.years" type="number" value="0" min="0" max="200"' in page
+    reply = await save(browser, "clinic", {"retention.years": "201"})
+    assert reply.status == 400
+    assert "Use 0 to 200." in reply.body.decode()
+
+
 async def test_clinics_for_copies_are_stored_by_their_ids(browser):
     south = (await browser.mesh.member("South", browser.north)).context.node.hex()
     await save(browser, "replication", {"members": "chosen", south: "on"})
