@@ -37,7 +37,6 @@ class AttachViews:
             names=readable_names(text_in(study, "PatientName")),
             value=lambda keyword: text_in(study, keyword),
             to_patient=request.query_params.get("to") == "patient",
-            can_render=bool(self._node.renderable),
         )
 
     async def attach(self, request: Request) -> Response:

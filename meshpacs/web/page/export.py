@@ -64,7 +64,6 @@ class ExportViews:
             birth_date=text(person.study.record, "PatientBirthDate"),
             studies=sorted(records.items(), key=lambda each: each[1].get("StudyDate", ""))[::-1],
             unheard=[names[each.node] for each in asked if each.status is not Status.ANSWERED],
-            can_render=bool(self._node.renderable),
             none_chosen=none_chosen,
         )
 

@@ -65,7 +65,7 @@ class PublishViews:
         fields = {name: getattr(draft, name) for name in ("community", "diagnosis", "discussion")}
         return self._writer.page(
             request, "publish.html", status=400 if error else 200, error=error, draft=draft,
-            fields=fields, key=key, series=series, can_render=bool(self._node.renderable),
+            fields=fields, key=key, series=series,
             communities={each.id: each.definition.name for each in self._node.cases.communities()},
             most=(MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS),
         )  # fmt: skip

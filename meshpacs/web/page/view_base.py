@@ -99,7 +99,8 @@ class PageWriter:
 
         Besides the values of `render` it has `clinic` (this node's name), `clinics` (their
         number), `requested` (its decision about each request), `start`, `has_collections`
-        (projects), `has_cases` (communities), and `full_viewer` (whether there is one).
+        (projects), `has_cases` (communities), `can_render` (the extra `pixel` is installed), and
+        `full_viewer` (whether there is one).
         """
         read = self.node.datasets.all()
         shared = {
@@ -109,6 +110,7 @@ class PageWriter:
             "start": self.start,
             "has_collections": any(not each.definition.community for each in read),
             "has_cases": any(each.definition.community for each in read),
+            "can_render": bool(self.node.renderable),
             "full_viewer": self.viewer_files.package is not None,
         }
         return render(request, template, **(shared | values))
