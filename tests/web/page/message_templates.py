@@ -130,7 +130,9 @@ def literals(node, seen=()):
     match node:
         case ast.Constant(value=str()) | ast.JoinedStr() | ast.AugAssign(op=ast.Add()):
             yield node
-        case ast.BinOp(op=ast.Add()):
+        case ast.BinOp(op=ast.Add()) if any(literals(node.left, (*seen, node))) or any(
+            literals(node.right, (*seen, node))
+        ):
             yield node
         case ast.Call(func=ast.Attribute(attr=method)) if method in TEXT_METHODS:
             yield node
