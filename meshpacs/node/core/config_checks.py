@@ -22,7 +22,7 @@ from meshpacs.common.limits import (
     MAX_NAME_CHARACTERS,
     MAX_WEB_ADDRESS_CHARACTERS,
 )
-from meshpacs.common.phrases import phrase
+from meshpacs.common.phrases import joined, phrase
 from meshpacs.mesh.replication.speed_limits import read_limits
 from meshpacs.node.core.config import (
     DEFAULTS,
@@ -221,9 +221,9 @@ def _check_notify(file: str, config: Config) -> None:
         except ValueError:
             usable = False
         if not usable:  # the value is not repeated, as it may have a password
-            hint = " In a password, write / as %2F, # as %23 and ? as %3F." * ("@" in text)
+            hint = "In a password, write / as %2F, # as %23 and ? as %3F." if "@" in text else ""
             raise LocalFault(
-                "{file}: {key} is not a usable address.", see_example(key) + hint
+                "{file}: {key} is not a usable address.", joined(see_example(key), hint)
             ).format(file=file, key=key)
     if config.notify_ca and not Path(config.notify_ca).is_absolute():
         raise LocalFault(
