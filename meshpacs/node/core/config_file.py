@@ -125,11 +125,8 @@ def _explained(message: str, file: str) -> LocalFault:
     if what.startswith("Invalid enum value"):
         kind = get_type_hints(Config)[found["field"]]
         choices = ", ".join(get_args(kind) or kind)
-        what = phrase(
-            "{replace} is not one of {choices}",
-            replace=what.replace("Invalid enum value", "the value"),
-            choices=choices,
-        )
+        value = what.removeprefix("Invalid enum value ")
+        what = phrase("the value {value} is not one of {choices}", value=value, choices=choices)
     return LocalFault("{file}: {key}{index}: {what}.", see_example(key)).format(
         file=file, key=key, index=found["index"], what=what
     )
