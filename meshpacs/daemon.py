@@ -28,6 +28,7 @@ from meshpacs.common.connection_limits import web_connection_limiter
 from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.problems import Problem
+from meshpacs.common.workers import Worker
 from meshpacs.dicom.access_control import AccessControl
 from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.association_driver import SEND_S
@@ -50,7 +51,7 @@ from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import FIELDS, ConfigFile
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.logs import set_up_logs
-from meshpacs.node.health.disks import await_archive
+from meshpacs.node.health.disks import mount_worker
 from meshpacs.node.migration.settings import Settings
 from meshpacs.node.migration.source import Source
 from meshpacs.node.service import NodeService
@@ -153,13 +154,9 @@ async def _serve_once(
         trio.open_nursery() as watchers,
     ):
         await watchers.start(_obey_signals, node)
-        watchers.start_soon(_watch_config, node)
-        watchers.start_soon(return_free_memory)
-        watchers.start_soon(node.notifier.run)
-        watchers.start_soon(await_archive, node.context, node.restart)
-        await watchers.start(node.history.run)
+        await node.history.load()
         tls_keys = CredentialsWatcher(home)
-        await watchers.start(tls_keys.watch)
+        await tls_keys.refresh()
 
         def credentials() -> TlsCredentials | None:
             return tls_keys.current
@@ -171,7 +168,7 @@ async def _serve_once(
         delivery_sender = DeliverySender(
             node, registry, lambda: config.config.ae_titles, credentials
         )
-        await watchers.start(registry.watch)
+        await registry.load()
         node.rejections.allow(registry.may_reject)
         reporter = CommitmentReporter(
             node,
@@ -180,7 +177,9 @@ async def _serve_once(
             credentials,
             lambda: config.config.commit_copies,
         )
-        await watchers.start(reporter.run)
+        workers = (*_process_workers(node), tls_keys.worker, *registry.workers, reporter.worker)
+        await watchers.start(node.context.workers.run, *workers)
+        await reporter.worker.catch_up()  # before a modality can repeat its request
         requests = CommitmentRequests()
         await keep_removed(node)
         callers = Callers(TokenFile(home.tokens_file), UserFile(home.users_file), node.node)
@@ -380,11 +379,21 @@ async def _obey_signals(
                 return
 
 
-async def _watch_config(node: NodeService) -> None:
-    while True:
-        await trio.sleep(CONFIG_CHECK_S)
+def _process_workers(node: NodeService) -> tuple[Worker, ...]:
+    """The workers that a node has only as a process of its own."""
+
+    async def reload_if_changed() -> None:
         if node.context.config.touched:
             await _reload(node)
+
+    return_memory = partial(trio.to_thread.run_sync, trim)
+    return (
+        Worker("config_file", reload_if_changed, CONFIG_CHECK_S, delay_s=CONFIG_CHECK_S),
+        Worker("free_memory", return_memory, RETURN_MEMORY_S, delay_s=RETURN_MEMORY_S),
+        mount_worker(node.context, node.restart),
+        node.notifier.worker,
+        node.history.worker,
+    )
 
 
 async def _reload(node: NodeService) -> None:
@@ -500,13 +509,6 @@ def share_arenas() -> bool:
     """Limit the arenas of threads that start from now on. Return whether that is possible."""
     mallopt = _glibc_function("mallopt")
     return mallopt is not None and bool(mallopt(ctypes.c_int(M_ARENA_MAX), ctypes.c_int(ARENAS)))
-
-
-async def return_free_memory() -> None:
-    """Return free memory to the system at intervals, until cancelled."""
-    while True:
-        await trio.sleep(RETURN_MEMORY_S)
-        await trio.to_thread.run_sync(trim)
 
 
 def trim() -> bool:

@@ -2,6 +2,7 @@
 
 import os
 import sys
+import traceback
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +12,7 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
+from meshpacs.common import workers
 from meshpacs.common.acting_user import NOBODY, act_for
 from meshpacs.node.core.home import select
 from tests.repeatable import RepeatableFailures
@@ -77,6 +79,22 @@ def _no_acting_user_or_home():
     yield
     act_for(NOBODY)
     select(None)
+
+
+@pytest.fixture(autouse=True)
+def worker_bugs():
+    """A node survives a bug in a worker, but a test does not, unless it clears this list."""
+    bugs, log_fault = [], workers.log_fault
+
+    def note(name, fault, *event):
+        if isinstance(fault, workers.Bug):
+            bugs.append(f"{name}: {traceback.format_exc()}")
+        log_fault(name, fault, *event)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(workers, "log_fault", note)
+        yield bugs
+    assert not bugs, "\n".join(bugs)
 
 
 @pytest.fixture(autouse=True, scope="session")

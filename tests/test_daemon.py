@@ -84,20 +84,6 @@ def test_nothing_happens_without_glibc(monkeypatch):
     assert not daemon.share_arenas()
 
 
-async def test_free_memory_is_returned_at_intervals(autojump_clock, monkeypatch):
-    times = []
-
-    async def in_a_thread(what):
-        assert what is daemon.trim
-        times.append(trio.current_time() - began)
-
-    monkeypatch.setattr(trio.to_thread, "run_sync", in_a_thread)
-    began = trio.current_time()
-    with trio.move_on_after(daemon.RETURN_MEMORY_S * 3.5):
-        await daemon.return_free_memory()
-    assert times == [daemon.RETURN_MEMORY_S * n for n in (1, 2, 3)]
-
-
 async def test_systemd_waits_for_a_start_that_takes_long(autojump_clock, monkeypatch):
     sent = []
     monkeypatch.setattr(daemon, "notify_systemd", sent.append)

@@ -17,6 +17,7 @@ from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.common.disk import DiskFull, DiskReadOnly
 from meshpacs.common.errors import MeshError
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import Worker
 
 log = structlog.get_logger()
 
@@ -70,12 +71,12 @@ class DiskMonitor:
         """Assume that the disk is fine until the first check."""
         self._executor = executor
         self._state = DiskState.FINE
+        self.worker = Worker("disk_monitor", self.check, CHECK_INTERVAL_S)
 
-    async def run(self) -> None:
-        """Check every `CHECK_INTERVAL_S` seconds until cancelled."""
-        while True:
-            await self.check()
-            await trio.sleep(CHECK_INTERVAL_S)
+    @property
+    def is_failing(self) -> bool:
+        """Whether the last check has found a disk on which background work must fail."""
+        return self._state not in (DiskState.FINE, DiskState.LOW, DiskState.SLOW)
 
     async def check(self) -> Disk:
         """Check the disk now."""

@@ -31,6 +31,7 @@ from meshpacs.common.limits import MAX_SHARED_DESTINATIONS
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
+from meshpacs.common.workers import Worker
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS, syntax_uid
 from meshpacs.node.core.pending_changes import record_change
 
@@ -287,7 +288,7 @@ def _network(host: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | None:
 
 
 class AeRegistry:
-    """The entries that are in effect, kept up to date by `watch`."""
+    """The entries that are in effect, kept up to date by its workers."""
 
     def __init__(
         self, file: Path, on_change: Callable[[tuple[str, ...]], Awaitable[None]] | None = None
@@ -303,20 +304,23 @@ class AeRegistry:
         self._reading = trio.Lock()
         self.fault: LocalFault | None = None
         """Why the file is not in force."""
+        self._all_s = 0.0
+        """When all host names are looked up next, in trio's clock."""
+        self.workers = (
+            Worker("ae_registry", self.refresh, POLL_S, delay_s=POLL_S),
+            Worker(
+                "ae_host_names", self._look_up_again, UNKNOWN_LOOK_UP_S, delay_s=UNKNOWN_LOOK_UP_S
+            ),
+        )
 
-    async def watch(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Read the file, and again whenever it has changed, until cancelled."""
+    async def load(self) -> None:
+        """Read the file; if it has an error, the last valid one."""
         await self._reload()
         if self.fault is not None:
             with contextlib.suppress(LocalFault):
                 last_valid = await trio.to_thread.run_sync(read_ae_registry, self._last_valid)
                 await self._apply(last_valid)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._look_up_again)
-            task_status.started()
-            while True:
-                await trio.sleep(POLL_S)
-                await self.refresh()
+        self._all_s = trio.current_time() + LOOK_UP_S
 
     async def refresh(self) -> None:
         """Read the file now if it has changed."""
@@ -380,15 +384,12 @@ class AeRegistry:
 
     async def _look_up_again(self) -> None:
         """Look up host names again, those without an address more often."""
-        all_s = trio.current_time() + LOOK_UP_S
-        while True:
-            await trio.sleep(UNKNOWN_LOOK_UP_S)
-            names = self._host_names()
-            if trio.current_time() >= all_s:
-                all_s = trio.current_time() + LOOK_UP_S
-            else:
-                names = [name for name in names if not self._addresses.get(name)]
-            await self._look_up(names)
+        names = self._host_names()
+        if trio.current_time() >= self._all_s:
+            self._all_s = trio.current_time() + LOOK_UP_S
+        else:
+            names = [name for name in names if not self._addresses.get(name)]
+        await self._look_up(names)
 
     async def _look_up(self, names: Iterable[str]) -> None:
         """Look up names. One that has no address at the moment keeps its last ones."""

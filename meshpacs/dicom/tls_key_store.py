@@ -28,6 +28,7 @@ from meshpacs.common.disk import make_folder, read_secret, write_durably, write_
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import Worker
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.x509_certificates import (
     Certificate,
@@ -336,22 +337,19 @@ def missing_key_error() -> LocalFault:
 
 
 class CredentialsWatcher:
-    """The credentials of a running node, kept up to date by `watch`."""
+    """The credentials of a running node, kept up to date by its worker."""
 
     def __init__(self, home: Home) -> None:
-        """`watch` reads the files."""
+        """Its worker reads the files."""
         self._home = home
         self._stamp: object = None
         self.current: TlsCredentials | None = None
         """None if there is no key, or there has been no usable one since the start."""
+        self.worker = Worker("tls_keys", self.refresh, POLL_S, delay_s=POLL_S)
 
-    async def watch(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Read the credentials, and again whenever a file has changed, until cancelled."""
+    async def refresh(self) -> None:
+        """Read the credentials if a file has changed."""
         await trio.to_thread.run_sync(self._check)
-        task_status.started()
-        while True:
-            await trio.sleep(POLL_S)
-            await trio.to_thread.run_sync(self._check)
 
     def _check(self) -> None:
         stamp: object

@@ -14,6 +14,7 @@ from meshpacs.archive.writers.instance_writer import AnnouncedInstance
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry, InstanceReference
 from meshpacs.common.members import Role
+from meshpacs.common.workers import logged
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.attachments.attachments import Attachments
 from meshpacs.node.audit.access_changes import AccessChanges
@@ -27,7 +28,6 @@ from meshpacs.node.core.config import Value
 from meshpacs.node.core.config_change import Prepare, change_settings
 from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
 from meshpacs.node.corrections.study_corrections import Corrections

@@ -1,6 +1,6 @@
 """`open_node` opens, starts and stops all parts of a node."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -14,6 +14,7 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.files.disk_space import free_reserve_to_start
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, NodeId, short
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.compression.compressor import Codecs
 from meshpacs.mesh.engine_driver import wall_us
 from meshpacs.mesh.fetching.bulk_client import RETURN_S
@@ -36,7 +37,7 @@ from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
-from meshpacs.node.core.own_addresses import use_local_port
+from meshpacs.node.core.own_addresses import local_port_worker
 from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
@@ -58,7 +59,7 @@ from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.membership.founders import Founders
 from meshpacs.node.membership.last_heard import (
-    keep_last_heard,
+    last_heard_worker,
     restore_last_heard,
     write_last_heard,
 )
@@ -79,9 +80,9 @@ from meshpacs.node.patients.linked_patients import PatientLinks
 from meshpacs.node.prefetch.connections import PrefetchLinks
 from meshpacs.node.prefetch.prefetcher import Prefetcher
 from meshpacs.node.rejections.rejections import Rejections
-from meshpacs.node.repair.archive_check import check_archive, fill_index
+from meshpacs.node.repair.archive_check import archive_workers
 from meshpacs.node.repair.lost_studies import OwnStudies
-from meshpacs.node.repair.manifest_recovery import recover_manifests
+from meshpacs.node.repair.manifest_recovery import manifest_worker
 from meshpacs.node.repair.scrubbing import ImageChecks
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.replicator import CopyService
@@ -352,6 +353,9 @@ class _Features:
         )  # fmt: skip
         self._collections = collections = Collections(shared, cohorts, base.reviews)
         self._service = self._create_service(stores, copies, status)
+        self._service.health.checks.append(
+            lambda: context.workers.problems(only_bugs=self._disk_monitor.is_failing)
+        )
         self._service.health.checks += [collections.problems, self._service.notifier.problems]
         collections.notify = self._service.notifier.send
         self._restored = RestoredHome(
@@ -474,22 +478,28 @@ class _Features:
             ),
         )
 
-    def _tasks(self) -> tuple[Callable[[], Awaitable[None]], ...]:
-        """The tasks that start once the node serves members."""
+    def _workers(self) -> Iterator[Worker]:
+        """The workers that start once the node serves members."""
         base, decided, service = self._base, self._decided, self._service
         context = base.context
-        return (
-            service.membership.run, self._relays.run, service.copies.run, base.audit.run,
-            SyslogSender(context.home, lambda: context.config.config).run,
-            decided.restrictions.run, decided.emergencies.run, decided.corrections.run,
-            decided.hidden.run, decided.handovers.run, decided.rejections.run,
-            partial(check_archive, context.executor), MetadataPreparation(context).run,
-            self._text_indexing.run, base.performed.run, partial(fill_index, context),
-            ImageChecks(context, base.fetcher).run, partial(keep_last_heard, context),
-            service.access_changes.run, self._restored.run, service.backup_schedule.run,
-            service.s3.run, base.reviews.forget_absent, service.exports.discard_old_reviews,
-            partial(recover_manifests, context, base.services, base.exchange, decided.erasures),
-        )  # fmt: skip
+        if context.config.config.discover:
+            announce = partial(self._network.local_network.run, context.node)
+            yield local_port_worker("local_network", context.listening, announce)
+        for part in (
+            self._disk_monitor, service.membership, service.copies, base.audit,
+            SyslogSender(context.home, lambda: context.config.config), decided.emergencies,
+            decided.corrections, decided.hidden, decided.handovers, decided.rejections,
+            MetadataPreparation(context), self._text_indexing, base.performed,
+            ImageChecks(context, base.fetcher), service.access_changes, self._restored,
+            service.backup_schedule,
+        ):  # fmt: skip
+            yield part.worker
+        yield from (*self._relays.workers(), *decided.restrictions.workers, *service.s3.workers)
+        yield from archive_workers(context)
+        yield last_heard_worker(context)
+        yield manifest_worker(context, base.services, base.exchange, decided.erasures)
+        yield Worker("absent_reviews", base.reviews.forget_absent, UNTIL_WOKEN)
+        yield Worker("old_reviews", service.exports.discard_old_reviews, UNTIL_WOKEN)
 
     @asynccontextmanager
     async def run(self) -> AsyncIterator[NodeService]:
@@ -502,19 +512,17 @@ class _Features:
             nursery.start_soon(context.roster_store.run)
             nursery.start_soon(context.engine_driver.run)
             await nursery.start(context.connections.run, context.engine_driver)
-            for first in (base.fetcher, base.exchange, self._decided.erased, self._collections):
-                await nursery.start(first.run)
+            await nursery.start(base.fetcher.run)
+            await nursery.start(context.workers.run, base.exchange.worker)
+            await self._decided.erased.apply()  # the archive may have been restored from a backup
+            await nursery.start(context.workers.run, *self._decided.erased.workers)
+            await nursery.start(self._collections.run)
             await nursery.start(network.listener.run)
-            nursery.start_soon(self._disk_monitor.run)
             await restore_last_heard(context)
             await context.engine_driver.tell(lambda engine, now: engine.start(now))
             await network.membership.publish()
-            if context.config.config.discover:
-                announce = partial(network.local_network.run, context.node)
-                nursery.start_soon(use_local_port, context.listening, announce)
             context.archive.set_decoder(base.decoders.for_threads())
-            for task in self._tasks():
-                nursery.start_soon(task)
+            await nursery.start(context.workers.run, *self._workers())
             await self._service.copies.started.wait()
             log.info(
                 "node_up",

@@ -3,7 +3,7 @@
 import structlog
 import trio
 
-from meshpacs.node.core.periodic import logged
+from meshpacs.common.workers import logged
 from meshpacs.node.service import NodeService
 from meshpacs.web.tokens import read_tokens, remove_token
 from meshpacs.web.users import read_users, remove_user

@@ -138,7 +138,7 @@ async def test_the_disk_is_checked_regularly(
 
     monkeypatch.setattr(DiskMonitor, "check", check)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(DiskMonitor(executor).run)
+        nursery.start_soon(DiskMonitor(executor).worker.run)
         await enough.wait()
         nursery.cancel_scope.cancel()
     await executor.close()

@@ -59,9 +59,16 @@ EXPECTED = (
     Expected("state of the disk, when it changes", "disk_trouble"),
     Expected("news of the mesh that could not be written", "ledger_failed"),
     Expected("entries of the access record that wait for the disk", "access_record_waits"),
-    Expected("the text index, which waits for the disk", "text_not_indexed"),
+    Expected("the text index, which waits for the disk", "worker_failed", '"text_index"'),
     Expected("repairs after a kill", "archive_repaired"),
-    Expected("files that are compared later, when the disk works", "archive_not_checked"),
+    Expected(
+        "files that are compared later, when the disk works", "worker_failed", '"archive_check"'
+    ),
+    Expected("the audit log, which waits for the disk", "worker_failed", '"audit_log"'),
+    Expected(
+        "metadata that is prepared on request instead", "worker_failed", '"metadata_preparation"'
+    ),
+    Expected("images that are checked later", "worker_failed", '"image_checks"'),
     Expected("a start that a full disk refuses", text="The disk that holds"),
     Expected("a start that a full disk refuses", text="Make room on it"),
 )

@@ -118,7 +118,7 @@ async def running_server(
     )
     stop = trio.Event()
     async with trio.open_nursery() as nursery:
-        await nursery.start(reporter.run)
+        await nursery.start(reporter.worker.run)
         serve = server.serve_tls if tls else server.serve
         (address,) = await nursery.start(serve, ("127.0.0.1:0",), stop)
         try:

@@ -11,6 +11,7 @@ import trio
 import trio.testing
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.workers import Workers
 from meshpacs.dataset.uids import Service
 from meshpacs.dicom import access_control, ae_registry
 from meshpacs.dicom.access_control import AccessControl
@@ -115,7 +116,8 @@ async def watched(file: Path) -> AsyncIterator[AeRegistry]:
     """A registry that follows the file."""
     registry = AeRegistry(file)
     async with trio.open_nursery() as nursery:
-        await nursery.start(registry.watch)
+        await registry.load()
+        await nursery.start(Workers().run, *registry.workers)
         yield registry
         nursery.cancel_scope.cancel()
 
@@ -229,7 +231,8 @@ async def test_host_names_are_looked_up_again_and_keep_their_addresses(
     write_ae_registry(file, [RemoteAe("CT", "ct.clinic.example")])
     registry = AeRegistry(file)
     async with trio.open_nursery() as nursery:
-        await nursery.start(registry.watch)
+        await registry.load()
+        await nursery.start(Workers().run, *registry.workers)
         with trio.fail_after(60):
             while len(seen) < 5:
                 await trio.sleep(0.01)
@@ -247,7 +250,8 @@ async def test_shared_titles_are_reported_after_each_valid_change_if_they_are_un
     registry = AeRegistry(file, send.send)
     with structlog.testing.capture_logs() as logs, trio.fail_after(60):
         async with trio.open_nursery() as nursery:
-            await nursery.start(registry.watch)
+            await registry.load()
+            await nursery.start(Workers().run, *registry.workers)
             assert await reported.receive() == ("TWICE", "VIEWER")
             file.write_text("nonsense", encoding="utf-8")
             while not [line for line in logs if line["event"] == "ae_book_kept_out"]:

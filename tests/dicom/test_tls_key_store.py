@@ -224,7 +224,8 @@ async def test_a_running_node_keeps_its_credentials_while_the_files_have_any_err
     mock_clock.rate = 20
     keeper = CredentialsWatcher(home)
     async with trio.open_nursery() as nursery:
-        await nursery.start(keeper.watch)
+        await keeper.refresh()
+        await nursery.start(keeper.worker.run)
         before = keeper.current
         assert before is not None
 
@@ -252,7 +253,8 @@ async def test_a_running_node_keeps_its_credentials_while_the_files_have_any_err
 async def test_a_running_node_connects_without_reading_the_files_again(home: Home) -> None:
     keeper = CredentialsWatcher(home)
     async with trio.open_nursery() as nursery:
-        await nursery.start(keeper.watch)
+        await keeper.refresh()
+        await nursery.start(keeper.worker.run)
         nursery.cancel_scope.cancel()
     assert keeper.current is not None
     shutil.rmtree(home.dicom_tls)

@@ -264,7 +264,8 @@ async def test_a_change_of_trust_takes_effect_without_a_restart(
 
     with structlog.testing.capture_logs() as logs:
         async with trio.open_nursery() as nursery:
-            await nursery.start(keeper.watch)
+            await keeper.refresh()
+            await nursery.start(keeper.worker.run)
             await logged("dicom_tls_in_force", logs)
             assert keeper.current is not None
             assert "S" not in keeper.current.trusted

@@ -17,6 +17,7 @@ from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault, MeshError, PeerFault, Unavailable
 from meshpacs.common.instances import InstanceReference
 from meshpacs.common.phrases import phrase
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.dataset.uids import (
     EXPLICIT_LITTLE,
     LITTLE_ENDIAN_SYNTAXES,
@@ -125,23 +126,20 @@ class CommitmentReporter:
         self._ae_registry = ae_registry
         self._private_classes = private_classes
         self._credentials = credentials
-        self._nursery: trio.Nursery | None = None
+        self.worker = Worker("storage_commitment", self._resume, UNTIL_WOKEN)
         self._open: dict[int, _OpenTransaction] = {}
         self._checks = trio.CapacityLimiter(CHECKED_AT_ONCE)
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
         """By title: one report at a time, because some AEs accept a single association."""
         self._logged_titles: set[str] = set()
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Resume the transactions of the last start, and serve new ones, until cancelled."""
-        transactions = await self._node_service.commitments.open_requests()
-        async with trio.open_nursery() as self._nursery:
+    async def _resume(self) -> None:
+        """Resume the transactions of the last start."""
+        stored = await self._node_service.commitments.open_requests()
+        if transactions := [each for each in stored if each.number not in self._open]:
             for transaction in transactions:
                 self.begin(transaction, None)
-            if transactions:
-                log.info("commitments_resumed", transactions=len(transactions))
-            task_status.started()
-            await trio.sleep_forever()
+            log.info("commitments_resumed", transactions=len(transactions))
 
     def begin(self, transaction: CommitmentTransaction, send_report: SendReport | None) -> None:
         """Report on a stored transaction; at once if it waits already."""
@@ -149,10 +147,10 @@ class CommitmentReporter:
         if current is not None:
             current.send_report = send_report
             current.requested_again.set()
-        elif self._nursery is not None:
+        elif self.worker.is_running:
             current = _OpenTransaction(transaction, send_report, trio.current_time())
             self._open[transaction.number] = current
-            self._nursery.start_soon(self._run_transaction, current)
+            self.worker.start_soon(self._run_transaction, current)
 
     async def _run_transaction(self, current: _OpenTransaction) -> None:
         try:
@@ -165,10 +163,7 @@ class CommitmentReporter:
                 except MeshError as fault:  # of the database; `_attempt` handles the requestor's
                     log.warning("commitment_stuck", what=fault.what, mend=fault.mend)
                     await trio.sleep(DATABASE_RETRY_S)
-        except Exception:
-            # One transaction must not end the others. The next start of the node resumes it.
-            log.exception("commitment_failed", transaction=current.transaction.uid)
-        finally:
+        finally:  # after a bug, the next start of the node resumes it
             del self._open[current.transaction.number]
 
     async def _until_due(self, current: _OpenTransaction) -> None:

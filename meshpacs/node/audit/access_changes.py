@@ -12,12 +12,12 @@ import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest
+from meshpacs.common.workers import Worker
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import WRITE_S, AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.pending_changes import FILE, forget_changes, pending_changes
-from meshpacs.node.core.periodic import repeat
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 log = structlog.get_logger()
@@ -32,10 +32,7 @@ class AccessChanges:
         self._exchange = exchange
         self._store = exchange.store
         self._audit = audit
-
-    async def run(self) -> None:
-        """Audit pending changes, until cancelled."""
-        await repeat(self._take_over, WRITE_S, "changes_not_recorded")
+        self.worker = Worker("access_changes", self._take_over, WRITE_S)
 
     async def _take_over(self) -> None:
         """Audit the pending changes. A crash before they are cleared logs them twice."""

@@ -26,9 +26,10 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.acting_user import ActingUser, acting_user
 from meshpacs.common.disk import make_folder, sync_file, sync_folder, write_all
-from meshpacs.common.errors import Damaged, MeshError
+from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -109,6 +110,10 @@ class AuditLog:
         """Whether lines were written since the last signed digest."""
         self._signed_day = 0
         """The day since 1970 on which a digest was last signed, if that is known."""
+        self.worker = Worker(
+            "audit_log", self._keep_up, WRITE_S, delay_s=WRITE_S, retry_s=(WRITE_S, 10 * WRITE_S),
+            on_stop=self.write, stop_s=WRITE_S,
+        )  # fmt: skip
 
     def note(
         self,
@@ -147,15 +152,12 @@ class AuditLog:
         """Note that a study was deleted or erased."""
         self.note(Event.DELETED, study.uid, patient=study.patient, detail=study.reason)
 
-    async def run(self) -> None:
-        try:
-            while True:
-                await trio.sleep(WRITE_S)
-                await self.write()
-                await self._sign_digest()
-        finally:
-            with trio.move_on_after(WRITE_S, shield=True):
-                await self.write()
+    async def _keep_up(self) -> None:
+        if not await self.write():
+            raise Unavailable(
+                "The audit log cannot be written.", "Check the disk that holds the node's home."
+            )
+        await self._sign_digest()
 
     async def write(self) -> bool:
         """Write the pending entries durably. False: after an error they stay pending."""
@@ -237,14 +239,11 @@ class AuditLog:
                 return number, digest
             return 0, digest
 
-        try:
-            number, digest = await trio.to_thread.run_sync(work, abandon_on_cancel=True)
-            if number:
-                about = Digest(bytes.fromhex(digest))
-                await self._notes.write(Act.RECORDED, about, number=number)
-                self._signed_day = day
-        except (OSError, MeshError) as error:
-            log.warning("access_digest_not_signed", cause=type(error).__name__)
+        number, digest = await trio.to_thread.run_sync(work, abandon_on_cancel=True)
+        if number:
+            about = Digest(bytes.fromhex(digest))
+            await self._notes.write(Act.RECORDED, about, number=number)
+            self._signed_day = day
 
     # ------------------------------------------------------------ reading
 

@@ -19,9 +19,10 @@ import trio
 
 from meshpacs.common.addresses import parse_address
 from meshpacs.common.disk import write_secret
-from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import Worker
 from meshpacs.node.audit.messages import access_view
 from meshpacs.node.audit.xml_messages import xml_message
 from meshpacs.node.core.checks import CHECK_S
@@ -116,21 +117,17 @@ class SyslogSender:
         """`config` returns the current values."""
         self._home = home
         self._config = config
+        self.worker = Worker(
+            "syslog", self._send_new, WAIT_S, retry_s=(WAIT_S, WAIT_S), own_event="access_not_sent"
+        )
 
-    async def run(self) -> None:
-        fault = ""
-        while True:
-            config = self._config()
-            try:
-                while config.access_syslog and await self._send_batch(config):
-                    pass
-                fault = ""
-            except (MeshError, OSError, trio.BrokenResourceError) as error:
-                cause = str(error) or str(error.__cause__)
-                if cause != fault:
-                    log.warning("access_not_sent", server=config.access_syslog, cause=cause)
-                fault = cause
-            await trio.sleep(WAIT_S)
+    async def _send_new(self) -> None:
+        config = self._config()
+        try:
+            while config.access_syslog and await self._send_batch(config):
+                pass
+        except (OSError, trio.BrokenResourceError) as error:
+            raise Unavailable(str(error) or str(error.__cause__)) from error
 
     async def _send_batch(self, config: Config) -> bool:
         """Send the next entries; False if there are none."""

@@ -10,8 +10,8 @@ import trio
 
 from meshpacs.common.disk import disk_faults
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, Gate, OtherMember, Recipient
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
@@ -57,8 +57,9 @@ class RestoredHome:
             gate.rules.insert(0, self._withheld)  # first, so that the other rules see the notes
         else:
             self._current.set()
+        self.worker = Worker("restored_home", self._catch_up, UNTIL_WOKEN)
 
-    async def run(self) -> None:
+    async def _catch_up(self) -> None:
         """Wait for the notes of a member, unless there is none that knows notes."""
         while not self._current.is_set():
             self._exchange.contact()
@@ -66,12 +67,10 @@ class RestoredHome:
                 while not self._exchange.is_current:
                     await trio.sleep(LOOK_S)
             if not waiting.cancelled_caught:
-                with logged("restrictions_not_published"), disk_faults(self._context.home.folder):
+                with disk_faults(self._context.home.folder):
                     await self._apply()
                     await trio.Path(self._context.home.restored).unlink(missing_ok=True)
-                    self._current.set()
-                with trio.move_on_after(CONTACT_S):  # the disk has failed
-                    await self._current.wait()
+                self._current.set()
 
     async def _withheld(self, to: Recipient) -> Collection[str]:
         if isinstance(to, OtherMember | CopyHolder | CollectionReader):

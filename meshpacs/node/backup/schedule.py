@@ -18,6 +18,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import Worker, fault_of
 from meshpacs.node.backup.backup import BackupDone, back_up, backups_made
 from meshpacs.node.backup.folder import BackupFolder
 from meshpacs.node.core.config import WEEKDAYS, Config
@@ -48,11 +49,14 @@ class BackupSchedule:
     def __init__(self, home: Home, config: ConfigFile) -> None:
         self._home = home
         self._config = config
-        self._asked = trio.Event()
+        self._is_asked = False
         self._anew = False
         self._failure: Failure | None = None
         self.progress: tuple[int, int] | None = None
         """The copied images of the running backup, and their total; None if none is running."""
+        self.worker = Worker(
+            "backups", self._back_up_if_due, LOOK_S, delay_s=LOOK_S, own_event="backup_failed"
+        )
 
     @property
     def _folder(self) -> str:
@@ -81,16 +85,20 @@ class BackupSchedule:
             raise LocalFault("No folder for backups is set.", "Set backup.folder in config.toml.")
         if self.progress is None:
             self.progress, self._anew = (0, 0), new
-            self._asked.set()
+            self._is_asked = True
+            self.worker.wake()
 
-    async def run(self) -> None:
-        """Make the backups that are due or asked for, until cancelled."""
-        while True:
-            with trio.move_on_after(LOOK_S):
-                await self._asked.wait()
-            if self._folder and (self._asked.is_set() or self.is_due(time.time_ns() // 1000)):
-                await self._back_up(self._folder)
-            self._asked, self._anew, self.progress = trio.Event(), False, None
+    async def _back_up_if_due(self) -> None:
+        folder = self._folder
+        try:
+            if folder and (self._is_asked or self.is_due(time.time_ns() // 1000)):
+                await self._back_up(folder)
+                self._failure = None
+        except Exception as error:  # the page shows it, and it delays the next attempt
+            self._failure = Failure(folder, time.time_ns() // 1000, fault_of(error))
+            raise
+        finally:
+            self._is_asked, self._anew, self.progress = False, False, None
 
     def is_due(self, now_us: Micros) -> bool:
         if (failure := self.failure) and 0 <= now_us - failure.at_us < RETRY_S * SECOND:
@@ -104,30 +112,19 @@ class BackupSchedule:
             self.progress = done, total
 
         def work() -> BackupDone:
-            if not is_asked:
+            if not self._is_asked:
                 self._check_not_newer(folder)
             return back_up(self._home, Path(folder), show, new=self._anew)
 
-        self.progress, fault, is_asked = (0, 0), None, self._asked.is_set()
-        try:
-            done = await trio.to_thread.run_sync(work, abandon_on_cancel=True)
-        except MeshError as error:
-            fault = error
-        except Exception:  # a backup must not end the node
-            log.exception("backup_failed")
-            fault = MeshError("There is an error in meshpacs.", "The node's log has the details.")
-        else:
-            log.info("backup_made", images=done.record.images, copied=done.copied)
-            if studies := {*done.unreadable, *(image.study_uid for image in done.missing)}:
-                count = counted(len(studies), "study", "studies")
-                fault = MeshError(
-                    "The archive cannot read all images of {count}.",
-                    "`meshpacs restore FOLDER --archive` brings back those that the backup has.",
-                ).format(count=count)
-        self._failure = None
-        if fault is not None:
-            self._failure = Failure(folder, time.time_ns() // 1000, fault)
-            log.warning("backup_failed", what=fault.what)
+        self.progress = 0, 0
+        done = await trio.to_thread.run_sync(work, abandon_on_cancel=True)
+        log.info("backup_made", images=done.record.images, copied=done.copied)
+        if studies := {*done.unreadable, *(image.study_uid for image in done.missing)}:
+            count = counted(len(studies), "study", "studies")
+            raise MeshError(
+                "The archive cannot read all images of {count}.",
+                "`meshpacs restore FOLDER --archive` brings back those that the backup has.",
+            ).format(count=count)
 
     def _check_not_newer(self, folder: str) -> None:
         """After a restore from another folder, this one may have what the node has lost."""

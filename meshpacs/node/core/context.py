@@ -11,6 +11,7 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_ALLOWED_HOLDERS
 from meshpacs.common.members import Role
+from meshpacs.common.workers import Workers
 from meshpacs.mesh.engine_driver import Clock, EngineDriver
 from meshpacs.mesh.membership.roster import Roster
 from meshpacs.mesh.roster_store import RosterStore
@@ -39,6 +40,7 @@ class NodeContext:
     engine_driver: EngineDriver
     requests: MemberRequests
     events: StudyEvents = field(default_factory=StudyEvents)
+    workers: Workers = field(default_factory=Workers)
     typed_addresses: dict[NodeId, str] = field(default_factory=dict)
     """Addresses of members that a user has typed, until the node stops."""
     listening: tuple[str, ...] = ()

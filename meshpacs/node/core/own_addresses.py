@@ -16,6 +16,7 @@ from meshpacs.common.addresses import (
     write_address,
 )
 from meshpacs.common.limits import MAX_ADDRESSES
+from meshpacs.common.workers import RETRY_S, Worker
 
 PROBES = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
 """Documentation addresses (RFC 5737, RFC 3849). Connecting a datagram socket to one sends nothing,
@@ -104,14 +105,15 @@ def local_port(listening: Sequence[str]) -> tuple[int, tuple[str, ...]]:
     return 0, ()
 
 
-async def use_local_port(
-    listening: Sequence[str], work: Callable[[int, tuple[str, ...]], Awaitable[None]]
-) -> None:
-    """Run `work` with the result of `local_port` while there is one, until cancelled.
+def local_port_worker(
+    name: str, listening: Sequence[str], work: Callable[[int, tuple[str, ...]], Awaitable[None]]
+) -> Worker:
+    """A worker that runs `work` with the result of `local_port` while there is one.
 
     It restarts when this host's addresses change: a node can start before its network.
     """
-    while True:
+
+    async def until_changed() -> None:
         used = port, own = local_port(listening)
         async with trio.open_nursery() as nursery:
             if port:
@@ -119,6 +121,8 @@ async def use_local_port(
             while local_port(listening) == used:
                 await trio.sleep(ADDRESS_CHECK_S)
             nursery.cancel_scope.cancel()
+
+    return Worker(name, until_changed, 0, retry_s=RETRY_S)
 
 
 def only_loopback(addresses: Sequence[str]) -> bool:

@@ -6,7 +6,6 @@ from functools import partial
 import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
-from meshpacs.node.core.periodic import logged
 
 LOOK_S = 1.0
 """Poll interval in seconds for changed studies."""
@@ -27,7 +26,6 @@ class StudyChanges:
         self._seen = -1
         """The last transaction of the index whose changes are applied."""
         self._looking = trio.Lock()
-        self._wanted, self._looked = trio.Event(), trio.Event()
 
     @property
     def are_pending(self) -> bool:
@@ -50,18 +48,3 @@ class StudyChanges:
                     break
             await self._apply(studies)
             self._position, self._seen = position, ended
-
-    async def run(self, failed: str) -> None:
-        """Poll until cancelled. `failed` is the log event for an error."""
-        while True:
-            looked, self._looked, self._wanted = self._looked, trio.Event(), trio.Event()
-            with logged(failed):
-                await self.look()
-            looked.set()
-            with trio.move_on_after(LOOK_S):
-                await self._wanted.wait()
-
-    async def wait(self) -> None:
-        """Make `run` poll now, and wait for it, so that a cancelled request cannot abort it."""
-        self._wanted.set()
-        await self._looked.wait()

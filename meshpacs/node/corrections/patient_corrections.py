@@ -16,6 +16,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
+from meshpacs.common.workers import logged
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -32,7 +33,6 @@ from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.corrections.study_corrections import Corrections, difference_views
 from meshpacs.node.corrections.views import (
     CorrectedStudyView,

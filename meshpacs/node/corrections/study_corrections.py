@@ -15,9 +15,10 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.index.reader import StoredConflict
 from meshpacs.archive.index.stored_corrections import MOST_RULES, Rule, read_rule, write_rule
 from meshpacs.archive.versions.active_version import Difference, StudyVersions
-from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.phrases import phrase
+from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import Value, attribute_by_tag
 from meshpacs.mesh.signed_notes.study_notes import SIGNER_BYTES, Act, SignedNote
 from meshpacs.node.core.context import NodeContext
@@ -33,8 +34,6 @@ log = structlog.get_logger()
 LOOK_S = 2.0
 """Poll interval in seconds for new corrections."""
 
-RESTART_S = 60.0
-"""Seconds until a retry after a disk failure."""
 
 HOUR_S = 3600.0
 
@@ -62,24 +61,18 @@ class Corrections:
         self._due_s = -math.inf
         """When the notes are applied next; also hourly, as a new manifest can make one valid."""
         exchange.on_new((Act.CORRECT, Act.END, Act.HANDOVER, Act.ACCEPT), self._use_soon)
+        self.worker = Worker("corrections", self._keep_up, LOOK_S)
 
     async def _use_soon(self) -> None:
         self._due_s = -math.inf
 
-    async def run(self) -> None:
-        """Publish corrections and use those of others, until cancelled."""
-        while True:
-            try:
-                if trio.current_time() > self._due_s:
-                    self._due_s = trio.current_time() + HOUR_S
-                    await self._context.executor.write(self._use_notes)
-                await self.apply_to_new()
-                await self.publish()
-            except MeshError as fault:
-                log.warning("corrections_stopped", cause=fault.what)
-                await trio.sleep(RESTART_S)
-                await self._use_soon()
-            await trio.sleep(LOOK_S)
+    async def _keep_up(self) -> None:
+        """Use the corrections of others, and publish this clinic's."""
+        if self.worker.fault or trio.current_time() > self._due_s:
+            self._due_s = trio.current_time() + HOUR_S
+            await self._context.executor.write(self._use_notes)
+        await self.apply_to_new()
+        await self.publish()
 
     async def apply_to_new(self) -> None:
         """Apply the notes to studies that have arrived: they may have been corrected earlier."""

@@ -11,11 +11,12 @@ from functools import partial
 import structlog
 import trio
 
-from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.errors import LocalFault, MeshError, PeerFault
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import counted
+from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.protocol.effects import Effect
@@ -41,8 +42,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
 )
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged, repeat
-from meshpacs.node.core.study_changes import StudyChanges
+from meshpacs.node.core.study_changes import LOOK_S, StudyChanges
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.outgoing.gate import Gate
@@ -83,31 +83,26 @@ class ErasedCopies:
         self._fetcher = fetcher
         self._changes = StudyChanges(context.executor, self._hide_arrived)
         self._applying = trio.Lock()
-        self._postponed = trio.Event()
+        self._applier = Worker("erasures", self._apply_soon, UNTIL_WOKEN, delay_s=UNTIL_WOKEN)
+        self._arrivals = Worker("erased_arrivals", self._changes.look, LOOK_S)
+        self.workers = (
+            self._applier,
+            self._arrivals,
+            Worker("erasure_hours", self._count_hour, HOUR_S, delay_s=HOUR_S),
+            Worker("erasure_clock", self._correct_times, CLOCK_S),
+        )
         exchange.on_new({*Act} - {*AUTOMATIC, Act.CORRECT, Act.PATIENT, Act.REMOVE}, self.apply)
         gate.pending.append(self._wait_hidden)
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Apply the notes hourly, and again if that was postponed, until cancelled."""
-        await self.apply()  # the archive may have been restored from a backup
-        task_status.started()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._each_hour)
-            nursery.start_soon(repeat, self._correct_times, CLOCK_S, "erasures_not_applied")
-            nursery.start_soon(self._changes.run, "erasures_not_applied")
-            while True:
-                await self._postponed.wait()
-                self._postponed = trio.Event()
-                await trio.sleep(POSTPONED_S)
-                await self.apply()
+    async def _apply_soon(self) -> None:
+        await trio.sleep(POSTPONED_S)
+        await self._apply()
 
-    async def _each_hour(self) -> None:
-        while True:
-            await trio.sleep(HOUR_S)
-            with logged("erasures_not_applied"):
-                if hidden := await self._context.executor.read(self._hidden):
-                    await self._store.do(lambda _: self._store.table.count_hour(hidden))
-            await self.apply()
+    async def _count_hour(self) -> None:
+        """Count an hour for the hidden studies, and have the notes applied again."""
+        if hidden := await self._context.executor.read(self._hidden):
+            await self._store.do(lambda _: self._store.table.count_hour(hidden))
+        self._applier.wake()
 
     async def _correct_times(self) -> None:
         """After the clock was ahead, begin the week anew once neighbours confirm the time."""
@@ -124,27 +119,32 @@ class ErasedCopies:
 
     async def _wait_hidden(self, study_uid: str) -> None:
         if self._changes.are_pending and self._has_erased_parts(study_uid):
-            await self._changes.wait()
+            await self._arrivals.catch_up()
 
     def _has_erased_parts(self, study_uid: str) -> bool:
         return bool(self._store.table.notes.about(self._store.digest(study_uid), Act.WITHDRAW))
 
     async def apply(self) -> None:
-        """Apply the notes to this archive. Errors are logged, and it is retried hourly."""
+        """Apply the notes to this archive. After an error, the worker tries again."""
+        try:
+            await self._apply()
+        except MeshError:
+            self._applier.wake()
+
+    async def _apply(self) -> None:
         try:
             async with self._applying:
-                with logged("erasures_not_applied"):
-                    postponed = await self._hide_erased()
-                    hidden = await self._context.executor.read(self._hidden)
-                    table = self._store.table
-                    uids = await self._store.do(lambda _: table.study_uids()) if hidden else {}
-                    for study in hidden:
-                        with logged("erasures_not_applied"):
-                            await self._finish(study, uids.get(study, ""))
-                    await self._context.executor.write(self._delete_damaged_index)
-                    await self._sign_receipts(postponed)
+                postponed = await self._hide_erased()
+                hidden = await self._context.executor.read(self._hidden)
+                table = self._store.table
+                uids = await self._store.do(lambda _: table.study_uids()) if hidden else {}
+                for study in hidden:
+                    with logged("erasures_not_applied"):
+                        await self._finish(study, uids.get(study, ""))
+                await self._context.executor.write(self._delete_damaged_index)
+                await self._sign_receipts(postponed)
         except trio.Cancelled:  # the link has ended over which the notes came
-            self._postponed.set()
+            self._applier.wake()
             raise
 
     def _hidden(self) -> dict[Digest, int]:
@@ -211,7 +211,7 @@ class ErasedCopies:
                         partial(self._hide, study_uid, study.hex(), own)
                     )
             except LocalFault:  # it is being fetched
-                self._postponed.set()
+                self._applier.wake()
                 return False
             if count:
                 log.info("study_hidden", study=study_uid, instances=count)

@@ -17,6 +17,7 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_FILE_META_BYTES, MIB
+from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.protocol.codec import pack, unpack
@@ -25,7 +26,6 @@ from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
-from meshpacs.node.core.periodic import logged, repeat
 from meshpacs.node.outgoing.gate import CopyHolder, Gate
 from meshpacs.node.ownership.holder_manifests import MANIFESTS_S
 from meshpacs.node.ownership.owners import Ownership
@@ -73,6 +73,7 @@ class RestrictedCopies:
         context.requests.serve(ConfirmHeld, self._confirm)
         context.requests.serve(ReadHidden, self._read)
         context.events.used.add(self._get_from_owners)
+        self.worker = Worker("restricted_copies", self.get_back, LOOK_S)
 
     # ------------------------------------------------------------ as a holder
 
@@ -149,10 +150,6 @@ class RestrictedCopies:
         if receipt is None or receipt.note.act != Act.HIDDEN:
             return 0
         return receipt.note.number if self._ownership.is_ours(restriction.note.by) else 0
-
-    async def run(self) -> None:
-        """Fetch back the instances that only hidden copies have, until cancelled."""
-        await repeat(self.get_back, LOOK_S, "hidden_copies_not_fetched")
 
     async def get_back(self) -> None:
         """Ask the holders of hidden copies for the instances that this archive lacks."""

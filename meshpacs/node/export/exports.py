@@ -4,11 +4,10 @@ import hashlib
 import secrets
 import time
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
 
 import trio
 
-from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.limits import EXPORT_REVIEW_S, MAX_EXPORT_INSTANCES
 from meshpacs.common.patient_id import PatientId
@@ -126,11 +125,10 @@ class Exports:
 
     async def discard_old_reviews(self) -> None:
         """Delete the reviews of exports and cases that are unchanged for `EXPORT_REVIEW_S`."""
-        with suppress(MeshError):
-            for name, changed in (await self._reviews.changed_at()).items():
-                is_old = changed < time.time() - EXPORT_REVIEW_S
-                if is_old and name.startswith((REVIEW, CASE_REVIEW)):
-                    await self._reviews.discard(name)
+        for name, changed in (await self._reviews.changed_at()).items():
+            is_old = changed < time.time() - EXPORT_REVIEW_S
+            if is_old and name.startswith((REVIEW, CASE_REVIEW)):
+                await self._reviews.discard(name)
 
     async def _fetch(
         self, study_uids: Sequence[str], patient_id: str = ""

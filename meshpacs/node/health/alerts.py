@@ -10,9 +10,10 @@ import structlog
 import trio
 
 from meshpacs.common.disk import write_durably
-from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import SECOND
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import Worker
 from meshpacs.node.core.config import Config
 from meshpacs.node.health.channels import PartlyDelivered, post_webhook, send_mail
 from meshpacs.node.health.health_checks import SETTLED_US
@@ -63,6 +64,7 @@ class Notifier:
         """By channel, the alert that it has refused and another channel has delivered."""
         self._faults: dict[Channel, tuple[object, Unavailable]] = {}
         """The error of each channel's last alert, with the settings that have caused it."""
+        self.worker = Worker("alerts", self._send_due, CHECK_S, delay_s=CHECK_S)
 
     def problems(self) -> Iterator[Problem]:
         """Report the channels whose last alert was not delivered, until their settings change."""
@@ -73,14 +75,9 @@ class Notifier:
                     Health.DEGRADED, "An alert was not delivered. {cause}", fault.mend
                 ).format(cause=fault.what)
 
-    async def run(self) -> None:
-        """Send alerts until cancelled, and retry those that fail."""
-        while True:
-            await trio.sleep(CHECK_S)
-            config = self._config()
-            if not (config.notify_mail or config.notify_webhook):
-                continue
-            with suppress(MeshError):  # `problems` and the log report it
+    async def _send_due(self) -> None:
+        if _channels(self._config()):
+            with suppress(Unavailable):  # `problems` and the log have it
                 await self.look(trio.current_time())
 
     async def look(self, now_s: float) -> None:

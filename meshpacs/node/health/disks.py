@@ -2,15 +2,16 @@
 
 import time
 from collections.abc import Callable
+from functools import partial
 
 import structlog
 import trio
 
 from meshpacs.common.mounts import network_fault
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 
 log = structlog.get_logger()
 
@@ -29,14 +30,18 @@ async def databases_on_share(context: NodeContext) -> tuple[Problem, ...]:
     return () if fault is None else (Problem(Health.DEGRADED, fault.what, fault.mend),)
 
 
-async def await_archive(context: NodeContext, restart: Callable[[], None]) -> None:
-    """If the node has started without its archive, restart it once that is mounted."""
+def mount_worker(context: NodeContext, restart: Callable[[], None]) -> Worker:
+    """The worker that restarts a node which has started without its archive, once it is mounted."""
     folder_id = context.home.folder_id(context.config.started_with.images)
     since_ns = time.time_ns()
-    while context.archive.is_missing:
-        await trio.sleep(LOOK_S)
-        if await trio.to_thread.run_sync(folder_id.was_mounted, since_ns, abandon_on_cancel=True):
-            with logged("restart_failed"):
-                restart()
-                log.info("archive_mounted")
-                return
+
+    async def poll() -> float:
+        if context.archive.is_missing:
+            was_mounted = partial(folder_id.was_mounted, since_ns)
+            if not await trio.to_thread.run_sync(was_mounted, abandon_on_cancel=True):
+                return LOOK_S
+            restart()
+            log.info("archive_mounted")
+        return UNTIL_WOKEN
+
+    return Worker("archive_mount", poll, LOOK_S, delay_s=LOOK_S)

@@ -17,8 +17,8 @@ import trio
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.workers import Worker, logged
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.core.recent_events import SHOWN, recent_events
 from meshpacs.node.health.history_views import (
     DayView,
@@ -76,9 +76,13 @@ class MeshHistory:
         self._seen_us: dict[NodeId, int] = {}
         self._traffic: deque[tuple[float, dict[NodeId, tuple[int, int]]]] = deque(maxlen=2)
         """The last two readings of all members' bytes in and out."""
+        self._steps, self._is_written = 0, True
+        self.worker = Worker(
+            "history", self._record, LOOK_S, delay_s=LOOK_S, on_stop=self._write_last, stop_s=STOP_S
+        )
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Read the file, and record until cancelled."""
+    async def load(self) -> None:
+        """Read the file. Call it before the worker runs, which would overwrite the file."""
         with logged("history_begun_anew"):
             file = self._context.home.history
             self._history = await trio.to_thread.run_sync(read_json_file, file, _History, "go on")
@@ -86,24 +90,21 @@ class MeshHistory:
         stored = {(each.at_us, each.name) for each in self._history.events}
         taken = (each.number for each in recent_events(0) if (each.at_us, each.name) in stored)
         self._last_event = max(taken, default=0)
-        task_status.started()
-        looks, written = 0, True
-        try:
-            while True:
-                await trio.sleep(LOOK_S)
-                looks += 1
-                if looks % (MINUTE_S // LOOK_S) == 1:
-                    with logged("history_not_recorded"):
-                        self.note_minute(await self._status.peers())
-                        if looks > 1:  # not while the node is busy with its start
-                            await self._count_storage(STORAGE_S)
-                self._take_events()
-                if (self._has_new_events and written) or looks % (WRITE_S // LOOK_S) == 0:
-                    written = await self._write()
-        finally:
-            with trio.move_on_after(STOP_S, shield=True):
-                self._take_events()
-                await self._write()
+
+    async def _record(self) -> None:
+        self._steps += 1
+        if self._steps % (MINUTE_S // LOOK_S) == 1:
+            with logged("history_not_recorded"):
+                self.note_minute(await self._status.peers())
+                if self._steps > 1:  # not while the node is busy with its start
+                    await self._count_storage(STORAGE_S)
+        self._take_events()
+        if (self._has_new_events and self._is_written) or self._steps % (WRITE_S // LOOK_S) == 0:
+            self._is_written = await self._write()
+
+    async def _write_last(self) -> None:
+        self._take_events()
+        await self._write()
 
     async def _write(self) -> bool:
         now, self._has_new_events = self._history, False

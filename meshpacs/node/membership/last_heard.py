@@ -7,6 +7,7 @@ import trio
 
 from meshpacs.common.disk import write_durably
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.node.core.context import NodeContext
@@ -36,15 +37,18 @@ async def restore_last_heard(context: NodeContext) -> None:
     await context.engine_driver.tell(restore)
 
 
-async def keep_last_heard(context: NodeContext) -> None:
-    """Write the times regularly, until cancelled."""
+def last_heard_worker(context: NodeContext) -> Worker:
+    """The worker that writes the times regularly."""
     written, due_s = set[str](), 0.0
-    while True:
-        await trio.sleep(NEW_MEMBER_S)
+
+    async def write_if_due() -> None:
+        nonlocal written, due_s
         times = await _read_last_heard(context)
         if trio.current_time() >= due_s or not written.issuperset(times):
             await _write(context, times)
             written, due_s = set(times), trio.current_time() + WRITE_S
+
+    return Worker("last_heard", write_if_due, NEW_MEMBER_S, delay_s=NEW_MEMBER_S)
 
 
 async def write_last_heard(context: NodeContext) -> None:

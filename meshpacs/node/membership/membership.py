@@ -16,6 +16,7 @@ from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.limits import MAX_ADDRESSES
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import phrase
+from meshpacs.common.workers import Worker
 from meshpacs.mesh.membership.founder_chains import Close, Founder, Retire, Revoke, write_entry
 from meshpacs.mesh.membership.invite import make_invite, read_invite, write_invite
 from meshpacs.mesh.membership.keys import FounderKey
@@ -71,6 +72,9 @@ class Membership:
         """The address at which others have reached this node; None keeps the published one."""
         self._mapped_address = ""
         """The router's port that leads to this node."""
+        self.worker = Worker("node_record", self.publish, RECORD_CHECK_S, delay_s=RECORD_CHECK_S)
+        """Publishes the record again if the roster has another one. A restored home receives a
+        newer record of itself, but its own configuration is right (PROTOCOL 12.1)."""
 
     # ------------------------------------------------------------ this node's own record
 
@@ -131,16 +135,6 @@ class Membership:
         connections = self._context.connections
         told = sum(connections.control(node) is not None for node in self._context.roster.members())
         return AwayView(until_us, told)
-
-    async def run(self) -> None:
-        """Publish the record again whenever the roster has another one, until cancelled.
-
-        A home that was restored from a backup receives a newer record of itself from other members.
-        Its own configuration and AE registry are right (PROTOCOL 12.1).
-        """
-        while True:
-            await trio.sleep(RECORD_CHECK_S)
-            await self.publish()
 
     async def publish(self) -> bool:
         """Publish this node's record, if anything in it has changed.

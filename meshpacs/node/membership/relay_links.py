@@ -16,6 +16,7 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_ADDRESS_CHARACTERS
 from meshpacs.common.members import Member, Role
+from meshpacs.common.workers import Worker
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.protocol.messages import (
     AwaitCalls,
@@ -29,7 +30,7 @@ from meshpacs.mesh.transport.calls import CallAcceptor
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.mesh.transport.relay import Relay
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.own_addresses import only_loopback, only_private, use_local_port
+from meshpacs.node.core.own_addresses import local_port_worker, only_loopback, only_private
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.port_mapping import PortMapping
 from meshpacs.node.membership.views import ReachView
@@ -91,7 +92,7 @@ class RelayLinks:
         relay: Relay,
         times: RelayTimes | None = None,
     ) -> None:
-        """Does nothing before `run`. `relay` is this node as a relay for others."""
+        """`relay` is this node as a relay for others."""
         self._context = context
         self._membership = membership
         self._acceptor = acceptor
@@ -102,7 +103,6 @@ class RelayLinks:
         self._checked_s = 0.0
         """When members were last asked to dial this node, in trio's clock."""
         self._checks = 0
-        self._nursery: trio.Nursery
         self._port_mapping = PortMapping(self._use_mapped)
         self._dialled: bool | None = None
         """Whether other members can dial this node; None: no relay has tried."""
@@ -113,10 +113,11 @@ class RelayLinks:
         """
         self._asked_s = -math.inf
         """When the last request of a member for a check is followed, in trio's clock."""
-        self._wake = trio.Event()
-        """Set, and replaced, at such a request, and when a relay is lost that had answered for a
-        while."""
+        self._is_asked = False
+        """Whether such a request waits for its check."""
         context.engine_driver.on_undialled = self._check_soon
+        times = self._times
+        self._worker = Worker("relay_links", self._keep_up, times.retry_s, delay_s=times.start_s)
 
     def view(self) -> ReachView:
         """How others reach this node, and what it relays for them."""
@@ -142,30 +143,28 @@ class RelayLinks:
         except PeerFault as fault:
             self._context.connections.report_fault(link.peer, fault.what)
 
-    async def run(self) -> None:
-        """Keep links with relays if they are needed, until cancelled."""
-        async with trio.open_nursery() as self._nursery:
-            config = self._context.config.config
-            if config.map_port and not config.advertise:
-                self._nursery.start_soon(
-                    use_local_port, self._context.listening, self._port_mapping.run
-                )
-            pause_s = self._times.start_s
-            while True:
-                with trio.move_on_after(pause_s):
-                    await self._wake.wait()
-                await trio.sleep_until(self._asked_s)
-                self._wake, pause_s = trio.Event(), self._times.retry_s
-                self._leave_unsuitable()
-                if self._is_check_due():
-                    await self._check()
+    def workers(self) -> Iterator[Worker]:
+        """The workers that keep this node reachable. Call it once the node listens."""
+        yield self._worker
+        config = self._context.config.config
+        if config.map_port and not config.advertise:
+            yield local_port_worker("port_mapping", self._context.listening, self._port_mapping.run)
+
+    async def _keep_up(self) -> None:
+        """Keep links with relays if they are needed."""
+        await trio.sleep_until(self._asked_s)
+        self._is_asked = False
+        self._leave_unsuitable()
+        if self._is_check_due():
+            await self._check()
 
     def _check_soon(self) -> None:
         """Check without delay, because a member could not dial this node."""
         self._urgent = True
-        if not self._wake.is_set():
+        if not self._is_asked:
             self._asked_s = max(trio.current_time(), self._asked_s + self._times.urgent_s)
-            self._wake.set()
+            self._is_asked = True
+            self._worker.wake()
 
     async def _use_mapped(self, address: str) -> None:
         """Publish the router's port."""
@@ -196,11 +195,13 @@ class RelayLinks:
         for relay in self._candidates():
             if len(self._links) >= RELAYS:
                 break
-            await self._nursery.start(self._wait_at, relay)
+            tried = trio.Event()
+            self._worker.start_soon(self._wait_at, relay, tried)
+            await tried.wait()
         if self._links:
             self._doubtful |= self._urgent  # a member has failed to dial this node already
             await self._evaluate()
-            self._urgent = self._wake.is_set() and self._urgent
+            self._urgent = self._is_asked and self._urgent
 
     async def _evaluate(self) -> None:
         """Publish the relays, or part from them if all of them can dial this node.
@@ -276,10 +277,8 @@ class RelayLinks:
 
     # ------------------------------------------------------------ one relay
 
-    async def _wait_at(
-        self, relay: NodeId, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
-    ) -> None:
-        """Wait for calls at a relay until the link ends. Starts once the relay has answered."""
+    async def _wait_at(self, relay: NodeId, tried: trio.Event) -> None:
+        """Wait for calls at a relay until the link ends. Sets `tried` once it answers or fails."""
         own = _RelayLink()
         try:
             with own.scope:
@@ -287,16 +286,17 @@ class RelayLinks:
                     own.reached = await self._ask(link, own)
                     self._links[relay] = own
                     own.since_s = trio.current_time()
-                    task_status.started()
+                    tried.set()
                     await self._serve_calls(link, own)
         except PeerFault as fault:
             self._context.connections.report_fault(relay, fault.what)
         except Unavailable as lost:
             log.info("relay_lost", relay=short(relay), cause=lost.what)
             if trio.current_time() - own.since_s > self._times.retry_s:
-                self._wake.set()
-        if self._links.pop(relay, None) is None:
-            task_status.started()
+                self._worker.wake()
+        finally:
+            self._links.pop(relay, None)
+            tried.set()
 
     def _published_addresses(self) -> tuple[str, ...]:
         own = self._context.roster.members().get(self._context.node)
@@ -336,7 +336,7 @@ class RelayLinks:
 
     def _accept(self, relay: NodeId, caller: NodeId, token: bytes) -> None:
         # In a task of its own, because the call may outlive the link with the relay.
-        self._nursery.start_soon(self._acceptor.accept, relay, caller, token)
+        self._worker.start_soon(self._acceptor.accept, relay, caller, token)
 
     async def _serve_calls(self, link: Link, own: _RelayLink) -> None:
         while True:

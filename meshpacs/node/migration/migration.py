@@ -5,22 +5,20 @@ from contextlib import asynccontextmanager
 from copy import copy
 from dataclasses import replace
 from functools import partial
-from traceback import extract_tb
 
 import msgspec
-import structlog
 import trio
 
 from meshpacs.archive.writers.instance_writer import Admit
-from meshpacs.common.errors import LocalFault, MeshError, Unavailable, ungrouped
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import SECOND
 from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import STOP_S, Worker, fault_of, logged
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.migration.listing import check_answers
 from meshpacs.node.migration.report import report_text
@@ -40,8 +38,6 @@ from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.signed_notes.store import NoteStore
 
-log = structlog.get_logger()
-
 SHOWN_FAILURES = 20
 
 RESTART_S = 10.0
@@ -49,8 +45,6 @@ RESTART_S = 10.0
 
 OBSTACLE_S = 900.0
 """Seconds that a migration waits before that is a problem: the source may be restarting."""
-
-CLOSE_S = 0.4
 
 
 class Migration:
@@ -84,10 +78,14 @@ class Migration:
         self._fault = ""
         """Why there is no `_work`."""
         self._failed = 0
-        self._changed, self._released = trio.Event(), trio.Event()
         self._deciding, self._working = trio.Lock(), trio.Lock()
         self._opening, self._saving = trio.Lock(), trio.Lock()
         context.events.deleted.add(self._note_deleted)
+        self._worker = Worker(
+            "migration", self._work_until_changed, RESTART_S, retry_s=(RESTART_S, RESTART_S),
+            prepare=self._count_failed, own_event="migration_waits",
+        )  # fmt: skip
+        self._releases = Worker("migration_releases", self._tell_replication, RESTART_S)
 
     @property
     def settings(self) -> Settings:
@@ -112,60 +110,41 @@ class Migration:
         """Work until cancelled. The DICOM server must be up, as a C-MOVE sends to it."""
         self._open_source = open_source
         try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._tell_replication)
-                with logged("migration_waits"):
-                    await self.view()
-                while True:
-                    async with self._deciding:
-                        self._changed, self._scope = trio.Event(), trio.CancelScope()
-                        await self._working.acquire()
-                    try:
-                        with self._scope:
-                            await self._work_once(open_source)
-                    finally:
-                        self._work = None
-                        self._working.release()
-                    with trio.move_on_after(RESTART_S):
-                        await self._changed.wait()
+            await self._context.workers.run(self._worker, self._releases)
         finally:
             store, self._store, self._open_source = self._store, None, None
             if store is not None:
-                with trio.move_on_after(CLOSE_S, shield=True):
+                with trio.move_on_after(STOP_S, shield=True):
                     await store.close()
 
-    async def _work_once(self, open_source: OpenSource) -> None:
-        if not self._is_active:
-            return
-        try:
-            store, source = await self._opened(), await open_source(self.settings)
-            if not await store.totals():  # the file may have been lost
-                self._progress.completeness = Completeness.UNKNOWN
-            self._work = Work(
-                self._context, store, source, self._arrivals, self._progress, self._save
-            )
-            self._fault = ""
-            with ungrouped():
-                await self._work.run()
+    async def _count_failed(self) -> None:
+        with logged("migration_waits"):
             await self.view()
-        except MeshError as fault:
-            if str(fault) != self._fault:
-                log.warning("migration_waits", cause=fault.what)
-            self._fault = str(fault)
-        except Exception as error:  # noqa: BLE001 - a source's odd answer must not end the node
-            while isinstance(error, ExceptionGroup):
-                error = error.exceptions[0]
-            # The exception's text is not logged, because it may quote the answer.
-            place = extract_tb(error.__traceback__)[-1]
-            log.error(  # noqa: TRY400
-                "migration_broke",
-                cause=type(error).__name__,
-                file=place.filename,
-                line=place.lineno,
-            )
-            self._fault = phrase(
-                "It has failed because of an error in meshpacs. The node's log has the details."
-            )
+
+    async def _work_until_changed(self) -> None:
+        async with self._deciding:
+            self._scope = trio.CancelScope()
+            await self._working.acquire()
+        try:
+            with self._scope:
+                await self._work_once()
+        except Exception as error:  # `view` and `problems` show it
+            self._fault = str(fault_of(error))
+            raise
+        finally:
+            self._work = None
+            self._working.release()
+
+    async def _work_once(self) -> None:
+        if not self._is_active or self._open_source is None:
+            return
+        store, source = await self._opened(), await self._open_source(self.settings)
+        if not await store.totals():  # the file may have been lost
+            self._progress.completeness = Completeness.UNKNOWN
+        self._work = Work(self._context, store, source, self._arrivals, self._progress, self._save)
+        self._fault = ""
+        await self._work.run()
+        await self.view()
 
     async def _opened(self) -> MigrationStore:
         async with self._opening:
@@ -188,14 +167,9 @@ class Migration:
     async def _tell_replication(self) -> None:
         """Let replication look at released studies again, also after a crash."""
         executor, unreleased = self._context.executor, self._unreleased
-        while True:
-            self._released = trio.Event()
-            with logged("migration_waits"):
-                while uids := await executor.read(unreleased.untold):
-                    await executor.write(partial(self._context.archive.note_changed, uids))
-                    await executor.write(partial(unreleased.note_told, uids))
-            with trio.move_on_after(RESTART_S):
-                await self._released.wait()
+        while uids := await executor.read(unreleased.untold):
+            await executor.write(partial(self._context.archive.note_changed, uids))
+            await executor.write(partial(unreleased.note_told, uids))
 
     # ------------------------------------------------------------ commands
 
@@ -262,7 +236,7 @@ class Migration:
     async def _interrupted(self) -> AsyncIterator[None]:
         """End the work, and begin it anew after the block. Call it with `_deciding`."""
         self._scope.cancel()
-        self._changed.set()
+        self._worker.wake()
         async with self._working:
             yield
 
@@ -283,7 +257,7 @@ class Migration:
                     uid=uid
                 )
         count = await self._context.executor.write(partial(self._unreleased.release, study_uids))
-        self._released.set()
+        self._releases.wake()
         for uid in study_uids or ():
             self._audit.note(Event.CHANGED, uid, detail="migrated study released")
         if count and study_uids is None:

@@ -4,14 +4,11 @@ For 600 images that takes a second, which must not slow transfers. Studies store
 or while the queue was full, get theirs at the first request.
 """
 
-import structlog
 import trio
 
 from meshpacs.archive.contents import Contents
-from meshpacs.common.errors import MeshError
+from meshpacs.common.workers import Worker
 from meshpacs.node.core.context import NodeContext
-
-log = structlog.get_logger()
 
 LOOK_S = 5.0
 """Poll interval in seconds for changed studies."""
@@ -36,14 +33,7 @@ class MetadataPreparation:
         self._position = self._archive.position_after_open(None)
         self._changed_s: dict[str, float] = {}
         """When each waiting study last changed, the oldest first."""
-
-    async def run(self) -> None:
-        while True:
-            await trio.sleep(LOOK_S)
-            try:
-                await self.look()
-            except MeshError as fault:
-                log.info("metadata_not_prepared", cause=fault.what)
+        self.worker = Worker("metadata_preparation", self.look, LOOK_S, delay_s=LOOK_S)
 
     async def look(self) -> None:
         """Note changed studies, and prepare those that are complete."""

@@ -12,12 +12,12 @@ from meshpacs.common.ids import SECOND, Digest, Micros, NodeId, short
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import Worker
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, SignedNote
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import repeat
 from meshpacs.node.membership.membership import SHORTEST_ID, Membership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
@@ -64,6 +64,7 @@ class Handovers:
         self._audit = audit
         self._inherited: Collection[NodeId] = frozenset()
         """The predecessors whose studies here were last marked as changed."""
+        self.worker = Worker("handovers", self._follow, LOOK_S)
 
     # ------------------------------------------------------------ commands
 
@@ -244,11 +245,8 @@ class Handovers:
         lines = (notes.line_of(offer.note.about) for offer in notes.all(Act.HANDOVER))
         return {line[0]: line[1:] for line in lines if line[1:]}
 
-    async def run(self) -> None:
-        """Let other features see the studies that this clinic gains or loses, until cancelled."""
-        await repeat(self._follow, LOOK_S, "handover_not_applied")
-
     async def _follow(self) -> None:
+        """Let other features see the studies that this clinic gains or loses."""
         node, archive = self._context.node, self._context.archive
         inherited = {old for old, successors in self.successors().items() if node in successors}
         if changed := inherited.symmetric_difference(self._inherited):

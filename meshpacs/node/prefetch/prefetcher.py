@@ -22,6 +22,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.limits import GIB, MAX_PREFETCH_ARRIVALS
+from meshpacs.common.workers import Bug, Worker, logged
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.replication.copy_count import DAY_S
@@ -29,7 +30,6 @@ from meshpacs.mesh.replication.priors import next_fetches
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import PREFETCH, PREFETCHED_FROM, Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged, repeat
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.patients.identity import Patients
 from meshpacs.node.patients.person import patient_id_in, study_uid_of
@@ -111,12 +111,10 @@ class Prefetcher:
         self._running: dict[str, trio.CancelScope] = {}
         self._failed: set[str] = set()
         self._too_large: dict[str, int] = {}
-        self._wanted = trio.Event()
-        self._looked = trio.Event()
-        """Set at the end of the next poll that begins."""
-        self._nursery: trio.Nursery | None = None
         context.events.deleted.add(self._note_deleted)
         context.events.erased.add(self._note_removed)
+        self._read_worklist: Scheduled
+        self._worker = Worker("prefetch", self._look, LOOK_S)
 
     @property
     def is_on(self) -> bool:
@@ -133,10 +131,9 @@ class Prefetcher:
 
     async def catch_up(self) -> None:
         """Wait a moment until new entries of the worklist have their plans."""
-        if self.is_on and self._nursery is not None:
-            self._wanted.set()
-            with trio.move_on_after(SOON_S):
-                await self._looked.wait()
+        if self.is_on and self._worker.is_running:
+            with trio.move_on_after(SOON_S), suppress(Bug):
+                await self._worker.catch_up()
 
     def priors_of(self, study_uids: Iterable[str], patient_id: str) -> PriorsView | None:
         """The priors of the first of these examinations for which any are prefetched."""
@@ -156,17 +153,10 @@ class Prefetcher:
         )
 
     async def run(self, scheduled: Scheduled) -> None:
-        """Work until cancelled."""
-        async with trio.open_nursery() as self._nursery:
-            self._nursery.start_soon(repeat, self._take_arrivals, SOON_S, "prefetch_waits")
-            while True:
-                looked, self._looked, self._wanted = self._looked, trio.Event(), trio.Event()
-                has_more = False
-                with logged("prefetch_waits"):
-                    has_more = await self._look(scheduled)
-                looked.set()
-                with trio.move_on_after(SOON_S if has_more else LOOK_S):
-                    await self._wanted.wait()
+        """Prefetch the priors of these appointments and of new studies, until cancelled."""
+        self._read_worklist = scheduled
+        arrivals = Worker("prefetch_arrivals", self._take_arrivals, SOON_S)
+        await self._context.workers.run(self._worker, arrivals)
 
     # ------------------------------------------------------------ plans
 
@@ -178,12 +168,12 @@ class Prefetcher:
         for study in await own_studies(self._patients, uids - arrived.keys()):
             if moment_of(study.record)[:8] in today and len(arrived) < MAX_PREFETCH_ARRIVALS:
                 arrived[study_uid_of(study)] = now_s
-                self._wanted.set()
+                self._worker.wake()
 
-    async def _look(self, scheduled: Scheduled) -> bool:
-        """Bring plans and fetches up to date. Returns whether more searches are due."""
+    async def _look(self) -> float:
+        """Bring plans and fetches up to date. Returns the pause, short if more searches are due."""
         count, is_on = self._context.config.config.prefetch_priors, self.is_on
-        appointments = await self._appointments(scheduled) if is_on else []
+        appointments = await self._appointments(self._read_worklist) if is_on else []
         await self._plan(appointments, self._plans if count == self._count else {})
         self._count, now_s, link = count, trio.current_time(), self._context.connections.control
         due = [p for p in self._plans.values() if p.due_s <= now_s or any(map(link, p.unlinked))]
@@ -198,7 +188,7 @@ class Prefetcher:
             space = await self._space()
             self._too_large = {uid: size for uid, size in self._too_large.items() if size > space}
             self._dispatch()
-        return len(due) > SEARCHED_AT_ONCE
+        return SOON_S if len(due) > SEARCHED_AT_ONCE else LOOK_S
 
     async def _appointments(self, scheduled: Scheduled) -> list[Appointment]:
         """The appointments from today to `prefetch.days` ahead, and today's new studies."""
@@ -299,7 +289,7 @@ class Prefetcher:
         for plan in self._plans.values():
             if study.uid in plan.priors:
                 plan.due_s = -inf
-                self._wanted.set()
+                self._worker.wake()
 
     # ------------------------------------------------------------ fetches
 
@@ -308,7 +298,6 @@ class Prefetcher:
 
     def _dispatch(self) -> None:
         """Run the most urgent fetches. Others stop; what they have received stays staged."""
-        assert self._nursery is not None
         left_out = {*self._failed, *self._too_large, *self._stored.deleted}
         waiting = (
             prior
@@ -323,7 +312,7 @@ class Prefetcher:
         for uid, prior in chosen.items():
             if uid not in self._running:
                 self._running[uid] = trio.CancelScope()
-                self._nursery.start_soon(self._run_fetch, uid, prior)
+                self._worker.start_soon(self._run_fetch, uid, prior)
 
     async def _run_fetch(self, uid: str, prior: Match) -> None:
         prefetched = self._context.events.being_prefetched

@@ -21,10 +21,11 @@ from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.limits import MAX_REJECTION_NOTE_BYTES
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import Worker
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.study_changes import StudyChanges
+from meshpacs.node.core.study_changes import LOOK_S, StudyChanges
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.outgoing.gate import Gate, LocalUser
 from meshpacs.node.ownership.owners import Ownership
@@ -86,21 +87,18 @@ class Rejections:
         self._retry_s = 0.0
         self._changes = StudyChanges(context.executor, self._apply_due)
         gate.pending.append(self._wait_applied)
+        self.worker = Worker("rejections", self._changes.look, LOOK_S)
 
     def allow(self, may_reject: Callable[[str], bool]) -> None:
         """Say which AE titles may reject the instances of others."""
         self._may_reject, self._retry_s = may_reject, 0.0
-
-    async def run(self) -> None:
-        """Apply notes, until cancelled."""
-        await self._changes.run("rejections_not_applied")
 
     async def _wait_applied(self, study_uid: str) -> None:
         if self._changes.are_pending:
             new = await self._context.executor.read(self._context.archive.new_key_objects)
             notes: list[KeyObject | _Rejection] = [*new, *self._known.values()]
             if any(each.study_uid == study_uid for each in notes):
-                await self._changes.wait()
+                await self.worker.catch_up()
 
     async def _apply_due(self, due: set[str]) -> None:
         """Take new notes, and apply all whose studies have changed."""

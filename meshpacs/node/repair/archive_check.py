@@ -1,55 +1,48 @@
 """Checks the archive after a start, while the node serves."""
 
-from contextlib import suppress
+from functools import partial
 
 import structlog
-import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.disk import IndexDamaged
-from meshpacs.common.errors import MeshError
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.core.context import NodeContext
 
 log = structlog.get_logger()
 
-CHECK_AGAIN_S = 60.0
-"""Seconds until the archive is checked again after its disk has failed."""
 
 BUSY_S = 10.0
-"""Maximum seconds that a step of `fill_index` waits for the archive to be idle."""
+"""Maximum seconds that a step of `_fill_index` waits for the archive to be idle."""
 
 
-async def check_archive(executor: ArchiveExecutor) -> None:
-    """Repair the effects of a crash, a loss of data, or old versions.
+def archive_workers(context: NodeContext) -> tuple[Worker, Worker]:
+    """The workers that check the archive and complete its index, once after a start.
 
     A damaged index ends the node, as answers could lack studies. The next start rebuilds it.
     """
+    check = partial(_check_archive, context.executor)
+    return (
+        Worker("archive_check", check, UNTIL_WOKEN, fatal=(IndexDamaged,)),
+        Worker("index_upgrade", partial(_fill_index, context), UNTIL_WOKEN),
+    )
+
+
+async def _check_archive(executor: ArchiveExecutor) -> None:
+    """Repair the effects of a crash, a loss of data, or old versions."""
     archive = executor.archive
     while not archive.is_checked:
-        try:
-            await executor.check()
-        except IndexDamaged:
-            raise
-        except MeshError as fault:
-            log.warning("archive_not_checked", cause=fault.what)
-            await trio.sleep(CHECK_AGAIN_S)
-    with suppress(MeshError):  # the next start tries again
-        await executor.write(archive.join_split_studies)
-        while await executor.write(archive.settle_old_conflicts):
-            pass
+        await executor.check()
+    await executor.write(archive.join_split_studies)
+    while await executor.write(archive.settle_old_conflicts):
+        pass
 
 
-async def fill_index(context: NodeContext) -> None:
+async def _fill_index(context: NodeContext) -> None:
     """Add the attributes that an earlier release has not indexed, while the archive is idle."""
     steps = 0
-    while True:
-        try:
-            while await context.executor.write(context.archive.fill_new_attributes):
-                steps += 1
-                await context.wait_for_others(BUSY_S)
-            break
-        except MeshError as fault:
-            log.warning("index_not_filled", cause=fault.what)
-            await trio.sleep(CHECK_AGAIN_S)
+    while await context.executor.write(context.archive.fill_new_attributes):
+        steps += 1
+        await context.wait_for_others(BUSY_S)
     if steps:
         log.info("index_filled")

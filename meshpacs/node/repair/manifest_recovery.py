@@ -6,15 +6,15 @@ when all have answered: else it would become a second owner, and the first could
 """
 
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from functools import partial
 from math import inf
 
 import structlog
 import trio
 
-from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId
+from meshpacs.common.workers import RETRY, UNTIL_WOKEN, Worker
 from meshpacs.mesh.fetching.bulk_client import BulkClient
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest import StudyManifests
@@ -35,41 +35,44 @@ FIRST_PAUSE_S = 2.0
 LONGEST_PAUSE_S = 600.0
 
 
-async def recover_manifests(
+def manifest_worker(
     context: NodeContext, services: FetchServices, exchange: NoteExchange, erasures: Erasures
-) -> None:
-    """Work until all manifests are here again, if the index was rebuilt."""
-    with suppress(MeshError):  # the next start tries again
-        await _recover(context, services, exchange, erasures)
+) -> Worker:
+    """The worker that gets all manifests back from the members, if the index was rebuilt."""
+    step = partial(_recover, context, services, exchange, erasures, set())
+    return Worker("manifest_recovery", step, UNTIL_WOKEN, retry_s=(FIRST_PAUSE_S, LONGEST_PAUSE_S))
 
 
 async def _recover(
-    context: NodeContext, services: FetchServices, exchange: NoteExchange, erasures: Erasures
-) -> None:
+    context: NodeContext,
+    services: FetchServices,
+    exchange: NoteExchange,
+    erasures: Erasures,
+    asked: set[NodeId],
+) -> object:
+    """Ask the members that are not in `asked` yet, and add those that answer."""
     archive, executor = context.archive, context.executor
-    asked: set[NodeId] = set()
-    pause_s = FIRST_PAUSE_S
-    while await executor.read(archive.lacks_manifests):
-        studies = await executor.read(archive.study_uids)
-        members = [
-            node
-            for node, member in context.roster.members().items()
-            if member.answers and node != context.node
-        ]
-        nodes, ask = {*members} - asked, partial(_ask, services, studies)
-        found = await ask_members(context.connections, nodes, ask, inf, "manifests_not_received")
-        if answered := {node for node in nodes if found[node] is not NoAnswer.SILENT}:
-            asked |= answered
-            await erasures.erased_copies.apply()  # some have waited for manifests
-        if asked >= set(members) and exchange.is_current:
-            for study in studies:
-                if not erasures.is_erased(study):  # one by one, so that a stop need not wait long
-                    await executor.write(partial(services.manifest_store.list_held, study))
-            await executor.write(archive.note_manifests_complete)
-            log.info("manifests_recovered", studies=len(studies), members=len(members))
-            return
-        await trio.sleep(pause_s)
-        pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+    if not await executor.read(archive.lacks_manifests):
+        return None
+    studies = await executor.read(archive.study_uids)
+    members = [
+        node
+        for node, member in context.roster.members().items()
+        if member.answers and node != context.node
+    ]
+    nodes, ask = {*members} - asked, partial(_ask, services, studies)
+    found = await ask_members(context.connections, nodes, ask, inf, "manifests_not_received")
+    if answered := {node for node in nodes if found[node] is not NoAnswer.SILENT}:
+        asked |= answered
+        await erasures.erased_copies.apply()  # some have waited for manifests
+    if asked >= set(members) and exchange.is_current:
+        for study in studies:
+            if not erasures.is_erased(study):  # one by one, so that a stop need not wait long
+                await executor.write(partial(services.manifest_store.list_held, study))
+        await executor.write(archive.note_manifests_complete)
+        log.info("manifests_recovered", studies=len(studies), members=len(members))
+        return None
+    return RETRY
 
 
 async def received_manifests(

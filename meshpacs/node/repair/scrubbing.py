@@ -16,6 +16,7 @@ from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Damaged, MeshError
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import Worker
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.selection import Selection
@@ -58,15 +59,7 @@ class ImageChecks:
         self.progress: RereadProgress | None = None
         """How far this process has come; None before its first image."""
         self._unkept = 0
-
-    async def run(self) -> None:
-        while True:
-            pause_s = LOOK_S
-            try:
-                pause_s = await self.check_next()
-            except MeshError as fault:
-                log.info("images_not_checked", cause=fault.what)
-            await trio.sleep(min(pause_s, LOOK_S))
+        self.worker = Worker("image_checks", self.check_next, LOOK_S)
 
     async def check_next(self) -> float:
         """Check the next image if it is due; returns the seconds until the next step.
@@ -92,7 +85,7 @@ class ImageChecks:
             return LOOK_S
         due_us = progress.began_us + time_us * image.share
         if due_us > now_us:
-            return (due_us - now_us) / 1_000_000
+            return min((due_us - now_us) / 1_000_000, LOOK_S)
         await self._context.wait_for_others(BUSY_S)
         began_s = trio.current_time()
         damaged = False
@@ -113,7 +106,7 @@ class ImageChecks:
         await self._keep(progress, now=damaged)
         if damaged:
             await self._heal()
-        return PAUSE * took_s
+        return min(PAUSE * took_s, LOOK_S)
 
     async def _keep(self, progress: RereadProgress, *, now: bool) -> None:
         self.progress = progress

@@ -11,7 +11,6 @@ import structlog
 import trio
 
 from meshpacs.archive.index.reader import ChangePosition, Loss
-from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import study_root
 from meshpacs.mesh.protocol.messages import LeasedStudy
@@ -83,31 +82,25 @@ class ArchiveWatcher:
         """Set once the archive was compared; replaced when the archive cannot be read."""
         self._changing: dict[str, _ChangingStudy] = {}
         self._position: ChangePosition | None = None
+        self._losses: tuple[Loss, ...] | None = None
 
-    async def run(self) -> None:
-        """Record changes until cancelled; at the start and after losses, also missing studies."""
-        losses: tuple[Loss, ...] | None = None
-        cause = ""
-        while True:
-            try:
-                checked = self._executor.archive.is_checked
-                now = await self._executor.read(self._executor.archive.losses)
-                if now != losses:
-                    await self.find_removed()
-                    self._on_change()
-                    losses = now
-                if checked:
-                    self.compared.set()
-                if await self.look():
-                    self._on_change()
-                cause = ""
-            except MeshError as fault:
-                if fault.what != cause:
-                    cause = fault.what
-                    log.warning("archive_not_compared", cause=cause)
-                if self.compared.is_set():
-                    losses, self.compared = None, trio.Event()
-            await trio.sleep(self._times.look_s)
+    async def keep_up(self) -> None:
+        """Note changes; at the start, and after losses, also missing studies."""
+        try:
+            checked = self._executor.archive.is_checked
+            losses = await self._executor.read(self._executor.archive.losses)
+            if losses != self._losses:
+                await self.find_removed()
+                self._on_change()
+                self._losses = losses
+            if checked:
+                self.compared.set()
+            if await self.look():
+                self._on_change()
+        except Exception:  # no lease may be renewed until the archive was compared again
+            if self.compared.is_set():
+                self._losses, self.compared = None, trio.Event()
+            raise
 
     async def wait_compared(self) -> None:
         """Wait until the lease table lists no study that the archive has lost."""

@@ -15,11 +15,12 @@ import trio
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.common.disk import DiskFull
-from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import study_root
 from meshpacs.common.limits import GIB, MIB
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.mesh.fetching.bulk_client import Bulk
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_plan import WINDOW_BYTES
@@ -73,7 +74,12 @@ class CopyMaker:
         """Set, and replaced, when a study was accepted or a copy has ended."""
         self._leased: dict[NodeId, dict[str, None]] = {}
         """By offerer, the studies whose leases are to be reported."""
-        self._leased_some = trio.Event()
+        # A damaged store restarts replication, which opens a new one.
+        self._copier = Worker("copies", self._start_copies, LOOK_S, fatal=(Damaged,))
+        self._reporter = Worker(
+            "lease_reports", self._report_leases, UNTIL_WOKEN, delay_s=UNTIL_WOKEN
+        )
+        self.workers = self._copier, self._reporter
 
     # ------------------------------------------------------------ offers
 
@@ -140,21 +146,11 @@ class CopyMaker:
         return answers
 
     def _wake(self) -> None:
+        self._copier.wake()
         self._wanted.set()
         self._wanted = trio.Event()
 
     # ------------------------------------------------------------ copies
-
-    async def run(self) -> None:
-        """Make copies and report leases until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._report_leases)
-            while True:
-                wanted = self._wanted
-                await self._used.store(self._note_fetched)
-                await self._start_copies(nursery)
-                with trio.move_on_after(LOOK_S):
-                    await wanted.wait()
 
     async def _note_fetched(self, study_uids: list[str]) -> None:
         def note() -> None:
@@ -170,7 +166,8 @@ class CopyMaker:
 
         await self._store.do(lambda _: note())
 
-    async def _start_copies(self, nursery: trio.Nursery) -> None:
+    async def _start_copies(self) -> None:
+        await self._used.store(self._note_fetched)
         if len(self._running) >= COPIES_AT_ONCE:
             return
         now_s = self._context.clock.wall_s()
@@ -180,7 +177,7 @@ class CopyMaker:
             uid = accepted.study.study_uid
             if uid not in self._running and len(self._running) < COPIES_AT_ONCE:
                 self._running[uid] = trio.CancelScope()
-                nursery.start_soon(self._copy, accepted)
+                self._copier.start_soon(self._copy, accepted)
 
     async def _copy(self, accepted: AcceptedStudy) -> None:
         uid = accepted.study.study_uid
@@ -297,17 +294,14 @@ class CopyMaker:
     def _report(self, offerer: NodeId, study_uid: str) -> None:
         if offerer != self._node:
             self._leased.setdefault(offerer, {})[study_uid] = None
-            self._leased_some.set()
+            self._reporter.wake()
 
     async def _report_leases(self) -> None:
-        while True:
-            await self._leased_some.wait()
-            await trio.sleep(REPORT_S)
-            self._leased_some = trio.Event()
-            leased, self._leased = self._leased, {}
-            async with trio.open_nursery() as nursery:
-                for offerer, study_uids in leased.items():
-                    nursery.start_soon(self._report_to, offerer, study_uids)
+        await trio.sleep(REPORT_S)
+        leased, self._leased = self._leased, {}
+        async with trio.open_nursery() as nursery:
+            for offerer, study_uids in leased.items():
+                nursery.start_soon(self._report_to, offerer, study_uids)
 
     async def _report_to(self, offerer: NodeId, study_uids: dict[str, None]) -> None:
         try:

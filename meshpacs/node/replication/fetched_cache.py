@@ -23,7 +23,6 @@ from meshpacs.mesh.fetching.manifest_store import contents_of
 from meshpacs.mesh.protocol.messages import LeasedStudy, ReleaseCopies, Released
 from meshpacs.mesh.replication.lru import CachedCopy, choose_dropped
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.hourly_contacts import CopyContacts
@@ -93,6 +92,9 @@ class CopyCache:
         self._retries: dict[str, tuple[float, float]] = {}
         """By study whose eviction failed: the time of the retry, and the current back-off."""
         self._dropped = 0
+        self._compare_s = self._trim_s = -inf
+        """When all studies are compared next, and when copies are dropped next."""
+        self._trimmed_to = self._most_bytes
 
     @property
     def _most_bytes(self) -> float:
@@ -111,22 +113,17 @@ class CopyCache:
         )
         return count, int(size)
 
-    async def run(self, times: CopyTimes) -> None:
-        """Follow the archive and drop copies, until cancelled."""
-        await self._contacts.ready.wait()
-        compare_s, trim_s, most_bytes = -inf, -inf, self._most_bytes
-        while True:
-            await self._watcher.wait_compared()
-            with logged("cache_not_trimmed"):
-                if trio.current_time() >= compare_s:  # finds expired leases and new owners
-                    compare_s, self._position = trio.current_time() + times.hour_s, None
-                if most_bytes != self._most_bytes:
-                    most_bytes, trim_s, self._retries = self._most_bytes, -inf, {}
-                if await self.follow() or trio.current_time() >= trim_s:
-                    trim_s = trio.current_time() + RETRY_S
-                    if await self._trim(times.hour_s):
-                        trim_s = inf
-            await trio.sleep(times.uses_s)
+    async def keep_up(self, times: CopyTimes) -> None:
+        """Follow the archive, and drop copies."""
+        await self._watcher.wait_compared()
+        if trio.current_time() >= self._compare_s:  # for ended leases, and new owners
+            self._compare_s, self._position = trio.current_time() + times.hour_s, None
+        if self._trimmed_to != self._most_bytes:
+            self._trimmed_to, self._trim_s, self._retries = self._most_bytes, -inf, {}
+        if await self.follow() or trio.current_time() >= self._trim_s:
+            self._trim_s = trio.current_time() + RETRY_S
+            if await self._trim(times.hour_s):
+                self._trim_s = inf
 
     # ------------------------------------------------------------ the list
 

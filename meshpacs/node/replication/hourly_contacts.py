@@ -9,6 +9,7 @@ work, which finds such copies, runs before each round of contacts.
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import asdict, dataclass, field
+from math import inf
 
 import structlog
 import trio
@@ -16,6 +17,7 @@ import trio
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.members import Member
+from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
 from meshpacs.mesh.protocol.messages import AskSpace, Space
 from meshpacs.mesh.replication.exchange import renew_leases
 from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate, choose_partners
@@ -27,7 +29,6 @@ from meshpacs.mesh.replication.presence import (
     unpack_hours,
 )
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.intervals import CopyTimes
@@ -106,7 +107,6 @@ class CopyContacts:
         self._contacting: dict[NodeId, None] = {}
         self._due: dict[NodeId, None] = {}
         """Members to contact at once, or again after their current contact."""
-        self._some_due = trio.Event()
         self._unreached: dict[NodeId, Member] = {}
         """Members that did not answer, as the roster described them then."""
         self.spaces: dict[NodeId, Space] = {}
@@ -119,6 +119,14 @@ class CopyContacts:
         """Members that had hardly any free space in the last contact."""
         self.ready = trio.Event()
         """Set once all members were contacted for the first time."""
+        self._next_s = -inf
+        """When the next hourly contact is due, in trio's clock."""
+        self._checked = trio.Event()
+        """Set once `hourly` was called: no lease is renewed before."""
+        self._on_demand = Worker(
+            "due_contacts", self._contact_due, UNTIL_WOKEN, prepare=self._checked.wait
+        )
+        self.workers = Worker("hourly_contacts", self._keep_up, times.look_s), self._on_demand
 
     def hours(self) -> dict[NodeId, int]:
         """The usual hours of all members that take part, this node included."""
@@ -190,40 +198,34 @@ class CopyContacts:
 
     # ------------------------------------------------------------ every hour
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Contact the members now and every hour, until cancelled."""
+    async def load(self) -> None:
+        """Read what earlier contacts have found. Call it before the workers run."""
         known = await self._store.do(lambda _: self._store.fact("contacts", {}))
         # A newer version may have stored more keys.
         self._memory = _Memory(**{key: known[key] for key in _Memory.__slots__ if key in known})
-        async with trio.open_nursery() as nursery:
-            task_status.started()
-            await self._do_hourly()
-            nursery.start_soon(self._contact_due, nursery)
-            while True:
-                next_s = trio.current_time() + self._until_next_s()
-                await self._logged(self._contact_members)
+
+    async def _keep_up(self) -> float:
+        """Contact the members now and every hour, and new ones in between. Returns the pause."""
+        if trio.current_time() < self._next_s:
+            await self._contact_new_members()
+        else:
+            for work in self._hourly:
+                with logged("copies_not_kept_up"):
+                    await work()
+            self._checked.set()
+            next_s = trio.current_time() + self._until_next_s()
+            try:
+                await self._contact_members()
+            finally:
                 self.ready.set()
-                while (left_s := next_s - trio.current_time()) > 0:
-                    await trio.sleep(min(self._times.look_s, left_s))
-                    await self._logged(self._contact_new_members)
-                await self._do_hourly()
+            self._next_s = next_s
+        return min(self._times.look_s, self._next_s - trio.current_time())
 
-    async def _do_hourly(self) -> None:
-        for work in self._hourly:
-            await self._logged(work)
-
-    async def _contact_due(self, nursery: trio.Nursery) -> None:
-        """Contact each member as soon as it is due."""
-        while True:
-            await self._some_due.wait()
-            self._some_due = trio.Event()
-            for peer in [one for one in self._due if one not in self._contacting]:
-                del self._due[peer]
-                nursery.start_soon(self._contact_returned, peer)
-
-    async def _logged(self, work: Callable[[], Awaitable[None]]) -> None:
-        with logged("copies_not_kept_up"):
-            await work()
+    async def _contact_due(self) -> None:
+        """Contact the members at once that are due."""
+        for peer in [one for one in self._due if one not in self._contacting]:
+            del self._due[peer]
+            self._on_demand.start_soon(self._contact_returned, peer)
 
     def _until_next_s(self) -> float:
         """Seconds to the next contact, at a time in the hour that depends on the node."""
@@ -363,7 +365,7 @@ class CopyContacts:
     def contact_soon(self, peer: NodeId) -> None:
         """Contact a member now, or once its present contact has ended."""
         self._due[peer] = None
-        self._some_due.set()
+        self._on_demand.wake()
 
     def renew_now(self, peer: NodeId) -> None:
         """Renew the leases to a member at once, because it counts on a copy that is gone."""
@@ -378,8 +380,7 @@ class CopyContacts:
         await self.contact(peer)
         if peer in self.spaces and peer in self.attendance:
             self.attendance[peer].absent_hours = 0
-            with logged("member_not_noted"):
-                await self._update_gone(await self._store.do(lambda _: self._store.partners()))
+            await self._update_gone(await self._store.do(lambda _: self._store.partners()))
 
     async def contact(self, peer: NodeId) -> None:
         """Ask a member for its space, and renew the leases to it if that is due."""
@@ -411,7 +412,7 @@ class CopyContacts:
                 self._unreached[peer] = member
                 self.lost(peer)
             if peer in self._due:
-                self._some_due.set()
+                self._on_demand.wake()
 
     def _is_renewal_due(self, peer: NodeId, boot: int, now_s: int) -> bool:
         """Whether the leases to a member are due: by their age, or because it has restarted.

@@ -9,6 +9,7 @@ import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId
+from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import (
     Chunk,
     CompressedChunk,
@@ -94,21 +95,9 @@ class CopyLinks:
         """`dial` is `ConnectionManager.copies`."""
         self._dial = dial
         self._idle: dict[NodeId, list[_OpenLink]] = {}
-        self._nursery: trio.Nursery | None = None
+        self.worker = Worker("copy_links", self._close_idle, IDLE_S / 2)
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep links open until cancelled."""
-        async with trio.open_nursery() as nursery:
-            self._nursery = nursery
-            task_status.started()
-            try:
-                while True:
-                    await trio.sleep(IDLE_S / 2)
-                    self._close_idle()
-            finally:
-                self._nursery = None
-
-    def _close_idle(self) -> None:
+    async def _close_idle(self) -> None:
         before_s = trio.current_time() - IDLE_S
         for links in self._idle.values():
             for link in links:
@@ -141,8 +130,8 @@ class CopyLinks:
     async def _open(self, peer: NodeId) -> _OpenLink:
         """Open a link in a task of its own, because the link outlives its first user."""
         opened = _OpenLink()
-        if self._nursery is not None:
-            self._nursery.start_soon(self._keep_open, peer, opened)
+        if self.worker.is_running:
+            self.worker.start_soon(self._keep_open, peer, opened)
             try:
                 await opened.dialled.wait()
             except trio.Cancelled:

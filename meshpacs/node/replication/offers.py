@@ -6,12 +6,12 @@ from collections.abc import Sequence
 import structlog
 import trio
 
-from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
+from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import OfferAnswer, OfferAnswers, OfferCopies
 from meshpacs.mesh.replication.lease_table import StudyHolders
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.hourly_contacts import CopyContacts
@@ -49,21 +49,16 @@ class CopyOffers:
         self._store = store
         self._links = links
         self._maker = maker
-        self._times = times
         self._copied: deque[tuple[float, int]] = deque(maxlen=REPORTS_KEPT)
         """Time and size of the copies that other members have made."""
-        self._owed = trio.Event()
-        """Set, and replaced, when there may be something to offer."""
-
-    def wake(self) -> None:
-        """Start a round of offers soon."""
-        self._owed.set()
-        self._owed = trio.Event()
+        self.contacts: CopyContacts
+        """Set before the worker runs; the contacts wake it."""
+        self.worker = Worker("offers", self._offer_owed, times.offer_s, prepare=self._prepare)
 
     def note_copied(self, size: int) -> None:
         """Record that another member has copied `size` bytes."""
         self._copied.append((trio.current_time(), size))
-        self.wake()
+        self.worker.wake()
 
     def speed(self) -> float:
         """Bytes per second that other members have copied lately; 0 if unknown."""
@@ -75,57 +70,43 @@ class CopyOffers:
         first_s, _ = self._copied[0]
         return sum(size for _, size in self._copied) / max(now_s - first_s, 1.0)
 
-    async def run(self, contacts: CopyContacts) -> None:
-        """Offer studies until cancelled, once the members have said how much space they have."""
+    async def _prepare(self) -> None:
+        """Have open offers repeated, and wait until members have said how much space they have."""
         await self._store.do(lambda _: self._store.offers.repeat_offers())
         with trio.move_on_after(FIRST_ANSWERS_S):
-            await contacts.ready.wait()
-        async with trio.open_nursery() as nursery:
-            while True:
-                owed = self._owed
-                with logged("copies_not_offered"):
-                    await self._offer_owed(contacts, nursery)
-                await trio.sleep(PAUSE_S)
-                with trio.move_on_after(self._times.offer_s):
-                    await owed.wait()
+            await self.contacts.ready.wait()
 
-    async def _offer_owed(self, contacts: CopyContacts, nursery: trio.Nursery) -> None:
+    async def _offer_owed(self) -> None:
+        contacts = self.contacts
         candidates, hours, now_s = (contacts.candidates(), contacts.hours(), self._clock.wall_s())
         others = contacts.with_space().values()
         offers = await self._store.do(
             lambda _: self._store.offers.plan_offers(candidates, hours, now_s, others)
         )
         for holder, studies in offers.items():
-            nursery.start_soon(self._offer, contacts, holder, studies)
+            self.worker.start_soon(self._offer, holder, studies)
+        await trio.sleep(PAUSE_S)
 
-    async def _offer(
-        self, contacts: CopyContacts, holder: NodeId, studies: Sequence[StudyHolders]
-    ) -> None:
+    async def _offer(self, holder: NodeId, studies: Sequence[StudyHolders]) -> None:
+        offers, wall_s = self._store.offers, self._clock.wall_s
         try:
-            try:
-                answers = await self._ask(holder, studies)
-            except (Unavailable, PeerFault) as fault:
-                log.info("offer_failed", peer=short(holder), cause=fault.what)
-                contacts.lost(holder)
-                await self._store.do(
-                    lambda _: self._store.offers.offers_unanswered(holder, self._clock.wall_s())
-                )
-            else:
-                answered = [
-                    (study.study_uid, answer)
-                    for (study, _), answer in zip(studies, answers, strict=False)
-                ]
-                refused = await self._store.do(
-                    lambda _: self._store.offers.offers_answered(
-                        holder, answered, self._clock.wall_s()
-                    )
-                )
-                if not refused:
-                    return
-                await contacts.contact(holder)  # it has less space than it had
-            self.wake()
-        except MeshError as fault:
-            log.warning("offer_not_noted", peer=short(holder), cause=fault.what)
+            answers = await self._ask(holder, studies)
+        except (Unavailable, PeerFault) as fault:
+            log.info("offer_failed", peer=short(holder), cause=fault.what)
+            self.contacts.lost(holder)
+            await self._store.do(lambda _: offers.offers_unanswered(holder, wall_s()))
+        else:
+            answered = [
+                (study.study_uid, answer)
+                for (study, _), answer in zip(studies, answers, strict=False)
+            ]
+            refused = await self._store.do(
+                lambda _: offers.offers_answered(holder, answered, wall_s())
+            )
+            if not refused:
+                return
+            await self.contacts.contact(holder)  # it has less space than it had
+        self.worker.wake()
 
     async def _ask(
         self, holder: NodeId, studies: Sequence[StudyHolders]

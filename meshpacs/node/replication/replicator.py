@@ -17,6 +17,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Unavailable, ungrouped
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import study_root
 from meshpacs.common.problems import Problem
+from meshpacs.common.workers import RETRY_S, Worker, logged
 from meshpacs.mesh.fetching.bulk_server import BulkServer
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
@@ -24,7 +25,6 @@ from meshpacs.mesh.protocol.messages import LeasedStudy, LinkPurpose
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.outgoing.member_source import MemberSources
@@ -71,9 +71,6 @@ DISK_FREE_S = 5.0
 OnProgress = Callable[[DiskProgress], Awaitable[None]]
 
 LOST_LISTED = 1_000
-
-RESTART_S = 60.0
-"""Seconds until the parts start again after the disk has failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +135,7 @@ class CopyService:
         context.events.erased.add(self._note_erased)
         context.events.restricted.add(self._note_restricted)
         context.events.restored.add(self._note_restored)
+        self.worker = Worker("replication", self._run_while_on, 0, retry_s=RETRY_S)
 
     @property
     def store(self) -> CopyStore | None:
@@ -183,21 +181,17 @@ class CopyService:
     def _least(self) -> int:
         return self._context.config.config.copies_least
 
-    async def run(self) -> None:
-        """Work while copies are switched on, until cancelled."""
-        while True:
-            if not self._least:
-                self.started.set()
-                await self._membership.publish_hours(b"")
-            while not self._least:
-                await trio.sleep(self._times.look_s)
-            try:
-                with ungrouped():
-                    await self._run_parts(self._least)
-            except MeshError as fault:
-                log.warning("copies_stopped", cause=fault.what)
-                self.started.set()
-                await trio.sleep(RESTART_S)
+    async def _run_while_on(self) -> None:
+        """Wait until copies are switched on, and work until their number changes."""
+        if not self._least:
+            self.started.set()
+            await self._membership.publish_hours(b"")
+        while not self._least:
+            await trio.sleep(self._times.look_s)
+        try:
+            await self._run_parts(self._least)
+        finally:
+            self.started.set()  # after a fault, the node starts without replication
 
     async def _run_parts(self, least: int) -> None:
         """Work until the configuration changes."""
@@ -208,20 +202,11 @@ class CopyService:
             links = CopyLinks(context.connections.copies)
             parts = self._create_parts(store, links)
             await parts.demand.update_wanted()  # before the holders renew their leases
+            await parts.contacts.load()
             async with trio.open_nursery() as nursery:
-                await nursery.start(links.run)
-                await nursery.start(parts.contacts.run)
-                nursery.start_soon(parts.watcher.run)
-                nursery.start_soon(parts.takeover.run)
-                nursery.start_soon(parts.maker.run)
-                nursery.start_soon(parts.proofs.run)
-                nursery.start_soon(parts.offers.run, parts.contacts)
-                nursery.start_soon(parts.demand.run, parts.contacts, self._times)
-                nursery.start_soon(parts.cache.run, self._times)
+                await nursery.start(context.workers.run, links.worker, *self._workers_of(parts))
                 self._parts = parts
                 while self._least == least:
-                    with logged("copies_not_kept_up"):
-                        self.lost = await store.do(lambda _: store.table.lost())
                     self.started.set()
                     await trio.sleep(self._times.look_s)
                 nursery.cancel_scope.cancel()
@@ -229,6 +214,25 @@ class CopyService:
             self._parts, self.lost = None, {}
             with trio.move_on_after(CLOSE_S, shield=True):
                 await store.close()
+
+    def _workers_of(self, parts: _Parts) -> tuple[Worker, ...]:
+        times, store, ready = self._times, parts.store, parts.contacts.ready.wait
+
+        async def note_lost() -> None:
+            self.lost = await store.do(lambda _: store.table.lost())
+
+        report_uses = partial(parts.demand.keep_up, parts.contacts, times)
+        return (
+            *parts.contacts.workers,
+            Worker("archive_watcher", parts.watcher.keep_up, times.look_s),
+            Worker("takeover", parts.takeover.keep_up, times.look_s),
+            *parts.maker.workers,
+            Worker("storage_proofs", parts.proofs.reread, times.hour_s),
+            parts.offers.worker,
+            Worker("usage_reports", report_uses, times.uses_s, prepare=ready),
+            Worker("cache", partial(parts.cache.keep_up, times), times.uses_s, prepare=ready),
+            Worker("lost_studies", note_lost, times.look_s),
+        )
 
     def _create_parts(self, store: CopyStore, links: CopyLinks) -> _Parts:
         context, times = self._context, self._times
@@ -240,9 +244,9 @@ class CopyService:
         def renew_now(coordinator: NodeId) -> None:
             contacts.renew_now(coordinator)
 
-        watcher = ArchiveWatcher(context, store, times, offers.wake, renew_now, self._rules)
+        watcher = ArchiveWatcher(context, store, times, offers.worker.wake, renew_now, self._rules)
         demand = CopyDemand(
-            context, store, self._fetcher, watcher, self._rules, self._uses, offers.wake
+            context, store, self._fetcher, watcher, self._rules, self._uses, offers.worker.wake
         )
         contacts = CopyContacts(
             context,
@@ -253,8 +257,9 @@ class CopyService:
             # No lease is renewed for a study that was lost while the node was off.
             hourly=(watcher.wait_compared, space.check, space.remove_released),
             asks=(demand.report, space.ask_release, proofs.ask),
-            on_change=offers.wake,
+            on_change=offers.worker.wake,
         )
+        offers.contacts = contacts
         report = CopyReport(context, store, contacts)
         cache = CopyCache(
             context, store, self._fetcher, links, contacts, watcher, self._rules, self._is_needed
@@ -266,7 +271,7 @@ class CopyService:
             for owner in await store.do(lambda _: store.partners()):  # it may be a new coordinator
                 contacts.renew_now(owner)
 
-        takeover = StudyTakeover(context, store, times, self._rules, recount)
+        takeover = StudyTakeover(context, store, self._rules, recount)
         server = CopyServer(
             context, store, maker, contacts, proofs, self._bulk_server, offers.note_copied,
             self._rules, takeover, demand,
@@ -438,7 +443,7 @@ class CopyService:
         self.lost = {uid: each for uid, each in self.lost.items() if uid != study_uid}
         if coordinator is not None:
             parts.contacts.renew_now(coordinator)
-        parts.offers.wake()
+        parts.offers.worker.wake()
 
     async def _note_erased(self, study: RemovedStudy) -> None:
         """Record that instances of a study were erased at all members, and are hidden here."""

@@ -22,7 +22,6 @@ from meshpacs.common.instances import leaf_count, study_root
 from meshpacs.common.limits import MAX_PROOFS
 from meshpacs.mesh.protocol.messages import Proofs, ProveCopies
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.link_pool import Requests
@@ -132,16 +131,13 @@ class CopyProofs:
 
     # ------------------------------------------------------------ this node's copies
 
-    async def run(self) -> None:
-        """Read copies for others whole, one after another, until cancelled."""
-        while True:
-            with logged("copies_unread"):
-                while uids := await self._store.do(self._unread):
-                    for uid in uids:
-                        began_s = trio.current_time()
-                        await self._read(uid)
-                        await trio.sleep(PAUSE * (trio.current_time() - began_s))
-            await trio.sleep(self._times.hour_s)
+    async def reread(self) -> None:
+        """Read the copies for others that are due, whole and one after another."""
+        while uids := await self._store.do(self._unread):
+            for uid in uids:
+                began_s = trio.current_time()
+                await self._read(uid)
+                await trio.sleep(PAUSE * (trio.current_time() - began_s))
 
     def _unread(self, con: sqlite3.Connection) -> list[str]:
         """The copies that are overdue for rereading, the oldest first."""

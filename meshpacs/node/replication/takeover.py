@@ -7,15 +7,12 @@ here, without a lease: so each clinic that has fetched it grants one, and coordi
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
 import structlog
-import trio
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import study_root
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.study_state.allowed_holders import allowed_holders
 
@@ -35,7 +32,6 @@ class StudyTakeover:
         self,
         context: NodeContext,
         store: CopyStore,
-        times: CopyTimes,
         rules: StudyRules,
         on_change: Callable[[], Awaitable[None]],
     ) -> None:
@@ -43,26 +39,24 @@ class StudyTakeover:
         self._rules = rules
         self._context = context
         self._store = store
-        self._times = times
         self._on_change = on_change
         self._owners: tuple[Mapping[NodeId, NodeId], Mapping[NodeId, Collection[NodeId]]] = {}, {}
         """By origin, the successors and allowed holders that were last stored."""
         self._changes = self._counted = 0
+        self._compared: frozenset[NodeId] | None = None
+        """The members without a successor at the last comparison."""
 
-    async def run(self) -> None:
-        context, seen = self._context, None
-        while True:
-            members = frozenset(context.roster.members())
-            if context.node in members:
-                with logged("studies_not_taken_over"):
-                    await self.note_owners()
-                    if (changes := self._changes) != self._counted:
-                        await self._on_change()
-                        self._counted = changes
-                    if (active := members - self._owners[0].keys()) != seen:
-                        await self._compare(active)
-                        seen = active
-            await trio.sleep(self._times.look_s)
+    async def keep_up(self) -> None:
+        """Note new owners, and take over the studies of members that have left."""
+        members = frozenset(self._context.roster.members())
+        if self._context.node in members:
+            await self.note_owners()
+            if (changes := self._changes) != self._counted:
+                await self._on_change()
+                self._counted = changes
+            if (active := members - self._owners[0].keys()) != self._compared:
+                await self._compare(active)
+                self._compared = active
 
     async def note_owners(self) -> None:
         """Store the present successors and allowed holders.

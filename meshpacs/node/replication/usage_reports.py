@@ -6,6 +6,7 @@ them. Copies and proofs do not count.
 
 import sqlite3
 from collections.abc import Callable, Sequence
+from math import inf
 
 import trio
 
@@ -22,7 +23,6 @@ from meshpacs.mesh.protocol.messages import (
 from meshpacs.mesh.replication.copy_count import DAY_S, KEPT_DAYS, DailyLimit
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.hourly_contacts import CopyContacts
@@ -59,29 +59,26 @@ class CopyDemand:
         self._limit = DailyLimit()
         self._decided: tuple[int, int] | None = None
         """The day and the `copies.most` of the last decision about all studies."""
+        self._repeat_s = -inf
+        """When members that were off get their reports again."""
 
     def _day(self) -> int:
         return self._context.clock.wall_s() // DAY_S
 
-    async def run(self, contacts: CopyContacts, times: CopyTimes) -> None:
-        """Store and report uses until cancelled. Members that were off get them within an hour."""
-        await contacts.ready.wait()
-        repeat_s = trio.current_time()
-        while True:
-            with logged("uses_not_noted"):
-                await self.update_wanted()
-                # A use waits for its fetch to end, so that the report includes the cached copy.
-                await self._pending.store(
-                    lambda uses: self._store_uses(uses, contacts),
-                    lambda use: self._fetcher.is_fetching(use[0]),
-                )
-                if trio.current_time() >= repeat_s:
-                    repeat_s = trio.current_time() + times.hour_s
-                    for (member,) in await self._store.do(
-                        lambda con: con.execute("SELECT DISTINCT member FROM unreported").fetchall()
-                    ):
-                        contacts.contact_soon(member)
-            await trio.sleep(times.uses_s)
+    async def keep_up(self, contacts: CopyContacts, times: CopyTimes) -> None:
+        """Store and report uses. Members that were off get them within an hour."""
+        await self.update_wanted()
+        # After its fetch, so that the coordinator hears of the cached copy.
+        await self._pending.store(
+            lambda uses: self._store_uses(uses, contacts),
+            lambda use: self._fetcher.is_fetching(use[0]),
+        )
+        if trio.current_time() >= self._repeat_s:
+            self._repeat_s = trio.current_time() + times.hour_s
+            for (member,) in await self._store.do(
+                lambda con: con.execute("SELECT DISTINCT member FROM unreported").fetchall()
+            ):
+                contacts.contact_soon(member)
 
     async def update_wanted(self) -> None:
         """Recompute all studies' wanted copies if the day or `copies.most` has changed."""

@@ -17,6 +17,7 @@ from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -32,7 +33,6 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
-from meshpacs.node.core.periodic import repeat
 from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.patients.person import BIRTH_DATE
 from meshpacs.node.restrictions.restrictions import Restrictions
@@ -97,6 +97,7 @@ class Emergencies:
         self._erasures = erasures
         self._audit = audit
         context.requests.serve(DeclareEmergency, self.answer)
+        self.worker = Worker("emergency_access", self._remove_borrowed, LOOK_S)
 
     # ------------------------------------------------------------ this clinic has an emergency
 
@@ -148,10 +149,6 @@ class Emergencies:
             unclear=any(answer.unclear for answer in answers),
             silent=tuple(sorted(map(self._context.name_of, silent))),
         )
-
-    async def run(self) -> None:
-        """Remove the studies whose emergency access has expired, until cancelled."""
-        await repeat(self._remove_borrowed, LOOK_S, "borrowed_studies_not_removed")
 
     async def _remove_borrowed(self) -> None:
         borrowed, now_s = self._restrictions.borrowed(), self._store.now_s

@@ -19,12 +19,12 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.problems import Problem
+from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.signed_notes.study_notes import ALL_VERSIONS, Act, Erasure, ErasureState
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged, repeat
 from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.outgoing.gate import AnyOf, Gate, LocalUser, OtherMember, Recipient
 from meshpacs.node.ownership.owners import Ownership
@@ -99,6 +99,12 @@ class Restrictions:
         """By Patient ID, the members that have not answered a search for it."""
         self._searched_s: dict[NodeId, float] = {}
         """When each member in `_unheard` was last asked, in trio's clock."""
+        self._search_s = -inf
+        """When copies are searched for next, unless a member returns before."""
+        self.workers = (
+            Worker("restrictions", self.catch_up, LOOK_S),
+            Worker("restricted_copy_search", self._search_when_due, min(BACK_S, LOOK_S)),
+        )
 
     # ------------------------------------------------------------ other members
 
@@ -344,19 +350,11 @@ class Restrictions:
 
     # ------------------------------------------------------------ notes
 
-    async def run(self) -> None:
-        """Keep the notes equal to the table, and search for copies, until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(repeat, self.catch_up, LOOK_S, "restrictions_not_published")
-            while True:
-                with logged("copies_not_searched"):
-                    await self._search_again()
-                with trio.move_on_after(LOOK_S):
-                    await trio.sleep(BACK_S)
-                    while not (
-                        self._unheard and self._back() & set().union(*self._unheard.values())
-                    ):
-                        await trio.sleep(BACK_S)
+    async def _search_when_due(self) -> None:
+        is_back = self._unheard and self._back() & set().union(*self._unheard.values())
+        if is_back or trio.current_time() >= self._search_s:
+            await self._search_again()
+            self._search_s = trio.current_time() + LOOK_S
 
     async def catch_up(self) -> None:
         """Reconcile the table with the notes now."""

@@ -4,7 +4,6 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import TypeVar
 
-import structlog
 import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
@@ -14,11 +13,10 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.limits import GIB, MIB
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import Worker
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.s3.views import S3View
-
-log = structlog.get_logger()
 
 T = TypeVar("T")
 
@@ -43,12 +41,25 @@ class S3Service:
         self._context = context
         self._s3 = context.archive.s3
         self._s3.on_found = self._keep_inside
-        self._fault: MeshError | None = None
         self._backlog = Backlog()
         self._counted: object = None
         """The index's transactions when the backlog was counted."""
         self._is_short = False
         """Whether the disk is nearly full."""
+        self._checked_s = -inf
+        self._yield_s = 0.0
+        """Seconds that the next transfer waits at most while the archive is in use."""
+        self._mover = Worker(
+            "s3_transfers", self._transfer, LOOK_S, retry_s=(LOOK_S, LOOK_S), own_event="s3_failed"
+        )
+        cache = Worker(
+            "s3_cache",
+            self._keep_cache,
+            LOOK_S,
+            retry_s=(LOOK_S, LONGEST_PAUSE_S),
+            own_event="s3_cache_not_kept",
+        )
+        self.workers = () if context.archive.is_missing else (self._mover, cache)
 
     def _keep_inside(self, study_uid: str) -> None:
         """A study that only the bucket has may have been migrated, and never released."""
@@ -58,48 +69,28 @@ class S3Service:
 
     @property
     def _present_fault(self) -> MeshError | None:
-        return self._fault or self._s3.read_fault
+        return self._mover.fault or self._s3.read_fault
 
-    async def run(self) -> None:
-        if not self._context.archive.is_missing:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._transfer)
-                nursery.start_soon(self._keep_cache)
+    async def _transfer(self) -> float:
+        if self._s3.is_on and not self._is_short:
+            await self._context.wait_for_others(self._yield_s)
+        self._yield_s = LONGEST_PAUSE_S
+        config, began_s, is_busy = self._context.config.config, trio.current_time(), False
+        if config.s3 or self._s3.is_on:
+            is_busy = await _in_thread(self._s3.step, BucketAddress(config.s3, config.s3_region))
+        if self._s3.is_on and (self._present_fault or began_s > self._checked_s + CHECK_S):
+            await _in_thread(self._s3.check_bucket)
+            self._checked_s = began_s
+        if not is_busy:
+            return LOOK_S
+        self._yield_s = min(PAUSE * (trio.current_time() - began_s), LONGEST_PAUSE_S)
+        return 0.0
 
-    async def _transfer(self) -> None:
-        checked_s = -inf
-        while True:
-            config, began_s, is_busy = self._context.config.config, trio.current_time(), False
-            try:
-                if config.s3 or self._s3.is_on:
-                    is_busy = await _in_thread(
-                        self._s3.step, BucketAddress(config.s3, config.s3_region)
-                    )
-                if self._s3.is_on and (self._present_fault or began_s > checked_s + CHECK_S):
-                    await _in_thread(self._s3.check_bucket)
-                    checked_s = began_s
-                self._fault = None
-            except MeshError as fault:
-                if self._fault is None:
-                    log.warning("s3_failed", cause=fault.what)
-                self._fault, is_busy = fault, False
-            if not is_busy:
-                await trio.sleep(LOOK_S)
-            took_s = trio.current_time() - began_s if is_busy else inf
-            if self._s3.is_on and not self._is_short:
-                await self._context.wait_for_others(min(PAUSE * took_s, LONGEST_PAUSE_S))
-
-    async def _keep_cache(self) -> None:
-        while True:
-            began_s = trio.current_time()
-            try:
-                if self._s3.is_on:
-                    await _in_thread(self._fit_cache)
-            except MeshError as fault:  # `_transfer` or `status` reports the cause
-                log.debug("s3_cache_not_kept", cause=fault.what)
-            await trio.sleep(
-                max(LOOK_S, min(PAUSE * (trio.current_time() - began_s), LONGEST_PAUSE_S))
-            )
+    async def _keep_cache(self) -> float:
+        began_s = trio.current_time()
+        if self._s3.is_on:
+            await _in_thread(self._fit_cache)
+        return max(LOOK_S, min(PAUSE * (trio.current_time() - began_s), LONGEST_PAUSE_S))
 
     def _fit_cache(self) -> None:
         archive, config = self._context.archive, self._context.config.config

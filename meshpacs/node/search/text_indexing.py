@@ -4,8 +4,8 @@ from functools import partial
 
 import trio
 
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged, repeat
 
 LOOK_S = 5.0
 """Poll interval in seconds. A study is indexed once it was unchanged for one interval."""
@@ -25,14 +25,11 @@ class TextIndexing:
         _, self._quiet = context.archive.transactions
         """The index's last transaction at the previous poll."""
         self._scrub_s = 0.0
-
-    async def run(self) -> None:
-        if not self._index.is_on:
-            with logged("text_index_not_removed"):  # it would keep values that are erased later
-                await trio.to_thread.run_sync(self._index.remove)
-            return
-        await trio.sleep(LOOK_S)
-        await repeat(self.look, LOOK_S, "text_not_indexed")
+        if self._index.is_on:
+            self.worker = Worker("text_index", self.look, LOOK_S, delay_s=LOOK_S)
+        else:  # an unused index would keep values that are erased later
+            remove = partial(trio.to_thread.run_sync, self._index.remove)
+            self.worker = Worker("text_index", remove, UNTIL_WOKEN)
 
     async def look(self) -> None:
         """Index what has changed, and overwrite what was removed."""

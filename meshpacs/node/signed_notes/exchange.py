@@ -17,6 +17,7 @@ import trio
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.members import Role
+from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import (
     CompareNotes,
     ExchangeNotes,
@@ -59,8 +60,6 @@ class NoteExchange:
         self._listeners: list[tuple[Collection[Act], Callable[[], Awaitable[None]]]] = []
         context.requests.serve(CompareNotes, self.answer)
         context.requests.serve(ExchangeNotes, self.answer)
-        self._nursery: trio.Nursery | None = None
-        """Runs the contacts; None while the node starts or stops."""
         self._limiter = trio.CapacityLimiter(AT_ONCE)
         self._contacted_s: dict[NodeId, float] = {}
         """When each member was last contacted, in trio's clock."""
@@ -76,6 +75,11 @@ class NoteExchange:
         """The number of decision notes when all notes were last applied."""
         self._gave_up_s = -math.inf
         """When `catch_up` last ended without a member's notes, in trio's clock."""
+        self._hour_s = -math.inf
+        """When the last hourly contacts began, in trio's clock."""
+        self._count, self._signed_s = len(store.table.notes), self._newest_withdrawal_s()
+        """The number of notes and the time of the newest own withdrawal, at the last step."""
+        self.worker = Worker("note_exchange", self._contact_when_due, LINK_CHECK_S)
 
     def on_new(self, acts: Collection[Act], apply: Callable[[], Awaitable[None]]) -> None:
         """Call `apply` when a member has sent new notes with one of these acts."""
@@ -86,36 +90,23 @@ class NoteExchange:
         self.contact()
         await self._apply_new(acts)
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Contact members until cancelled."""
-        async with trio.open_nursery() as nursery:
-            self._nursery = nursery
-            task_status.started()
-            try:
-                await self._contact_when_due()
-            finally:
-                self._nursery = None
-
     async def _contact_when_due(self) -> None:
-        hour_s, table, signed_s = -math.inf, self.store.table, self._newest_withdrawal_s()
-        count = len(table.notes)
-        while True:
-            if count != len(table.notes):  # after a restore, members return this node's notes
-                count, before_s = len(table.notes), signed_s
-                if (signed_s := self._newest_withdrawal_s()) != before_s:
-                    self.contact(n for n in self._members() if table.compared_s(n) < signed_s)
-            if hour_s + HOUR_S <= trio.current_time():
-                hour_s = trio.current_time()
-                members = self._members()
-                members.sort(key=lambda node: self._contacted_s.get(node, -math.inf))
-                self.contact(members[:CONTACTS_AN_HOUR])
-            self.contact(
-                link.peer
-                for link in self._control_links()
-                if link.outbound or table.compared_s(link.peer) < signed_s
-                if self._contacted_s.get(link.peer, 0) < link.ready_s
-            )
-            await trio.sleep(LINK_CHECK_S)
+        table, before_s = self.store.table, self._signed_s
+        if self._count != len(table.notes):  # after a restore, own ones come from the others
+            self._count, self._signed_s = len(table.notes), self._newest_withdrawal_s()
+        if self._signed_s != before_s:
+            self.contact(n for n in self._members() if table.compared_s(n) < self._signed_s)
+        if self._hour_s + HOUR_S <= trio.current_time():
+            self._hour_s = trio.current_time()
+            members = self._members()
+            members.sort(key=lambda node: self._contacted_s.get(node, -math.inf))
+            self.contact(members[:CONTACTS_AN_HOUR])
+        self.contact(
+            link.peer
+            for link in self._control_links()
+            if link.outbound or table.compared_s(link.peer) < self._signed_s
+            if self._contacted_s.get(link.peer, 0) < link.ready_s
+        )
 
     def _newest_withdrawal_s(self) -> int:
         """When this node got its newest own erasure or restriction.
@@ -128,14 +119,14 @@ class NoteExchange:
 
     def contact(self, nodes: Iterable[NodeId] | None = None) -> None:
         """Compare notes with these members, or all, as soon as possible."""
-        if self._nursery is None:
+        if not self.worker.is_running:
             return
         members = self._members()
         for node in members if nodes is None else [each for each in nodes if each in members]:
             running = node in self._contacting
             self._contacting[node] = True
             if not running:
-                self._nursery.start_soon(self._contact_repeatedly, node)
+                self.worker.start_soon(self._contact_repeatedly, node)
 
     async def _contact_repeatedly(self, node: NodeId) -> None:
         try:
@@ -207,8 +198,7 @@ class NoteExchange:
                 if not new.isdisjoint(wanted):
                     await apply()
         except trio.Cancelled:  # their link has ended, and stored notes are never new again
-            if self._nursery is not None:
-                self._nursery.start_soon(self._apply_new, new)
+            self.worker.start_soon(self._apply_new, new)
             raise
 
     async def _compare(self, peer: NodeId, link: Link) -> tuple[SignedNote, ...]:

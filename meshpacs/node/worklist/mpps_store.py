@@ -18,10 +18,10 @@ from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Digest
 from meshpacs.common.limits import MAX_PERFORMED_STEPS, MAX_PERFORMED_STEPS_BYTES
+from meshpacs.common.workers import Worker, logged
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.periodic import logged, repeat
 from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
 from meshpacs.node.core.study_changes import StudyChanges
 from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
@@ -33,8 +33,6 @@ KEPT_S = 30 * 24 * 3600
 
 LOOK_S = 5.0
 """Poll interval in seconds for arrived images and expired steps."""
-
-CLOSE_S = 0.4
 
 
 class StepExists(LocalFault):
@@ -97,17 +95,14 @@ class PerformedSteps:
         self._store: _Store | None = None
         self._opening = trio.Lock()
         self._changes = StudyChanges(context.executor, self._note_arrivals)
+        self.worker = Worker("performed_steps", self.look, LOOK_S, on_stop=self._close)
 
-    async def run(self) -> None:
-        """Note arrivals and remove expired steps, until cancelled."""
-        try:
-            await repeat(self.look, LOOK_S, "performed_steps_not_updated")
-        finally:
-            if self._store is not None:
-                with trio.move_on_after(CLOSE_S, shield=True):
-                    await self._store.close()
+    async def _close(self) -> None:
+        if self._store is not None:
+            await self._store.close()
 
     async def look(self) -> None:
+        """Note arrivals, and remove expired steps."""
         if self._has_file:
             await self._changes.look()
             oldest = self._now_s() - KEPT_S

@@ -2,8 +2,8 @@
 
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.workers import logged
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.core.routes import Body, Routes
 from meshpacs.node.core.view_json import Json
 from meshpacs.node.outgoing.gate import LinkVisitor

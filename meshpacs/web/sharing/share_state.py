@@ -1,7 +1,7 @@
 """Whether a link can be opened, after all that has happened to it and to its study."""
 
 from meshpacs.common.ids import SECOND
-from meshpacs.node.core.periodic import logged
+from meshpacs.common.workers import logged
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.service import NodeService
 from meshpacs.web.sharing.shares import ENDED, Share, Shares, ShareState

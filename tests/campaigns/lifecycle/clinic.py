@@ -282,7 +282,12 @@ class _Connection:
     def getresponse(self) -> SimpleNamespace:
         status, content = self._responses.get()
         body = io.BytesIO(content)
-        return SimpleNamespace(status=status, read=body.read, readline=body.readline)
+        return SimpleNamespace(
+            status=status,
+            read=body.read,
+            readline=body.readline,
+            getheader=lambda _, default: default,
+        )
 
     def close(self) -> None:
         pass

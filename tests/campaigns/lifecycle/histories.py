@@ -185,7 +185,7 @@ def _logged_errors() -> Iterator[list[str]]:
     errors, before = list[str](), structlog.get_config()
 
     def collect(_logger: object, _level: str, event: dict[str, object]) -> None:
-        if event.get("exc_info"):
+        if event.get("exc_info") or event["event"] == "worker_broke":
             errors.append(f"{event['event']}: {traceback.format_exc(limit=-3)}")
         raise structlog.DropEvent
 

@@ -125,7 +125,7 @@ async def test_a_report_is_repeated_for_a_day_and_then_given_up(
         setup.fault = OFF
         async with trio.open_nursery() as nursery:
             with structlog.testing.capture_logs() as logged:
-                await nursery.start(setup.reporter.run)
+                await nursery.start(setup.reporter.worker.run)
                 setup.reporter.begin(await setup.ask(), None)
                 await trio.sleep(2 * DAY_S)
             nursery.cancel_scope.cancel()
@@ -147,7 +147,7 @@ async def test_open_transactions_are_reported_after_the_next_start(
         transaction = await setup.ask(ONE, TWO)
         await setup.mesh.commitments.attempt_failed(transaction, "It was off.", "")
         async with trio.open_nursery() as nursery:
-            await nursery.start(setup.reporter.run)
+            await nursery.start(setup.reporter.worker.run)
             await trio.testing.wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
         (report,) = setup.reports
@@ -159,7 +159,7 @@ async def test_the_association_of_the_request_is_tried_first(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock, without_threads: None
 ) -> None:
     async with running_setup(monkeypatch) as setup, trio.open_nursery() as nursery:
-        await nursery.start(setup.reporter.run)
+        await nursery.start(setup.reporter.worker.run)
         idle, closed = RequestAssociation(), RequestAssociation(Unavailable("It has ended."))
         setup.reporter.begin(await setup.ask(ONE), idle)
         setup.reporter.begin(await setup.ask(TWO), closed)
@@ -175,7 +175,7 @@ async def test_a_repeated_request_or_changed_registry_triggers_an_attempt(
 ) -> None:
     async with running_setup(monkeypatch) as setup, trio.open_nursery() as nursery:
         setup.fault = OFF
-        await nursery.start(setup.reporter.run)
+        await nursery.start(setup.reporter.worker.run)
         transaction = await setup.ask()
         setup.reporter.begin(transaction, None)
         await trio.testing.wait_all_tasks_blocked()
@@ -198,7 +198,7 @@ async def test_of_aes_with_one_title_the_requestor_gets_the_report(
 ) -> None:
     async with running_setup(monkeypatch) as setup, trio.open_nursery() as nursery:
         setup.registry.entries += [RemoteAe("CT1", "192.0.2.9", 104)]
-        await nursery.start(setup.reporter.run)
+        await nursery.start(setup.reporter.worker.run)
         setup.reporter.begin(await setup.ask(), None)
         await trio.testing.wait_all_tasks_blocked()
         assert [address for _, address in setup.attempts] == ["192.0.2.7:104"]
@@ -211,7 +211,7 @@ async def test_an_unknown_requestor_is_given_up_after_a_day(
     monkeypatch.setattr(commitment_reporter, "POLL_S", 600.0)
     async with running_setup(monkeypatch) as setup, trio.open_nursery() as nursery:
         setup.registry.entries = []
-        await nursery.start(setup.reporter.run)
+        await nursery.start(setup.reporter.worker.run)
         setup.reporter.begin(await setup.ask(title="X Y"), None)
         await trio.sleep(DAY_S - 1)
         (one,) = (await setup.mesh.commitments.view()).transactions
@@ -230,7 +230,7 @@ async def test_a_database_error_delays_a_report(
         raise Unavailable("The disk does not answer.")
 
     async with running_setup(monkeypatch) as setup, trio.open_nursery() as nursery:
-        await nursery.start(setup.reporter.run)
+        await nursery.start(setup.reporter.worker.run)
         transaction = await setup.ask()
         with monkeypatch.context() as patch:
             patch.setattr(CommitmentStore, "references", fails)
@@ -246,7 +246,7 @@ async def test_an_acknowledged_transaction_is_not_reported_again(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock, without_threads: None
 ) -> None:
     async with running_setup(monkeypatch) as setup, trio.open_nursery() as nursery:
-        await nursery.start(setup.reporter.run)
+        await nursery.start(setup.reporter.worker.run)
         transaction = await setup.ask()
         await setup.mesh.commitments.reported(transaction)
         association = RequestAssociation()
@@ -257,19 +257,23 @@ async def test_an_acknowledged_transaction_is_not_reported_again(
 
 
 async def test_a_programming_error_ends_only_one_transaction(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock, without_threads: None
+    monkeypatch: pytest.MonkeyPatch,
+    autojump_clock: trio.testing.MockClock,
+    without_threads: None,
+    worker_bugs: list[str],
 ) -> None:
     async def wrong(report: CommitmentReport) -> None:
         await trio.lowlevel.checkpoint()
         raise ZeroDivisionError
 
     async with running_setup(monkeypatch) as setup, trio.open_nursery() as nursery:
-        await nursery.start(setup.reporter.run)
+        await nursery.start(setup.reporter.worker.run)
         with structlog.testing.capture_logs() as logged:
             setup.reporter.begin(await setup.ask(ONE), wrong)
             setup.reporter.begin(await setup.ask(TWO), None)
             await trio.testing.wait_all_tasks_blocked()
-        assert "commitment_failed" in [line["event"] for line in logged]
+        assert "worker_broke" in [line["event"] for line in logged]
+        worker_bugs.clear()
         assert len(setup.reports) == 1
         assert await setup.left() == 1  # the next start resumes it
         nursery.cancel_scope.cancel()
@@ -298,7 +302,7 @@ async def test_references_are_in_memory_only_during_their_check(
         monkeypatch.setattr(CommitmentStore, "references", references)
         monkeypatch.setattr(setup.mesh.commitment_check, "commitment_result", stuck)
         async with trio.open_nursery() as nursery:
-            await nursery.start(setup.reporter.run)
+            await nursery.start(setup.reporter.worker.run)
             await trio.testing.wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
         assert holder == commitment_reporter.CHECKED_AT_ONCE
@@ -310,7 +314,7 @@ async def test_a_report_waits_until_enough_clinics_have_copies(
     async with running_setup(monkeypatch) as setup, trio.open_nursery() as nursery:
         setup.mesh.few_copies = {ONE.sop_uid}
         setup.reporter._commit_copies = lambda: 2
-        await nursery.start(setup.reporter.run)
+        await nursery.start(setup.reporter.worker.run)
         setup.reporter.begin(await setup.ask(), None)
         await trio.sleep(600)
         assert not setup.reports
@@ -332,7 +336,7 @@ async def test_restricted_instances_fail_at_once_because_they_get_no_copies(
         setup.mesh.few_copies = {ONE.sop_uid}
         setup.mesh.copies.restricted = all_of
         setup.reporter._commit_copies = lambda: 2
-        await nursery.start(setup.reporter.run)
+        await nursery.start(setup.reporter.worker.run)
         setup.reporter.begin(await setup.ask(), None)
         await trio.sleep(10)
         assert [report.failed for report in setup.reports] == [((ONE, RESOURCE_LIMITATION),)]
@@ -347,7 +351,7 @@ async def test_after_12_hours_without_copies_the_requestor_keeps_its_instances(
         setup.mesh.commitment_check.results[TWO] = CommitmentResult.COMMITTED
         setup.mesh.few_copies = {ONE.sop_uid}
         setup.reporter._commit_copies = lambda: 2
-        await nursery.start(setup.reporter.run)
+        await nursery.start(setup.reporter.worker.run)
         setup.reporter.begin(await setup.ask(ONE, TWO), None)
         await trio.sleep(13 * 3600)
         (report,) = setup.reports

@@ -85,14 +85,14 @@ async def test_each_entry_arrives_once_also_if_the_server_was_away(tls, home):
         config = Config(
             "Nord", access_syslog=f"127.0.0.1:{port}", access_syslog_ca=str(tls.authority)
         )
-        nursery.start_soon(SyslogSender(home, lambda: config).run)
+        nursery.start_soon(SyslogSender(home, lambda: config).worker.run)
         await until(received, 2)
         with trio.fail_after(30):  # until it has noted that they were sent
             while syslog._next_lines(home)[0]:
                 await trio.sleep(0.01)
         nursery.cancel_scope.cancel()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(SyslogSender(home, lambda: config).run)
+        nursery.start_soon(SyslogSender(home, lambda: config).worker.run)
         write(home, "2023-11", "c")
         now_us = START_US + syslog.AWAY_US
         assert not [*syslog_problems(home, config, now_us)]
@@ -112,7 +112,7 @@ async def test_a_damaged_entry_does_not_keep_the_others(tls, home):
             "Nord", access_syslog=f"127.0.0.1:{port}", access_syslog_ca=str(tls.authority)
         )
         assert [*syslog_problems(home, config, START_US + 2 * syslog.AWAY_US)]
-        nursery.start_soon(SyslogSender(home, lambda: config).run)
+        nursery.start_soon(SyslogSender(home, lambda: config).worker.run)
         await until(received, 1)
         nursery.cancel_scope.cancel()
     assert received == ["a"]

@@ -8,11 +8,11 @@ import trio
 from meshpacs.node.core import own_addresses as reach_module
 from meshpacs.node.core.own_addresses import (
     advertised,
+    local_port_worker,
     on_this_host,
     only_loopback,
     own_addresses,
     reach,
-    use_local_port,
 )
 
 
@@ -87,7 +87,7 @@ async def test_a_network_that_comes_after_the_start_is_used(monkeypatch, autojum
         await trio.sleep_forever()
 
     monkeypatch.setattr(reach_module, "own_addresses", lambda: tuple(own))
-    nursery.start_soon(use_local_port, ("0.0.0.0:7117",), work)
+    nursery.start_soon(local_port_worker("test", ("0.0.0.0:7117",), work).run)
     await trio.sleep(60)
     assert used == []
     own.append("10.0.0.5")

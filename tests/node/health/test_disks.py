@@ -35,7 +35,7 @@ async def test_a_disk_that_is_mounted_late_is_used(tmp_path, monkeypatch, nurser
         nord = await with_images_in(mesh, tmp_path / "images")
         (tmp_path / "images").rename(tmp_path / "unmounted")
         node = await nord.start()
-        nursery.start_soon(disks.await_archive, node.context, node.restart)
+        nursery.start_soon(disks.mount_worker(node.context, node.restart).run)
         assert (await node.health.report()).level is Health.BROKEN
         assert not node.restarting
         (tmp_path / "unmounted").rename(tmp_path / "images")

@@ -86,7 +86,8 @@ async def test_frequent_events_displace_no_rare_one_and_name_their_user_but_no_s
 
 async def _run_briefly(history, work):
     async with trio.open_nursery() as nursery:
-        await nursery.start(history.run)
+        await history.load()
+        await nursery.start(history.worker.run)
         work()
         nursery.cancel_scope.cancel()
 

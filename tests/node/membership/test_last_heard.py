@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from meshpacs.mesh.protocol.neighbours import FailureDetector
-from meshpacs.node.membership.last_heard import WRITE_S, keep_last_heard, restore_last_heard
+from meshpacs.node.membership.last_heard import WRITE_S, last_heard_worker, restore_last_heard
 from tests.mesh.fakes import ANNA, BERT
 
 
@@ -44,7 +44,7 @@ async def test_a_member_that_is_heard_for_the_first_time_is_written_soon(
         roster=SimpleNamespace(members=lambda: {ANNA: None, BERT: None}),
         clock=SimpleNamespace(wall=lambda: 1000),
     )
-    nursery.start_soon(keep_last_heard, context)
+    nursery.start_soon(last_heard_worker(context).run)
     driver.engine.failure_detector.heard(ANNA, 1)
     await trio.sleep(15)
     assert json.loads(file.read_bytes()) == {ANNA.hex(): 1001}

@@ -17,7 +17,7 @@ from trio._core import _thread_cache
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.node.core import own_addresses as reachability
-from meshpacs.node.core.own_addresses import use_local_port
+from meshpacs.node.core.own_addresses import local_port_worker
 from meshpacs.node.membership import port_mapping
 from meshpacs.node.membership.port_mapping import NAT_PMP_PORT, PortMapping, _map_by_upnp
 
@@ -224,5 +224,5 @@ async def test_nobody_is_asked_in_a_network_without_a_router(monkeypatch):
 
 @pytest.mark.parametrize("listening", ["127.0.0.1:7117", "[::1]:7117", "8.8.8.8:7117"])
 async def test_nothing_is_sent_for_a_port_that_is_open_to_no_private_network(listening, nursery):
-    nursery.start_soon(use_local_port, (listening,), None)
+    nursery.start_soon(local_port_worker("test", (listening,), None).run)
     await trio.testing.wait_all_tasks_blocked()

@@ -55,7 +55,7 @@ class Clinics:
         await node.change_settings({"prefetch.enabled": True} | settings)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.prefetch.run, partial(appointments, self.worklist, node))
-            await until(lambda: trio.to_thread.run_sync(lambda: node.prefetch._nursery))
+            await until(lambda: trio.to_thread.run_sync(lambda: node.prefetch._worker.is_running))
             yield
             nursery.cancel_scope.cancel()
 

@@ -13,6 +13,7 @@ import trio
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.members import Member, Role
+from meshpacs.common.workers import Workers
 from meshpacs.mesh.engine_driver import Clock
 from meshpacs.mesh.replication.presence import ALWAYS, pack_hours
 from meshpacs.node.core.member_requests import MemberRequests
@@ -73,6 +74,7 @@ class CopyingNode(FetchNode):
             connections=self,
             requests=MemberRequests(self.report_fault),
             events=StudyEvents(),
+            workers=Workers(),
         )
         self.context.requests.started.set()
         self.copying = CopyService(
@@ -89,7 +91,7 @@ class CopyingNode(FetchNode):
         with self.scope:
             async with trio.open_nursery() as self.nursery:
                 await self.nursery.start(self.fetcher.run)
-                self.nursery.start_soon(self.copying.run)
+                self.nursery.start_soon(self.copying.worker.run)
                 task_status.started()
         self.ended.set()
 

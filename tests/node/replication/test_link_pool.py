@@ -46,7 +46,7 @@ async def links(nursery):
     dialled = Dialled()
     links = CopyLinks(dialled)
     links.dialled = dialled
-    await nursery.start(links.run)
+    await nursery.start(links.worker.run)
     return links
 
 
@@ -84,7 +84,7 @@ async def test_who_still_uses_links_when_copies_are_switched_off_gets_an_error()
     dialled = Dialled()
     links = CopyLinks(dialled)
     async with trio.open_nursery() as nursery:
-        await nursery.start(links.run)
+        await nursery.start(links.worker.run)
         nursery.cancel_scope.cancel()
     with pytest.raises(Unavailable, match="makes no copies"):
         async with links.transfer(PEER):

@@ -96,7 +96,7 @@ async def test_an_index_that_is_incomplete_or_off_gives_no_complete_answer(clini
     await c.stop()
     c.flags["search_text"] = False
     await c.start()
-    await TextIndexing(c.context).run()
+    await TextIndexing(c.context).worker._step()
     assert not index_bytes(c.context.archive)
     found = await c.find(text("lung"))
     statuses = {each.node: each.status for each in found.report.members}

@@ -14,6 +14,7 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import study_root
+from meshpacs.common.workers import Worker
 from meshpacs.compression.compressor import Codecs
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.mesh.fetching.bulk_server import STALL_S
@@ -101,9 +102,10 @@ class Collection:
         """The sources that have not answered last time."""
         self.has_news = True
         """Whether the readers are to be told that they should ask."""
-        self.wake = trio.Event()
-        self.nursery: trio.Nursery
-        """Runs the work that ends with the collection."""
+        self.worker: Worker
+        """Keeps it in step with the other members."""
+        self.preparation: Worker
+        """Does the work that `state.work` names."""
         self.scope = trio.CancelScope()
         self.stopped = trio.Event()
         self.links: set[trio.CancelScope] = set()
@@ -148,7 +150,7 @@ class Collection:
         except BaseException:
             if self.is_saved:
                 self.is_saved = False
-                self.wake.set()
+                self.worker.wake()
             raise
         self.is_saved = True
 
@@ -210,7 +212,7 @@ class Collection:
         async with self.dial(source) as link:
             answer = await self.open_on(link)
             if answer.release:
-                self.wake.set()
+                self.worker.wake()
             if answer.status != CollectionStatus.OPEN:
                 raise Unavailable("It does not take part in the collection.")
             yield link

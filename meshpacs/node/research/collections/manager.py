@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
+from functools import partial
 
 import trio
 
@@ -12,10 +13,10 @@ from meshpacs.common.members import Role
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.workers import RETRY, UNTIL_WOKEN, Worker, logged
 from meshpacs.mesh.protocol.messages import OpenCollection, WantCount
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.member_requests import NoAnswer
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.research.collections.cohorts import Cohorts
 from meshpacs.node.research.collections.collection_archive import Collection, Shared
 from meshpacs.node.research.collections.counts import Counts, check_terms
@@ -64,6 +65,8 @@ class Collections(Registry):
         context.events.deleted.add(self.sources.withdraw_deleted)
         context.events.erased.add(self.look_again)
         context.events.restricted.add(self.look_again)
+        self._ended: list[Collection] = []
+        self._remover = Worker("collection_removal", self._remove_ended, UNTIL_WOKEN)
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         try:
@@ -71,7 +74,7 @@ class Collections(Registry):
                 with logged("collections_not_opened"):
                     await self.load()
                 task_status.started()
-                await trio.sleep_forever()
+                await self._context.workers.run(self._remover)
         finally:
             with trio.move_on_after(CLOSE_S, shield=True):
                 await self.close()
@@ -80,7 +83,7 @@ class Collections(Registry):
         """Let each source check for studies that it must withdraw."""
         for collection in self.all():
             if collection.state.offers:
-                collection.wake.set()
+                collection.worker.wake()
 
     def _today(self) -> date:
         return datetime.fromtimestamp(self._context.clock.wall_s(), UTC).date()
@@ -164,7 +167,7 @@ class Collections(Registry):
             case "ask" if collection.is_reader and collection.state.decision != "waiting":
                 await self.readers.ask(collection)
                 if len(collection.complete) < len(collection.offered) and collection.failure:
-                    collection.wake.set()
+                    collection.worker.wake()
 
     async def end(self, collection: Collection) -> list[str]:
         """Delete a collection everywhere. Returns the clinics that are still to be told.
@@ -185,7 +188,7 @@ class Collections(Registry):
         self.shared.audit.note(
             Event.CHANGED, detail=f"collection {collection.definition.name}: ended"
         )
-        collection.wake.set()
+        collection.worker.wake()
         silent = await self._carry_out_end(collection)
         if not silent:
             await self.remove(collection)
@@ -206,12 +209,13 @@ class Collections(Registry):
             return silent
 
     def _remove_soon(self, collection: Collection) -> None:
-        async def remove() -> None:
-            with logged("collection_not_removed"):
-                await self.remove(collection)
-
         collection.scope.cancel()
-        self.nursery.start_soon(remove)
+        self._ended.append(collection)
+        self._remover.wake()
+
+    async def _remove_ended(self) -> None:
+        while self._ended:
+            await self.remove(self._ended.pop(0))
 
     async def remove(self, collection: Collection) -> None:
         collection.scope.cancel()
@@ -238,34 +242,39 @@ class Collections(Registry):
 
     # ------------------------------------------------------------ in the background
 
-    async def keep_up(self, collection: Collection) -> None:
-        pause_s = FIRST_RETRY_S
-        collection.nursery.start_soon(self.sources.continue_work, collection)
+    def create_workers(self, collection: Collection) -> Iterator[Worker]:
+        collection.preparation = Worker(
+            "collection_preparation", partial(self.sources.continue_work, collection), UNTIL_WOKEN
+        )
+        collection.worker = Worker(
+            "collection", partial(self._keep_up, collection), ROUND_S,
+            retry_s=(FIRST_RETRY_S, ROUND_S), prepare=partial(self._check, collection),
+        )  # fmt: skip
+        yield from (collection.preparation, collection.worker)
+        seen: object = None
+
+        async def poll_originals() -> None:
+            """Corrections and links have no event. Until this sees them, the gate withholds."""
+            nonlocal seen
+            if seen != (now := self.sources.cohorts.state()):
+                await self.sources.refresh(collection)
+                seen = now
+
         if collection.is_source:
-            collection.nursery.start_soon(self._watch_originals, collection)
+            yield Worker("collection_originals", poll_originals, WATCH_S, delay_s=WATCH_S)
+
+    async def _check(self, collection: Collection) -> None:
         with logged("collection_not_read"):
             await self.readers.find_complete(collection)
             await collection.executor.check()
-        while not collection.definition.has_ended(self._today()):
-            collection.wake, is_done = trio.Event(), False
-            with logged("collection_not_updated"):
-                is_done = await self._round(collection)
-            pause_s = FIRST_RETRY_S if is_done else pause_s
-            with trio.move_on_after(ROUND_S if is_done else pause_s):
-                await collection.wake.wait()
-            await trio.sleep(0 if is_done else LEAST_PAUSE_S)
-            pause_s = min(2 * pause_s, ROUND_S)
-        self._remove_soon(collection)
 
-    async def _watch_originals(self, collection: Collection) -> None:
-        """Poll for corrections and links, which have no event. Meanwhile the gate withholds."""
-        seen: object = None
-        while True:
-            await trio.sleep(WATCH_S)
-            with logged("collection_not_updated"):
-                if seen != (now := self.sources.cohorts.state()):
-                    await self.sources.refresh(collection)
-                    seen = now
+    async def _keep_up(self, collection: Collection) -> object:
+        if collection.definition.has_ended(self._today()):
+            self._remove_soon(collection)
+        elif not await self._round(collection):
+            await trio.sleep(LEAST_PAUSE_S)
+            return RETRY
+        return None
 
     async def _round(self, collection: Collection) -> bool:
         """Update a collection once; return whether nothing is left to retry."""

@@ -134,7 +134,7 @@ class Readers:
         async def fetch_from(source: NodeId) -> None:
             failures = 0
             for uid, (holder, study) in collection.offered.items():
-                if collection.wake.is_set() or failures == FAILURES:
+                if collection.worker.is_woken or failures == FAILURES:
                     return
                 if holder == source and collection.complete.get(uid) != study.root:
                     try:

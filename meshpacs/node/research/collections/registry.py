@@ -1,7 +1,7 @@
 """`Registry`: the collections of a node. Without any, it opens no file and runs no task."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -13,9 +13,9 @@ from meshpacs.common.disk import disk_faults, make_folder, remove_folder
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_COLLECTIONS
+from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.node.core.config import MIB
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
 from meshpacs.node.research.collections.collection_archive import Collection, Shared, Withdrawn
 from meshpacs.node.research.collections.documents import read_definition
@@ -137,18 +137,21 @@ class Registry(ABC):
             config.keep_free_mib * MIB,
         )
         collection = Collection(self.shared, self.store, state, executor)
+        workers = [*self.create_workers(collection)]
         self.by_id[collection.id] = collection
         self.unopened.discard(collection.id)
-        await self.nursery.start(self._run, collection)
+        await self.nursery.start(self._run, collection, workers)
         return collection
 
-    async def _run(self, collection: Collection, *, task_status: trio.TaskStatus[None]) -> None:
+    async def _run(
+        self, collection: Collection, workers: list[Worker], *, task_status: trio.TaskStatus[None]
+    ) -> None:
         try:
             with collection.scope:
-                async with trio.open_nursery() as collection.nursery:
-                    await collection.nursery.start(collection.fetcher.run)
+                async with trio.open_nursery() as nursery:
+                    await nursery.start(collection.fetcher.run)
+                    await nursery.start(self.shared.context.workers.run, *workers)
                     task_status.started()
-                    await self.keep_up(collection)
         finally:
             for link in collection.links:
                 link.cancel()
@@ -157,8 +160,8 @@ class Registry(ABC):
             collection.stopped.set()
 
     @abstractmethod
-    async def keep_up(self, collection: Collection) -> None:
-        """The background work of one collection, until it is cancelled."""
+    def create_workers(self, collection: Collection) -> Iterator[Worker]:
+        """Give a collection its workers, and yield them. They end with it."""
 
     async def remove(self, collection: Collection) -> None:
         """Delete a collection with its studies, its key and all rows about it."""

@@ -134,7 +134,7 @@ class CollectionServer:
     ) -> CollectionState:
         context, state, definition = self._context, collection.state, collection.definition
         if message.news:
-            collection.wake.set()
+            collection.worker.wake()
         if not collection.is_source:
             return CollectionState(CollectionStatus.OPEN)
         if peer not in definition.readers:

@@ -6,16 +6,15 @@ from collections.abc import Collection as Some
 from functools import partial
 
 import msgspec
-import structlog
 import trio
 
 from meshpacs.common.errors import LocalFault, MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import study_root
 from meshpacs.common.limits import MAX_COLLECTION_STUDIES, MAX_COLLECTION_TEXT_CHARACTERS
+from meshpacs.common.workers import Bug, fault_of, logged
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.core.periodic import logged
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.outgoing.gate import AnyOf, CollectionReader
 from meshpacs.node.patients.views import StudyPatient
@@ -26,8 +25,6 @@ from meshpacs.node.research.collections.readers import ask_all
 from meshpacs.node.research.collections.registry import Registry
 from meshpacs.node.research.collections.state import Offer, Work
 from meshpacs.node.research.reviews.reviews import Reviews, Subject
-
-log = structlog.get_logger()
 
 REMOVE_S = 2.0
 
@@ -104,7 +101,7 @@ class Sources:
         await self.key(collection)
         self._note(collection, "accepted", Event.CHANGED)
         collection.has_news = True
-        collection.wake.set()
+        collection.worker.wake()
 
     async def decline(self, collection: Collection, reason: str) -> int:
         """Decline a collection, or leave it. Returns the number of withdrawn studies."""
@@ -120,7 +117,7 @@ class Sources:
         await self._reviews.discard(review_name(collection))
         self._note(collection, "declined", Event.CHANGED)
         collection.has_news = True
-        collection.wake.set()
+        collection.worker.wake()
         return count
 
     def _check_idle(self, collection: Collection) -> None:
@@ -219,7 +216,7 @@ class Sources:
                 raise
             if collection.scope.cancel_called:
                 raise LocalFault("The collection has ended.")
-            collection.nursery.start_soon(self.continue_work, collection)
+            collection.preparation.wake()
 
     async def continue_work(self, collection: Collection) -> None:
         """Do the work that the state names, also after a restart."""
@@ -239,12 +236,11 @@ class Sources:
                 await self._reviews.discard(name, keep_decisions=True)
                 state.work, state.prepared = "", {}
             await collection.save()
-        except Exception as fault:  # noqa: BLE001 (else an odd study stops the node at each start)
-            collection.failure = str(fault)
-            if not isinstance(fault, MeshError):  # its text may quote the study
-                log.error("collection_work_broke", cause=type(fault).__name__)  # noqa: TRY400
-                collection.failure = f"The work has stopped at an error: {type(fault).__name__}."
+        except Exception as error:  # the work ends, or an odd study would stop it again and again
+            collection.failure = str(fault := fault_of(error))
             state.work = "" if work in ("", "preparing") else "reviewing"
+            if isinstance(fault, Bug):
+                raise
 
     async def _remove_unreleased(self, collection: Collection) -> None:
         """Delete the files of an interrupted release or withdrawal, or a declined community."""
@@ -384,7 +380,7 @@ class Sources:
         collection.use_releases([signed])
         collection.has_news = True
         await collection.save()
-        collection.wake.set()
+        collection.worker.wake()
 
     def _next_number(self, collection: Collection) -> int:
         return max(collection.state.issued.values(), default=0) + 1

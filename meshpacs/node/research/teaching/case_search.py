@@ -236,7 +236,7 @@ class CaseSearch:
         async def work(link: Link) -> FoundCases | None:
             state = await community.open_on(link)
             if state.release:
-                community.wake.set()
+                community.worker.wake()
             if state.status != CollectionStatus.OPEN:
                 return None
             found = await request(link, wanted, FoundCases)

@@ -52,7 +52,7 @@ async def test_a_withdrawal_on_a_full_disk_reaches_the_reader_and_is_saved_later
         await north.deletion.delete(STUDY, confirmed=True, even_if_last=True)
         await until(lambda: held(released) == 2)
     assert held(released, released.north) == 1
-    collection.wake.set()
+    collection.worker.wake()
     await until(lambda: collection.is_saved)
 
 
@@ -70,7 +70,9 @@ async def test_a_restored_source_knows_who_has_a_study(released):
     assert [(each.reader, each.studies) for each in view.receipts] == [("Lab", 1)]
 
 
-async def test_an_unforeseen_error_in_a_study_ends_the_work_and_not_the_node(asked, monkeypatch):
+async def test_an_unforeseen_error_in_a_study_ends_the_work_and_not_the_node(
+    worker_bugs, asked, monkeypatch
+):
     async def broken(*_):
         raise ValueError("HiddenA")
 
@@ -78,7 +80,8 @@ async def test_an_unforeseen_error_in_a_study_ends_the_work_and_not_the_node(ask
     collection = asked.at(asked.north)
     await asked.north.service.collections.act(collection, "prepare")
     await until(lambda: not collection.state.work)
-    assert collection.failure == "The work has stopped at an error: ValueError."
+    assert collection.failure.startswith("There is an error in meshpacs: ValueError at ")
+    worker_bugs.clear()
 
 
 async def test_the_links_of_a_collection_end_with_it(released):
