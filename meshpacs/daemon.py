@@ -46,6 +46,7 @@ from meshpacs.dicom.tls_key_store import (
     credential_problems,
     read_credentials,
 )
+from meshpacs.node.core.checks import Report
 from meshpacs.node.core.config import WEB_LISTEN, Config
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import FIELDS, ConfigFile
@@ -203,11 +204,13 @@ async def _serve_once(
             sharing=sharing.requests,
         )
         worklist = Worklist.of(home, config.config)
-        node.status.checks += [
+        node.context.checks.add(
+            Report.BOTH,
             partial(_key_problems, home, config),
             registry.problems,
             worklist.problems,
-        ]
+            in_thread=True,
+        )
         watchers.start_soon(node.prefetch.run, partial(appointments, worklist, node))
         dicom_server = DicomServer(
             ScpContext(

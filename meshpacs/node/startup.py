@@ -1,10 +1,11 @@
 """`open_node` opens, starts and stops all parts of a node."""
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple, TypeVar
+from math import inf
+from typing import Any, NamedTuple, TypeVar
 
 import structlog
 import trio
@@ -28,13 +29,16 @@ from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.member_requests import AuditRequests
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.audit.syslog import SyslogSender
+from meshpacs.node.audit.syslog import SyslogSender, unsent_entries
+from meshpacs.node.backup.backup import backup_age
 from meshpacs.node.backup.old_home_import import OldHomeImport
-from meshpacs.node.backup.partial_restore import Backups
-from meshpacs.node.backup.restored_home import RestoredHome
+from meshpacs.node.backup.partial_restore import Backups, replaced_archive
+from meshpacs.node.backup.restored_home import RestoredHome, missing_decisions
 from meshpacs.node.backup.schedule import BackupSchedule
+from meshpacs.node.core.checks import Check, Report
 from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import ConfigFile
+from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from meshpacs.node.core.own_addresses import local_port_worker
@@ -53,6 +57,7 @@ from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
 from meshpacs.node.export.exports import Exports
 from meshpacs.node.health.alerts import Notifier
+from meshpacs.node.health.disks import databases_on_share
 from meshpacs.node.health.health_checks import HealthReporter
 from meshpacs.node.health.history import MeshHistory
 from meshpacs.node.health.query_path import QueryPath
@@ -65,7 +70,7 @@ from meshpacs.node.membership.last_heard import (
 )
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
-from meshpacs.node.membership.retirement import Departures
+from meshpacs.node.membership.retirement import Departures, retirement_note
 from meshpacs.node.migration.migration import Migration
 from meshpacs.node.network import Network
 from meshpacs.node.outgoing.gate import Gate
@@ -74,7 +79,7 @@ from meshpacs.node.outgoing.metadata_preparation import MetadataPreparation
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.handovers import Handovers
 from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.patients.checks import missing_issuer
+from meshpacs.node.patients.checks import former_issuer, missing_issuer, shared_issuer
 from meshpacs.node.patients.identity import Patients
 from meshpacs.node.patients.linked_patients import PatientLinks
 from meshpacs.node.prefetch.connections import PrefetchLinks
@@ -83,7 +88,8 @@ from meshpacs.node.rejections.rejections import Rejections
 from meshpacs.node.repair.archive_check import archive_workers
 from meshpacs.node.repair.lost_studies import OwnStudies
 from meshpacs.node.repair.manifest_recovery import manifest_worker
-from meshpacs.node.repair.scrubbing import ImageChecks
+from meshpacs.node.repair.scrubbing import ImageChecks, damaged_images
+from meshpacs.node.replication.checks import unknown_members
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.replication.study_rules import StudyRules
@@ -342,8 +348,6 @@ class _Features:
         status = StatusReporter(
             context, membership, self._disk_monitor, self._relays, stores.commitments
         )
-        status.missing_studies = copies.problems
-        status.checks += [decided.rejections.problems, partial(missing_issuer, context)]
         cohorts = Cohorts(
             context, base.ownership, stores.notes, base.links, decided.restrictions.kept_inside
         )
@@ -353,10 +357,7 @@ class _Features:
         )  # fmt: skip
         self._collections = collections = Collections(shared, cohorts, base.reviews)
         self._service = self._create_service(stores, copies, status)
-        self._service.health.checks.append(
-            lambda: context.workers.problems(only_bugs=self._disk_monitor.is_failing)
-        )
-        self._service.health.checks += [collections.problems, self._service.notifier.problems]
+        self._add_checks()
         collections.notify = self._service.notifier.send
         self._restored = RestoredHome(
             context, base.exchange, base.gate, decided.restrictions.catch_up
@@ -374,11 +375,8 @@ class _Features:
             context, base.ownership, base.exchange, services, fetcher, ask, copies.leases,
             copies.popular.of_study, decided.retention.kept_until,
         )  # fmt: skip
-        health = HealthReporter(
-            context, status, copies, decided.erasures, decided.emergencies, decided.handovers
-        )
+        health = HealthReporter(context, status, copies, decided.erasures)
         schedule = BackupSchedule(context.home, config)
-        health.checks.append(schedule.problems)
         retrievals = Retrievals(context, base.gate, fetcher)
         prefetch = Prefetcher(
             context, patients, restrictions, decided.erasures.is_restricted, fetcher,
@@ -387,8 +385,6 @@ class _Features:
         copies.pinned.append(prefetch.kept)
         migration = Migration(context, stores.notes, base.ownership, stores.unreleased, audit)
         s3 = S3Service(context, stores.unreleased)
-        status.checks.append(s3.problems)
-        status.quick_checks.append(migration.problems)
         return NodeService(
             context=context,
             finder=finder,
@@ -477,6 +473,27 @@ class _Features:
                 lambda: context.names().values(),
             ),
         )
+
+    def _add_checks(self) -> None:
+        node, context = self._service, self._base.context
+        add = context.checks.add
+
+        def of_context(*checks: Callable[[NodeContext], Any]) -> Iterator[Check]:
+            return (partial(check, context) for check in checks)
+
+        add(Report.BOTH, node.rejections.problems, node.s3.problems, in_thread=True)
+        add(Report.BOTH, *of_context(missing_issuer))
+        add(Report.STATUS, node.migration.problems_of_status, node.copies.problems)
+        add(
+            Report.HEALTH, node.migration.problems, node.backup_schedule.problems,
+            node.collections.problems, node.notifier.problems,
+            lambda: context.workers.problems(only_bugs=self._disk_monitor.is_failing),
+            *of_context(unknown_members, retirement_note, shared_issuer, former_issuer),
+            *of_context(damaged_images, backup_age, missing_decisions, replaced_archive),
+        )  # fmt: skip
+        add(Report.HEALTH, *of_context(unsent_entries, databases_on_share), in_thread=True)
+        # These take long in a large archive, and their alerts must not be left out.
+        add(Report.HEALTH, node.emergencies.problems, node.handovers.problems, limit_s=inf)
 
     def _workers(self) -> Iterator[Worker]:
         """The workers that start once the node serves members."""

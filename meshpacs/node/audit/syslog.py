@@ -25,7 +25,6 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.workers import Worker
 from meshpacs.node.audit.messages import access_view
 from meshpacs.node.audit.xml_messages import xml_message
-from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
@@ -188,12 +187,6 @@ def _framed(message: Json) -> bytes:
     return b"%d %s" % (len(data), data)
 
 
-async def unsent_entries(context: NodeContext) -> tuple[Problem, ...]:
-
-    def work() -> tuple[Problem, ...]:
-        now_us = context.clock.wall()
-        return tuple(syslog_problems(context.home, context.config.config, now_us))
-
-    with trio.move_on_after(CHECK_S), suppress(OSError):  # `status` reports errors
-        return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
-    return ()
+def unsent_entries(context: NodeContext) -> Iterator[Problem]:
+    """Report entries that have waited too long for the syslog server."""
+    return syslog_problems(context.home, context.config.config, context.clock.wall())

@@ -1,12 +1,85 @@
-"""Helpers for the health checks of all features."""
+"""`HealthChecks`: the one list of checks that `meshpacs status` and `health` run."""
 
 import time
+from collections.abc import Awaitable, Callable, Iterable
+from enum import Flag, auto
+from typing import NamedTuple
 
+import trio
+
+from meshpacs.common import workers
 from meshpacs.common.ids import Micros
 from meshpacs.common.phrases import phrase
+from meshpacs.common.problems import Health, Problem
 
 CHECK_S = 2.0
-"""Seconds that a health check may wait for the disk; the sum stays below a command's timeout."""
+"""Seconds that a check may wait for the disk, by default; less than a command waits."""
+
+Check = Callable[[], Iterable[Problem] | Awaitable[Iterable[Problem]]]
+
+
+class Report(Flag):
+    """The commands that show the problems of a check."""
+
+    STATUS = auto()
+    HEALTH = auto()
+    BOTH = STATUS | HEALTH
+
+
+class _Entry(NamedTuple):
+    check: Check
+    report: Report
+    in_thread: bool
+    limit_s: float
+
+
+class HealthChecks:
+    """The checks of all features and servers of a node."""
+
+    def __init__(self) -> None:
+        self._entries: list[_Entry] = []
+        self._logged: set[str] = set()
+        """The bugs of checks that the log has."""
+
+    def add(
+        self, report: Report, *checks: Check, in_thread: bool = False, limit_s: float = CHECK_S
+    ) -> None:
+        """Add checks, synchronous or not. `in_thread` is for synchronous ones that read files."""
+        self._entries += (_Entry(check, report, in_thread, limit_s) for check in checks)
+
+    async def run(self, report: Report) -> list[Problem]:
+        """Run the checks of a report at the same time; return their problems in the list's order.
+
+        A check that meets a failing or hanging disk finds nothing: the report has the disk's state.
+        """
+        found: list[list[Problem]] = []
+        async with trio.open_nursery() as nursery:
+            for entry in self._entries:
+                if report in entry.report:
+                    found.append([])
+                    nursery.start_soon(self._run_check, entry, found[-1])
+        return [problem for problems in found for problem in problems]
+
+    async def _run_check(self, entry: _Entry, found: list[Problem]) -> None:
+        def call() -> list[Problem] | Awaitable[Iterable[Problem]]:
+            result = entry.check()
+            return result if isinstance(result, Awaitable) else [*result]
+
+        try:
+            with trio.move_on_after(entry.limit_s):
+                if entry.in_thread:
+                    result = await trio.to_thread.run_sync(call, abandon_on_cancel=True)
+                else:
+                    result = call()
+                found += result if isinstance(result, list) else await result
+        except Exception as error:  # noqa: BLE001 - the other checks must still be reported
+            if isinstance(bug := workers.fault_of(error), workers.Bug):
+                problem = Problem(Health.DEGRADED, "A health check has failed. {cause}", bug.mend)
+                found.append(problem.format(cause=bug.what))
+                if bug.what not in self._logged:
+                    self._logged.add(bug.what)
+                    workers.log_fault("health_checks", bug)
+
 
 WEEKDAYS = (
     phrase("Monday"), phrase("Tuesday"), phrase("Wednesday"), phrase("Thursday"), phrase("Friday"),

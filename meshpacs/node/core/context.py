@@ -16,6 +16,7 @@ from meshpacs.mesh.engine_driver import Clock, EngineDriver
 from meshpacs.mesh.membership.roster import Roster
 from meshpacs.mesh.roster_store import RosterStore
 from meshpacs.mesh.transport.connection_manager import ConnectionManager
+from meshpacs.node.core.checks import HealthChecks
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import StoredIdentity
@@ -41,6 +42,7 @@ class NodeContext:
     requests: MemberRequests
     events: StudyEvents = field(default_factory=StudyEvents)
     workers: Workers = field(default_factory=Workers)
+    checks: HealthChecks = field(default_factory=HealthChecks)
     typed_addresses: dict[NodeId, str] = field(default_factory=dict)
     """Addresses of members that a user has typed, until the node stops."""
     listening: tuple[str, ...] = ()

@@ -10,7 +10,6 @@ import trio
 from meshpacs.common.mounts import network_fault
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
-from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.context import NodeContext
 
 log = structlog.get_logger()
@@ -19,14 +18,9 @@ LOOK_S = 2.0
 """Poll interval in seconds for a missing archive."""
 
 
-async def databases_on_share(context: NodeContext) -> tuple[Problem, ...]:
+def databases_on_share(context: NodeContext) -> tuple[Problem, ...]:
     """Warn a node that was set up on a network file system, or moved there. New ones refuse."""
-    home, fault = context.home, None
-    with trio.move_on_after(CHECK_S):  # `status` reports a disk that does not answer
-        fault = await trio.to_thread.run_sync(
-            lambda: network_fault(home.folder) or network_fault(home.archive),
-            abandon_on_cancel=True,
-        )
+    fault = network_fault(context.home.folder) or network_fault(context.home.archive)
     return () if fault is None else (Problem(Health.DEGRADED, fault.what, fault.mend),)
 
 

@@ -6,9 +6,8 @@ is closed at night is no problem, a study without a copy is one.
 
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from statistics import median
 
 import trio
@@ -20,26 +19,16 @@ from meshpacs.common.members import Role, version_number
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.replication.presence import GONE_HOURS
-from meshpacs.node.audit.syslog import unsent_entries
-from meshpacs.node.backup.backup import backup_age
-from meshpacs.node.backup.partial_restore import replaced_archive
-from meshpacs.node.backup.restored_home import missing_decisions
 from meshpacs.node.core.checks import CHECK_S, day_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.checks import erasure_problems
 from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.erasure.views import ErasureView
-from meshpacs.node.health.disks import databases_on_share
 from meshpacs.node.health.status_report import StatusReporter, unreachable_problem
 from meshpacs.node.health.views import ArchiveView, HealthView, PeerState, PeerView, StatusView
-from meshpacs.node.membership.retirement import retirement_note
-from meshpacs.node.ownership.handovers import Handovers
-from meshpacs.node.patients.checks import former_issuer, shared_issuer
-from meshpacs.node.repair.scrubbing import damaged_images
-from meshpacs.node.replication.checks import copy_problems, unknown_members
+from meshpacs.node.replication.checks import copy_problems
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
-from meshpacs.node.restrictions.emergency_access import Emergencies
 
 OVERDUE_HOURS = 2
 """Missed hours of usual online time before a member is reported: it may only be restarting."""
@@ -58,14 +47,6 @@ FULL_DAYS = 30
 """A disk is reported this many days before it is expected to be full."""
 
 
-CHECKS: tuple[Callable[[NodeContext], Iterable[Problem] | Awaitable[Iterable[Problem]]], ...] = (
-    unknown_members, retirement_note, shared_issuer, former_issuer,
-    damaged_images, backup_age, unsent_entries,
-    missing_decisions, replaced_archive, databases_on_share,
-)  # fmt: skip
-"""The checks of features that need nothing but the context."""
-
-
 class HealthReporter:
     """Collects the input of `assess`."""
 
@@ -75,27 +56,17 @@ class HealthReporter:
         status: StatusReporter,
         copies: CopyService,
         erasures: Erasures,
-        emergencies: Emergencies,
-        handovers: Handovers,
     ) -> None:
         self._context = context
         self._status = status
         self._copies = copies
         self._erasures = erasures
-        self._emergencies = emergencies
-        self._handovers = handovers
-        self.checks: list[Callable[[], Iterable[Problem]]] = []
-        """The checks of features that have a state."""
         self._arrived_by_week: Sequence[int] = (0,) * GROWTH_WEEKS
         self._growth_read_s = -math.inf
 
     async def report(self) -> HealthView:
         """The report of `meshpacs health`. Errors are part of it."""
         status = await self._status.report(for_health=True)
-        found = [*status.troubles, *(problem for each in self.checks for problem in each())]
-        for check in CHECKS:
-            problems = check(self._context)
-            found += await problems if isinstance(problems, Awaitable) else problems
         if status.archive.disk is not DiskState.STUCK:
             with trio.move_on_after(CHECK_S), suppress(MeshError):  # `status` reports errors
                 await self._context.executor.read(self._read_growth)
@@ -103,9 +74,6 @@ class HealthReporter:
         erasures: Sequence[ErasureView] = ()
         with suppress(MeshError):  # `status` reports errors of the disk
             erasures = await self._erasures.open_erasures()
-            found += await self._emergencies.problems()
-            found += await self._handovers.problems()
-        status = replace(status, troubles=tuple(found))
         now_us = self._context.clock.wall()
         s3 = self._context.archive.s3
         grows = not (s3.is_on and self._context.config.config.s3 and s3.files.is_key_saved())

@@ -1,7 +1,7 @@
 """`StatusReporter`: the reports of `meshpacs status`, `peers` and `trails`."""
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -20,6 +20,7 @@ from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.query_traces import Trail
 from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, is_usual, unpack_hours
 from meshpacs.mesh.transport.metrics import CounterView
+from meshpacs.node.core.checks import CHECK_S, Report
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.own_addresses import only_loopback, reach
 from meshpacs.node.health.views import (
@@ -47,9 +48,6 @@ ARCHIVE_S = 12.0
 
 SHOWN_LOSSES = 10
 """Maximum studies with lost instances that `status` names."""
-
-CHECKS_S = 2.0
-"""Seconds that the checks of the servers may take, which read a few files."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,12 +77,6 @@ class StatusReporter:
         self._disk_monitor = disk_monitor
         self._relay_links = relay_links
         self._commitment_store = commitments
-        self.checks: list[Callable[[], Iterable[Problem]]] = []
-        """More checks, which servers beside the node add. They run in a thread."""
-        self.quick_checks: list[Callable[[], Iterable[Problem]]] = []
-        """Checks that only read the memory. They run on the event loop; notes are for `health`."""
-        self.missing_studies: Callable[[], Awaitable[Iterable[Problem]]] | None = None
-        """Reports studies that the archive has lost without a trace, such as with its disk."""
 
     async def trails(self, start: str = "") -> tuple[QueryTraceView, ...]:
         """The last queries that passed this node, the oldest first.
@@ -213,19 +205,9 @@ class StatusReporter:
         archive, archive_problems = await self._archive(only_losses=for_health)
         commitments, commitment_problems = await self._commitments()
         own = context.roster.members().get(context.node)
-        server_problems: list[Problem] = []
-        with trio.move_on_after(CHECKS_S):  # a disk that does not answer is an archive problem
-            server_problems = await trio.to_thread.run_sync(
-                lambda: [problem for check in self.checks for problem in check()],
-                abandon_on_cancel=True,
-            )
-        problems = [*archive_problems, *commitment_problems, *server_problems]
+        problems = [*archive_problems, *commitment_problems]
         problems += self._problems(peers, unreachable=not for_health)
-        found = (problem for check in self.quick_checks for problem in check())
-        problems += (each for each in found if for_health or each.level is not Health.FINE)
-        if not for_health and self.missing_studies is not None:
-            with trio.move_on_after(CHECKS_S), suppress(MeshError):
-                problems += await self.missing_studies()
+        problems += await context.checks.run(Report.HEALTH if for_health else Report.STATUS)
         problems.sort(key=lambda problem: -problem.level)
         founder = context.stored_identity.founder
         return StatusView(
@@ -328,7 +310,7 @@ class StatusReporter:
         index = self._context.archive.text
         if not index.is_on:
             return TextIndexView()
-        with trio.move_on_after(CHECKS_S), suppress(MeshError):
+        with trio.move_on_after(CHECK_S), suppress(MeshError):
             return await self._context.executor.read(
                 lambda: TextIndexView(
                     on=True, pending=index.pending(), unreadable=index.unreadable()

@@ -326,6 +326,10 @@ class Migration:
         clinic, now_us = self._context.config.config.name, self._context.clock.wall()
         return report_text(await self._opened(), await self.view(), clinic, now_us)
 
+    def problems_of_status(self) -> Iterator[Problem]:
+        """The problems without the notes, which only `health` shows."""
+        return (each for each in self.problems() if each.level is not Health.FINE)
+
     def problems(self) -> Iterator[Problem]:
         """The findings of `meshpacs status` and `health`."""
         context, progress, work = self._context, self._progress, self._work

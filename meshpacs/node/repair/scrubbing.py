@@ -4,7 +4,6 @@ It reads one image at a time, spread over `archive.check_days`, at low priority.
 downtime it catches up, with at most a quarter of the disk's time.
 """
 
-from contextlib import suppress
 from functools import partial
 
 import structlog
@@ -20,7 +19,6 @@ from meshpacs.common.workers import Worker
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.selection import Selection
-from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.context import NodeContext
 
 log = structlog.get_logger()
@@ -134,10 +132,8 @@ class ImageChecks:
 async def damaged_images(context: NodeContext) -> tuple[Problem, ...]:
     """Report damaged images for some days: the disk may fail again."""
     now_us = context.clock.wall()
-    progress = None
-    with trio.move_on_after(CHECK_S), suppress(MeshError):  # `status` reports errors
-        progress = await context.executor.read(partial(context.archive.rereading.progress, now_us))
-    if progress is None or now_us - progress.damaged_us > DAMAGE_SHOWN_US:
+    progress = await context.executor.read(partial(context.archive.rereading.progress, now_us))
+    if now_us - progress.damaged_us > DAMAGE_SHOWN_US:
         return ()
     images = counted(progress.damaged, "image", "images")
     return (
