@@ -1,50 +1,78 @@
-"""`StudyChanges`: applies decisions to instances that arrive after them."""
+"""`StudyChanges`: the one cursor with which a feature follows the archive's changed studies.
 
-from collections.abc import Awaitable, Callable
+The archive numbers its transactions, so a cursor misses no change, unlike `StudyEvents`.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
+from meshpacs.archive.index.reader import ChangePosition
 
 LOOK_S = 1.0
-"""Poll interval in seconds for changed studies."""
+"""Poll interval in seconds of the workers that apply decisions to new instances."""
 
-AT_ONCE = 1000
+BATCH = 1000
+"""Studies that are read and applied at once, by default."""
+
+Changed = Mapping[str, ChangePosition]
+"""Study Instance UIDs, each with the position of its last change, the oldest first."""
 
 
 class StudyChanges:
-    """Passes the studies that have changed since the start to one feature."""
+    """Passes the studies that have changed since the start, or since `seek`, to one feature."""
 
     def __init__(
-        self, executor: ArchiveExecutor, apply: Callable[[set[str]], Awaitable[None]]
+        self,
+        executor: ArchiveExecutor,
+        apply: Callable[[Changed], Awaitable[None]],
+        batch: int = BATCH,
     ) -> None:
-        """`apply` is called at every poll. After an error it gets the same studies again."""
+        """`apply` is called at every poll, also without studies."""
         self._executor = executor
         self._apply = apply
-        self._position = executor.archive.position_after_open(None)
+        self._batch = batch
+        self.position = executor.archive.position_after_open(None)
+        """Up to this change all studies are applied."""
         self._seen = -1
         """The last transaction of the index whose changes are applied."""
-        self._looking = trio.Lock()
+        self._polling = trio.Lock()
 
     @property
     def are_pending(self) -> bool:
-        """Whether the archive may have changed since the last poll."""
+        """Whether the archive may have changes that are not applied."""
         return self._executor.archive.transactions[0] != self._seen
 
-    async def look(self) -> None:
-        """Apply the changes since the last poll."""
-        archive, studies = self._executor.archive, set[str]()
-        async with self._looking:
-            position, (_, ended) = self._position, archive.transactions
-            while self.are_pending and (
-                changed := await self._executor.read(
-                    partial(archive.changed_studies, position, AT_ONCE)
-                )
-            ):
-                studies.update(each.study_uid for each in changed)
-                position = changed[-1].position
-                if len(changed) < AT_ONCE:  # or a running import would keep this loop going
-                    break
-            await self._apply(studies)
-            self._position, self._seen = position, ended
+    def seek(self, position: ChangePosition) -> None:
+        """Continue after this position; after `(0, 0)` come all studies. Not during a poll."""
+        self.position, self._seen = position, -1
+
+    async def peek(self, most: int) -> Changed:
+        """The next changed studies, without applying them."""
+        if not most or not self.are_pending:
+            return {}
+        read = partial(self._executor.archive.changed_studies, self.position, most)
+        return {each.study_uid: each.position for each in await self._executor.read(read)}
+
+    async def poll(self, most: int | None = None) -> int:
+        """Apply the changes since the last poll, or only the first `most`. Returns their number.
+
+        The cursor moves after `apply` has returned, so after an error the same studies come again.
+        Only transactions that had ended before the first read count as seen: one that was still
+        open may commit after it.
+        """
+        async with self._polling:
+            count, (_, ended) = 0, self._executor.archive.transactions
+            while True:
+                wanted = self._batch if most is None else min(self._batch, most - count)
+                changed = await self.peek(wanted)
+                await self._apply(changed)
+                self.position = max(changed.values(), default=self.position)
+                count += len(changed)
+                if len(changed) < wanted:  # until an empty batch, an import would keep this going
+                    self._seen = ended
+                    return count
+                if count == most:
+                    return count

@@ -22,7 +22,7 @@ from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import Value, attribute_by_tag
 from meshpacs.mesh.signed_notes.study_notes import SIGNER_BYTES, Act, SignedNote
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.study_changes import StudyChanges
+from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.corrections.views import ConflictView, DifferenceView, VersionsView
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.ownership.owners import Ownership
@@ -76,9 +76,9 @@ class Corrections:
 
     async def apply_to_new(self) -> None:
         """Apply the notes to studies that have arrived: they may have been corrected earlier."""
-        await self._changes.look()
+        await self._changes.poll()
 
-    async def _apply_to(self, study_uids: set[str]) -> None:
+    async def _apply_to(self, study_uids: Changed) -> None:
         archive, executor, store = self._context.archive, self._context.executor, self._store
         for study_uid in sorted(study_uids):
             if store.table.notes.about(store.digest(study_uid), Act.CORRECT):

@@ -42,7 +42,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
 )
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.study_changes import LOOK_S, StudyChanges
+from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.outgoing.gate import Gate
@@ -84,7 +84,7 @@ class ErasedCopies:
         self._changes = StudyChanges(context.executor, self._hide_arrived)
         self._applying = trio.Lock()
         self._applier = Worker("erasures", self._apply_soon, UNTIL_WOKEN, delay_s=UNTIL_WOKEN)
-        self._arrivals = Worker("erased_arrivals", self._changes.look, LOOK_S)
+        self._arrivals = Worker("erased_arrivals", self._changes.poll, LOOK_S)
         self.workers = (
             self._applier,
             self._arrivals,
@@ -112,7 +112,7 @@ class ErasedCopies:
             if offsets and is_clock_right(offsets, ERASE_OFFSET_S):
                 await store.do(lambda _: store.table.correct_times(store.now_s))
 
-    async def _hide_arrived(self, study_uids: set[str]) -> None:
+    async def _hide_arrived(self, study_uids: Changed) -> None:
         """Hide single instances that arrive after their erasure."""
         if any(map(self._has_erased_parts, study_uids)):
             await self.apply()

@@ -9,6 +9,7 @@ import trio
 from meshpacs.archive.contents import Contents
 from meshpacs.common.workers import Worker
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.study_changes import Changed, StudyChanges
 
 LOOK_S = 5.0
 """Poll interval in seconds for changed studies."""
@@ -30,23 +31,21 @@ class MetadataPreparation:
         """Begins with the first change after the start of the node."""
         self._context = context
         self._archive = context.archive
-        self._position = self._archive.position_after_open(None)
+        self._changes = StudyChanges(context.executor, self._note_changed)
         self._changed_s: dict[str, float] = {}
         """When each waiting study last changed, the oldest first."""
         self.worker = Worker("metadata_preparation", self.look, LOOK_S, delay_s=LOOK_S)
 
-    async def look(self) -> None:
-        """Note changed studies, and prepare those that are complete."""
-        now_s, after = trio.current_time(), self._position
-        changed = await self._context.executor.read(
-            lambda: self._archive.changed_studies(after, WAITING)
-        )
-        for study in changed:
-            self._position = study.position
-            self._changed_s.pop(study.study_uid, None)
-            self._changed_s[study.study_uid] = now_s
+    async def _note_changed(self, study_uids: Changed) -> None:
+        for study_uid in study_uids:
+            self._changed_s.pop(study_uid, None)
+            self._changed_s[study_uid] = trio.current_time()
         for study_uid in list(self._changed_s)[:-WAITING]:
             del self._changed_s[study_uid]
+
+    async def look(self) -> None:
+        """Note changed studies, and prepare those that are complete."""
+        await self._changes.poll()
         for study_uid, changed_s in list(self._changed_s.items()):
             waits_s = trio.current_time() - changed_s - QUIET_S
             if waits_s >= 0:

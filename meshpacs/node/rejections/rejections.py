@@ -25,7 +25,7 @@ from meshpacs.common.workers import Worker
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.study_changes import LOOK_S, StudyChanges
+from meshpacs.node.core.study_changes import LOOK_S, Changed, StudyChanges
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.outgoing.gate import Gate, LocalUser
 from meshpacs.node.ownership.owners import Ownership
@@ -87,7 +87,7 @@ class Rejections:
         self._retry_s = 0.0
         self._changes = StudyChanges(context.executor, self._apply_due)
         gate.pending.append(self._wait_applied)
-        self.worker = Worker("rejections", self._changes.look, LOOK_S)
+        self.worker = Worker("rejections", self._changes.poll, LOOK_S)
 
     def allow(self, may_reject: Callable[[str], bool]) -> None:
         """Say which AE titles may reject the instances of others."""
@@ -100,8 +100,9 @@ class Rejections:
             if any(each.study_uid == study_uid for each in notes):
                 await self.worker.catch_up()
 
-    async def _apply_due(self, due: set[str]) -> None:
+    async def _apply_due(self, changed: Changed) -> None:
         """Take new notes, and apply all whose studies have changed."""
+        due = set(changed)
         archive, executor = self._context.archive, self._context.executor
         async with self._deciding:
             for each in await executor.read(archive.new_key_objects):

@@ -15,6 +15,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import study_root
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.study_rules import StudyRules
@@ -81,7 +82,9 @@ class ArchiveWatcher:
         self.compared = trio.Event()
         """Set once the archive was compared; replaced when the archive cannot be read."""
         self._changing: dict[str, _ChangingStudy] = {}
-        self._position: ChangePosition | None = None
+        self._changes = StudyChanges(context.executor, self._note_changing)
+        self._is_resumed = False
+        """Whether the cursor is at the position that the store has kept."""
         self._losses: tuple[Loss, ...] | None = None
 
     async def keep_up(self) -> None:
@@ -109,17 +112,12 @@ class ArchiveWatcher:
     async def look(self) -> bool:
         """Poll the archive and record the changed studies; return whether there were any."""
         archive = self._executor.archive
-        if self._position is None:
+        if not self._is_resumed:
             changed, row = await self._store.do(lambda _: self._store.fact(POSITION, (0, 0)))
-            self._position = archive.position_after_open((changed, row))
-        after, room = self._position, CHANGING - len(self._changing)
+            self._changes.seek(archive.position_after_open((changed, row)))
+            self._is_resumed = True
+        await self._changes.poll(CHANGING - len(self._changing))
         now_s = trio.current_time()
-        if room > 0:
-            for found in await self._executor.read(lambda: archive.changed_studies(after, room)):
-                self._position = found.position
-                known = self._changing.get(found.study_uid)
-                first_s = now_s if known is None else known.first_s
-                self._changing[found.study_uid] = _ChangingStudy(first_s, now_s, found.position)
         quiet = [
             uid
             for uid, study in self._changing.items()
@@ -130,16 +128,20 @@ class ArchiveWatcher:
             await self._note(quiet[at : at + BATCH])
         return bool(quiet)
 
+    async def _note_changing(self, changed: Changed) -> None:
+        now_s = trio.current_time()
+        for uid, position in changed.items():
+            known = self._changing.get(uid)
+            self._changing[uid] = _ChangingStudy(known.first_s if known else now_s, now_s, position)
+
     async def catch_up(self) -> bool:
         """For a report: note own studies that are back, or whose restriction has changed.
 
         Returns whether other studies are not recorded yet, because they may still be growing.
         """
-        archive, store = self._executor.archive, self._store
-        after, uids = self._position, dict.fromkeys(self._changing)
-        if after is not None:
-            changed = await self._executor.read(lambda: archive.changed_studies(after, BATCH + 1))
-            uids |= dict.fromkeys(each.study_uid for each in changed)
+        store, uids = self._store, dict.fromkeys(self._changing)
+        if self._is_resumed:
+            uids |= dict.fromkeys(await self._changes.peek(BATCH + 1))
         if not uids:
             return False
         studies = await self._executor.read(lambda: self._read([*uids][:BATCH]))
@@ -161,9 +163,8 @@ class ArchiveWatcher:
         studies = await self._executor.read(lambda: self._read(uids))
         for uid in uids:
             del self._changing[uid]
-        assert self._position is not None
         # Store the position before the oldest waiting study, so that a crash loses none of them.
-        position = self._position
+        position = self._changes.position
         for waiting in self._changing.values():
             position = min(position, (waiting.position[0] - 1, 0))
         now_s = self._clock.wall_s()

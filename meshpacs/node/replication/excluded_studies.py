@@ -6,14 +6,15 @@ owner, and an allowed member that takes over a lease (PROTOCOL 10.8).
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from math import inf
 
 import trio
 
-from meshpacs.archive.index.reader import ChangePosition
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.outgoing.gate import CopyHolder, OtherMember, Recipient
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.study_rules import StudyRules
@@ -21,8 +22,6 @@ from meshpacs.node.study_state.allowed_holders import allowed_holders
 
 ROSTER_S = 1.0
 """Seconds for which the owners' lists are cached, as each query and chunk needs them."""
-
-BATCH = 1_000
 
 
 class ExcludedStudies:
@@ -40,9 +39,9 @@ class ExcludedStudies:
         self._lists_s = -inf
         self._studies: dict[str, tuple[NodeId, ...]] = {}
         """The studies whose origins are all in `_lists`, each with its origins."""
-        self._listed: tuple[object, object] | None = None
-        """The origins and the archive transaction for which `_studies` is valid."""
-        self._position: ChangePosition = (0, 0)
+        self._origins: frozenset[NodeId] = frozenset()
+        """The origins for which `_studies` is valid."""
+        self._changes = StudyChanges(context.executor, self._note_changed)
         self._listing = trio.Lock()
 
     async def withheld(self, to: Recipient) -> Collection[str]:
@@ -86,28 +85,32 @@ class ExcludedStudies:
     async def _list_studies(self, origins: Collection[NodeId]) -> None:
         archive, excluding = self._context.archive, frozenset(origins)
 
-        def look(uids: Iterable[str], studies: dict[str, tuple[NodeId, ...]]) -> None:
-            for uid in uids:
-                its = tuple(map(NodeId, archive.manifests(uid)))
-                if its and excluding.issuperset(its) and not self._rules.owns(uid):
-                    studies[uid] = its
-                else:
-                    studies.pop(uid, None)
-
-        def work(*, anew: bool) -> tuple[dict[str, tuple[NodeId, ...]], ChangePosition]:
-            studies, position = ({}, (ended, 0)) if anew else (dict(self._studies), self._position)
-            for origin in excluding if anew else ():
-                look(archive.studies_from(origin), studies)
-            while changed := archive.changed_studies(position, BATCH):
-                look((each.study_uid for each in changed), studies)
-                position = changed[-1].position
-            return studies, position
+        def read_all() -> dict[str, tuple[NodeId, ...]]:
+            uids = (uid for origin in excluding for uid in archive.studies_from(origin))
+            return self._read(excluding, uids)
 
         async with self._listing:
-            begun, ended = archive.transactions
-            if self._listed != (excluding, begun):
-                anew = self._listed is None or self._listed[0] != excluding
-                self._studies, self._position = await self._context.executor.read(
-                    lambda: work(anew=anew)
-                )
-                self._listed = excluding, ended
+            if self._origins != excluding:
+                _, ended = archive.transactions  # before the read, so that no change is missed
+                self._studies = await self._context.executor.read(read_all)
+                self._origins = excluding
+                self._changes.seek((ended, 0))
+            await self._changes.poll()
+
+    async def _note_changed(self, changed: Changed) -> None:
+        if changed:
+            found = await self._context.executor.read(partial(self._read, self._origins, changed))
+            for uid in changed:
+                self._studies.pop(uid, None)
+            self._studies |= found
+
+    def _read(
+        self, excluding: frozenset[NodeId], uids: Iterable[str]
+    ) -> dict[str, tuple[NodeId, ...]]:
+        """The studies among these that only excluding origins have received. For worker threads."""
+        origins = ((uid, tuple(map(NodeId, self._context.archive.manifests(uid)))) for uid in uids)
+        return {
+            uid: its
+            for uid, its in origins
+            if its and excluding.issuperset(its) and not self._rules.owns(uid)
+        }

@@ -13,7 +13,6 @@ from math import ceil, inf
 import structlog
 import trio
 
-from meshpacs.archive.index.reader import ChangePosition
 from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import Content, InstanceEntry, study_root
@@ -23,6 +22,7 @@ from meshpacs.mesh.fetching.manifest_store import contents_of
 from meshpacs.mesh.protocol.messages import LeasedStudy, ReleaseCopies, Released
 from meshpacs.mesh.replication.lru import CachedCopy, choose_dropped
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.hourly_contacts import CopyContacts
@@ -86,9 +86,9 @@ class CopyCache:
         self._watcher = watcher
         self._rules = rules
         self._is_needed = is_needed
-        self._position: ChangePosition | None = None
-        """The last archive change that the table reflects. None: all studies must be compared."""
-        self._following = trio.Lock()
+        self._changes = StudyChanges(context.executor, self._note_changed, BATCH)
+        self._place: int | None = None
+        """While all studies are compared: how many were, which orders those found by their age."""
         self._retries: dict[str, tuple[float, float]] = {}
         """By study whose eviction failed: the time of the retry, and the current back-off."""
         self._dropped = 0
@@ -117,34 +117,27 @@ class CopyCache:
         """Follow the archive, and drop copies."""
         await self._watcher.wait_compared()
         if trio.current_time() >= self._compare_s:  # for ended leases, and new owners
-            self._compare_s, self._position = trio.current_time() + times.hour_s, None
+            await self._forget_absent()
+            self._changes.seek((0, 0))
+            self._compare_s, self._trim_s, self._place = trio.current_time() + times.hour_s, -inf, 0
+        if await self._changes.poll():
+            self._trim_s = -inf
+        self._place = None
         if self._trimmed_to != self._most_bytes:
             self._trimmed_to, self._trim_s, self._retries = self._most_bytes, -inf, {}
-        if await self.follow() or trio.current_time() >= self._trim_s:
+        if trio.current_time() >= self._trim_s:
             self._trim_s = trio.current_time() + RETRY_S
             if await self._trim(times.hour_s):
                 self._trim_s = inf
 
     # ------------------------------------------------------------ the list
 
-    async def follow(self) -> bool:
-        """Note the archive's changes; returns whether there were any."""
-        archive, read = self._context.archive, self._context.executor.read
-        async with self._following:
-            is_new = self._position is None
-            position, now_s = self._position or (0, 0), self._context.clock.wall_s()
-            if is_new:
-                await self._forget_absent()
-            place = 0
-            while changed := await read(partial(archive.changed_studies, position, BATCH)):
-                since = {
-                    each.study_uid: place + at if is_new else now_s
-                    for at, each in enumerate(changed)
-                }
-                await self._note(since)
-                position, place = changed[-1].position, place + len(changed)
-            self._position = position
-        return is_new or place > 0
+    async def _note_changed(self, changed: Changed) -> None:
+        if self._place is not None:
+            await self._note({uid: self._place + at for at, uid in enumerate(changed)})
+            self._place += len(changed)
+        elif changed:
+            await self._note(dict.fromkeys(changed, self._context.clock.wall_s()))
 
     async def _forget_absent(self) -> None:
         node = self._context.node

@@ -23,7 +23,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
-from meshpacs.node.core.study_changes import StudyChanges
+from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.mpps_status import SCHEMA, PerformedStep, State, decode_step
@@ -104,7 +104,7 @@ class PerformedSteps:
     async def look(self) -> None:
         """Note arrivals, and remove expired steps."""
         if self._has_file:
-            await self._changes.look()
+            await self._changes.poll()
             oldest = self._now_s() - KEPT_S
             await self.remove(await self._select("changed_s < ? LIMIT 1000", oldest))
 
@@ -222,7 +222,7 @@ class PerformedSteps:
     def may_have_steps(self) -> bool:
         return self._has_file
 
-    async def _note_arrivals(self, study_uids: set[str]) -> None:
+    async def _note_arrivals(self, study_uids: Changed) -> None:
         for step in await self.of_studies(study_uids):
             await self._count(step)
 

@@ -52,4 +52,4 @@ async def test_during_a_large_import_only_the_last_studies_wait(tmp_path, monkey
         for _ in range(3):
             await preparation.look()
             assert len(preparation._changed_s) <= 3
-        assert preparation._position > (0, 0)
+        assert len(preparation._changed_s) == 3
