@@ -181,11 +181,14 @@ class Worker:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Work until cancelled."""
         try:
-            async with trio.open_nursery() as self._nursery:
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
                 task_status.started()
-                await self._repeat()
+                try:
+                    await self._repeat()
+                finally:  # at once, or a task that restarts itself when cancelled blocks the stop
+                    self._nursery = None
         finally:
-            self._nursery = None
             if self._on_stop is not None:
                 with trio.move_on_after(self._stop_s, shield=True):
                     await self._attempt(self._on_stop)
