@@ -74,8 +74,8 @@ class CopyMaker:
         """Set, and replaced, when a study was accepted or a copy has ended."""
         self._leased: dict[NodeId, dict[str, None]] = {}
         """By offerer, the studies whose leases are to be reported."""
-        # A damaged store restarts replication, which opens a new one.
-        self._copier = Worker("copies", self._start_copies, LOOK_S, fatal=(Damaged,))
+        # A fault of the store restarts replication, which opens it again.
+        self._copier = Worker("copies", self._start_copies, LOOK_S, fatal=(Damaged, Unavailable))
         self._reporter = Worker(
             "lease_reports", self._report_leases, UNTIL_WOKEN, delay_s=UNTIL_WOKEN
         )

@@ -17,7 +17,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Unavailable, ungrouped
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import study_root
 from meshpacs.common.problems import Problem
-from meshpacs.common.workers import RETRY_S, Worker, logged
+from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.fetching.bulk_server import BulkServer
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
@@ -71,6 +71,9 @@ DISK_FREE_S = 5.0
 OnProgress = Callable[[DiskProgress], Awaitable[None]]
 
 LOST_LISTED = 1_000
+
+RESTART_S = 60.0
+"""Seconds until the parts start again after the disk has failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +138,7 @@ class CopyService:
         context.events.erased.add(self._note_erased)
         context.events.restricted.add(self._note_restricted)
         context.events.restored.add(self._note_restored)
-        self.worker = Worker("replication", self._run_while_on, 0, retry_s=RETRY_S)
+        self.worker = Worker("replication", self._run_while_on, 0, retry_s=(RESTART_S, RESTART_S))
 
     @property
     def store(self) -> CopyStore | None:

@@ -339,7 +339,7 @@ async def test_copies_continue_after_the_disk_has_failed_and_know_what_persons_u
     anna, bert, _ = await copied(await copying_nodes(2))
 
     def fail(*_):
-        raise Damaged("The disk has damaged the store.")
+        raise Unavailable("The disk is failing.")
 
     bert.parts.store.offers.next_accepted = fail
     await eventually(lambda: not bert.parts)
