@@ -74,8 +74,8 @@ class HealthChecks:
                 found += result if isinstance(result, list) else await result
         except Exception as error:  # noqa: BLE001 - the other checks must still be reported
             if isinstance(bug := workers.fault_of(error), workers.Bug):
-                problem = Problem(Health.DEGRADED, "A health check has failed. {cause}", bug.mend)
-                found.append(problem.format(cause=bug.what))
+                what = "A health check has failed. {cause}"
+                found.append(Problem(Health.DEGRADED, what, bug.mend).format(cause=bug.what))
                 if bug.what not in self._logged:
                     self._logged.add(bug.what)
                     workers.log_fault("health_checks", bug)
