@@ -336,8 +336,8 @@ class AeRegistry:
         """The problems for `meshpacs status`."""
         if self.fault is None:
             return ()
-        what = "The list of AEs has an error, and the last valid one stays in force: "
-        return (Problem(Health.DEGRADED, what + self.fault.what, self.fault.mend),)
+        what = "The list of AEs has an error, and the last valid one stays in force: {cause}"
+        return (Problem(Health.DEGRADED, what, self.fault.mend).format(cause=self.fault.what),)
 
     def _file_stamp(self) -> tuple[int, int] | None:
         try:

@@ -434,7 +434,7 @@ def _expiry(what: str, certificate: Certificate, mend: str, now_us: int) -> Iter
     left_s = (expiry_us(certificate) - now_us) // 1_000_000
     if left_s <= WARN_S:
         day = certificate.not_valid_after_utc.date().isoformat()
-        expires = "expired" if left_s <= 0 else "expires"
+        expires = phrase("expired") if left_s <= 0 else phrase("expires")
         yield Problem(
             Health.DEGRADED, "{what} for DICOM over TLS {expires} on {day}.", mend
         ).format(what=what, expires=expires, day=day)

@@ -163,7 +163,7 @@ class PatientCorrections:
             raise LocalFault(
                 "Only {clinics} can correct this, as its owner.",
                 "The founding clinic can, too, once it has fetched the study.",
-            ).format(clinics=" or ".join(clinics))
+            ).format(clinics=", ".join(clinics))
         differing = 0
         if values is None:
             for uid in studies:
@@ -237,7 +237,7 @@ class PatientCorrections:
             if patient_id is None or may_be(patient_id_in(match.record), patient_id)
         )
         if not matches or (one_patient and len(matches) > 1):
-            patients = " and ".join(describe_patient(match.record) for match in found.matches)
+            patients = "; ".join(describe_patient(match.record) for match in found.matches)
             raise LocalFault(
                 "The study {uid} has images of {patients}.",
                 "Choose a patient with `--patient PATIENT_ID`.",
@@ -409,11 +409,11 @@ def _person(record: Record) -> str:
     born = first_text(record, BIRTH_DATE).strip()
     return (
         phrase(
-            "{name}, born {born}-{other}-{born2}",
+            "{name}, born {year}-{month}-{day}",
             name=name,
-            born=born[:4],
-            other=born[4:6],
-            born2=born[6:],
+            year=born[:4],
+            month=born[4:6],
+            day=born[6:],
         )
         if len(born) == 8
         else name

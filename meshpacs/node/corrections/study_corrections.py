@@ -267,14 +267,18 @@ def _view(study: StudyVersions, names: Mapping[NodeId, str]) -> VersionsView:
         same_image=study.same_image,
         differences=difference_views(study.differences),
         arrived_us=study.arrived_us,
-        origin=f"from {_origin(study.came_from, members)}" if study.came_from else "unknown",
+        origin=_sent_by(study.came_from and _origin(study.came_from, members)),
     )
+
+
+def _sent_by(sender: str) -> str:
+    return phrase("from {sender}", sender=sender) if sender else phrase("unknown")
 
 
 def _origin(came_from: str, members: Mapping[str, str]) -> str:
     """A member's name, or an AE title. Only members sign notes, and founders with their own key."""
     is_key = len(came_from) == 2 * SIGNER_BYTES
-    return members.get(came_from, "the founding clinic" if is_key else came_from)
+    return members.get(came_from, phrase("the founding clinic") if is_key else came_from)
 
 
 def difference_views(differences: Iterable[Difference]) -> tuple[DifferenceView, ...]:
@@ -307,5 +311,5 @@ def _conflict_view(conflict: StoredConflict) -> ConflictView:
         aside_transfer_syntax=aside.transfer_syntax,
         aside_bytes=aside.size_bytes,
         arrived_us=conflict.arrived_us,
-        origin=f"from {conflict.came_from}" if conflict.came_from else "unknown",
+        origin=_sent_by(conflict.came_from),
     )

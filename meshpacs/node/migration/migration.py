@@ -13,7 +13,7 @@ from meshpacs.archive.writers.instance_writer import Admit
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import SECOND
 from meshpacs.common.json_file import read_json_file, write_json_file
-from meshpacs.common.phrases import counted, phrase
+from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.workers import STOP_S, Worker, fault_of, logged
 from meshpacs.node.audit.audit_log import AuditLog
@@ -352,13 +352,14 @@ class Migration:
             has_holders = context.config.config.copies_least > 1 and context.other_archives()
             is_early = progress.copying and not progress.settings.follow
             studies = counted(count, "study", "studies")
+            what = "Other clinics neither find nor keep copies of {studies} from the migration."
             yield Problem(
                 Health.DEGRADED if has_holders and not is_early else Health.FINE,
-                phrase(
-                    "Other clinics neither find nor keep copies of {studies} from the migration. "
-                    "Those that only the S3 bucket had count as migrated.{is_on}",
-                    studies=studies,
-                    is_on=context.archive.s3.is_on,
+                joined(
+                    phrase(what, studies=studies),
+                    "Those that only the S3 bucket had count as migrated."
+                    if context.archive.s3.is_on
+                    else "",
                 ),
                 "Enter the patients' objections, then run `meshpacs migrate --release`. Until then "
                 "keep the old PACS or a backup.",

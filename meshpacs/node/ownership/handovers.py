@@ -10,7 +10,7 @@ from enum import StrEnum
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId, short
 from meshpacs.common.members import Role
-from meshpacs.common.phrases import counted, phrase
+from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, SignedNote
@@ -233,9 +233,7 @@ class Handovers:
         choice = phrase("Use the beginning of an id: {known}.", known=known) if known else ""
         if found:
             raise LocalFault("{who!r} is more than one {kind}.", choice).format(who=who, kind=kind)
-        raise LocalFault("{who!r} is no {kind}.", f"{fix} {choice}".strip()).format(
-            who=who, kind=kind
-        )
+        raise LocalFault("{who!r} is no {kind}.", joined(fix, choice)).format(who=who, kind=kind)
 
     # ------------------------------------------------------------ the studies here
 
@@ -288,7 +286,7 @@ class Handovers:
 
     def _alert(self, view: HandoverView) -> Iterator[Problem]:
         command, new = (
-            phrase("meshpacs handover {node}", node=short(view.node)),
+            f"meshpacs handover {short(view.node)}",
             view.successor_name,
         )
         stop = phrase(
