@@ -1,4 +1,4 @@
-"""Writes docs/commands.md, docs/settings.md and the tables of docs/conformance.md from the code.
+"""Writes the pages of docs/ on commands, settings and the home, and tables in other pages.
 
 Run it with `.venv/bin/python scripts/update_references.py`.
 """
@@ -14,6 +14,7 @@ import conformance_tables
 import route_tables
 from meshpacs.cli.main import command_groups, meshpacs
 from meshpacs.cli.options import CommandWithOthers
+from meshpacs.common.home_layout import HOME_FILES
 from meshpacs.node.core.config import SETTINGS, Config
 from meshpacs.node.core.config_file import toml_value
 
@@ -36,6 +37,17 @@ The settings are in `config.toml` in the node's home (its data directory). `mesh
 validates the file and shows all values. A running node applies changes at once, except for keys
 marked *restart*. It refuses an invalid file as a whole, and `meshpacs status` says why."""
 
+HOME_INTRODUCTION = """\
+The *home* is a node's data directory. Only the node's user may read it.
+
+- **Backup:** a [backup](backup-and-restore.md#protected-files) never gives up its good copy of a
+  *protected* file. It also has all files that you put into the home.
+- **If damaged:** with *no start* and *its feature fails*, the file stays as it is until you replace
+  or delete it. A missing file counts as empty, unless it is *required*.
+- **Import:** [`import OLD_HOME`](connect-clinics.md#join-again) takes the contents over.
+- **Patients:** it can contain names or Patient IDs. See
+  [erasure](patients-and-privacy.md) for the records that are removed."""
+
 
 def pages() -> dict[Path, str]:
     """The current text of each generated page."""
@@ -47,7 +59,11 @@ def _product_pages() -> dict[Path, str]:
     """The references for administrators, and the conformance statement."""
     return {
         DOCS / name: "\n".join((GENERATED, *lines)) + "\n"
-        for name, lines in (("commands.md", _commands_page()), ("settings.md", _settings_page()))
+        for name, lines in (
+            ("commands.md", _commands_page()),
+            ("settings.md", _settings_page()),
+            ("home.md", _home_page()),
+        )
     } | {DOCS / "conformance.md": _with_tables(DOCS / "conformance.md")}
 
 
@@ -115,6 +131,20 @@ def _settings_page() -> Iterator[str]:
                 f"`{toml_value(value)}`" if table else "required",
                 meaning,
             )
+
+
+def _home_page() -> Iterator[str]:
+    yield from ("# Files of a home", "", HOME_INTRODUCTION, "")
+    yield from ("| file | contents | backup | if damaged | import | patients |", "|---" * 6 + "|")
+    for file in sorted(HOME_FILES, key=lambda file: (file.name.startswith("*"), file.name)):
+        yield _row(
+            f"`{file.name}`",
+            file.contents,
+            file.backup.value,
+            file.damaged.value + "; required" * file.required,
+            "yes" * file.imported,
+            "yes" * file.patients,
+        )
 
 
 def _row(*cells: str) -> str:

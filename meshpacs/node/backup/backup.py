@@ -21,7 +21,6 @@ import msgspec
 
 from meshpacs.archive.erased_instances import FETCHED, OWN
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
-from meshpacs.archive.files.folder_id import ID_FILE, PLACE_FILE, REPLACED_FILE
 from meshpacs.archive.s3.bucket import Bucket, object_id
 from meshpacs.archive.s3.encryption import BucketKey
 from meshpacs.archive.s3.home_files import KEY_FILE, S3Files
@@ -40,6 +39,7 @@ from meshpacs.common.disk import (
     write_durably,
 )
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
+from meshpacs.common.home_layout import InBackup, home_file
 from meshpacs.common.mounts import absent_mount
 from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.dates import DAY_US
@@ -74,22 +74,6 @@ BACKUP_OLD_US = 8 * DAY_US
 """Age of the newest backup from which it is a problem: many are made once a week."""
 
 LOCK = "backup.lock"
-
-NOT_COPIED = frozenset(
-    {
-        "lock",
-        "running.json",
-        ID_FILE,
-        PLACE_FILE,
-        REPLACED_FILE,
-        "backups.json",
-        "restored.json",
-        LOCK,
-    }
-)
-"""Files of a home that are specific to this host."""
-
-SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
 
 Show = Callable[[int, int], None]
 """Gets the number of finished images, and the total."""
@@ -268,7 +252,7 @@ class _Backup:
     def _copy_files(self) -> dict[str, str]:
         """Copy all but the images; returns the digest of each file by its path in the home."""
         self._folder_id.check_before_start()
-        index = self._home.archive / "index.sqlite"
+        index = self._home.index
         if not index.exists():
             raise LocalFault(
                 f"{self._home.archive} has no index.", "Start the node once with `meshpacs up`."
@@ -393,22 +377,22 @@ def _change_files(review: Review) -> None:
 
 
 def _files(home: Home, images: Path) -> Iterator[Path]:
-    """The files of a home that a backup needs, without the archive and what is made from it."""
-    images = images.resolve()
+    """The files of a home that a backup has, also those of users, but not the archive."""
+
+    def is_wanted(path: Path, ending: str = "") -> bool:
+        row = home_file(path.relative_to(home.folder).as_posix() + ending)
+        return row is None or row.backup is not InBackup.NO
+
+    archives = home.archive.resolve(), images.resolve()
     for folder, subfolders, names in os.walk(home.folder):
         here = Path(folder)
-        if here == home.folder:
-            subfolders[:] = set(subfolders) - {"archive", "collections", "logs", "reviews"}
-        subfolders[:] = sorted(each for each in subfolders if (here / each).resolve() != images)
-        for name in sorted(names):
-            is_temporary = name.startswith(".") and name.endswith((".tmp", ".lock"))
-            if not (
-                (here == home.folder and name in NOT_COPIED)
-                or is_temporary
-                or name.endswith(SQLITE_SUFFIXES)
-                or not (here / name).is_file()
-            ):
-                yield here / name
+        subfolders[:] = sorted(
+            each
+            for each in subfolders
+            if is_wanted(here / each, "/") and (here / each).resolve() not in archives
+        )
+        paths = (here / name for name in sorted(names))
+        yield from (path for path in paths if is_wanted(path) and path.is_file())
 
 
 def _copy_database(source: Path, target: Path) -> None:

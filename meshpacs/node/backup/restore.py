@@ -24,6 +24,7 @@ from meshpacs.common.disk import (
     write_durably,
 )
 from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.home_layout import IfDamaged, home_file
 from meshpacs.common.limits import MIB
 from meshpacs.common.mounts import absent_mount
 from meshpacs.node.backup.backup import Show, note_made
@@ -53,10 +54,8 @@ from meshpacs.node.core.init_join import read_stored_identity
 UNFINISHED = "restoring.json"
 """Marks a home that is being restored, and names the backup's node."""
 
-MESH_FILE = "mesh.json"
-"""Written last, because a home with this file has a node."""
-
 UNFINISHED_MESH_FILE = "restoring-mesh.json"
+"""`mesh.json` gets its name last, because a home with that file has a node."""
 
 RETAINED = "the list of deleted and hidden images"
 
@@ -96,8 +95,9 @@ def check(folder: Path, show: Show) -> Restored:
 def restore(folder: Path, home: Home, show: Show, images: str | None = None) -> Restored:
     """Put a backup into an empty home. If that was interrupted, it is continued.
 
-    Damaged images are left out; the node lists them as lost when it has started. Without its index,
-    it builds a new one. `images` replaces the backup's value of `archive.images`.
+    Damaged images are left out; the node lists them as lost when it has started. So are the index
+    and other damaged files that the node makes anew. `images` replaces the backup's value of
+    `archive.images`.
 
     Raises:
         LocalFault: the folder has no complete backup, or the home is not empty.
@@ -115,7 +115,7 @@ def restore(folder: Path, home: Home, show: Show, images: str | None = None) -> 
     home.require_no_node()
     damaged_files = _damaged_files(backup, record)
     for path in damaged_files:
-        if path not in (INDEX, RETAINED):
+        if path != RETAINED and not _is_dispensable(path):
             raise Damaged(
                 f"{path} is missing or damaged in this backup.",
                 "Use another backup. If there is none, make a new node with `meshpacs init` or "
@@ -141,6 +141,14 @@ def restore(folder: Path, home: Home, show: Show, images: str | None = None) -> 
         damaged_images=found.damaged_images + retained.damaged_images,
         damaged_studies=tuple(sorted({*found.damaged_studies, *retained.damaged_studies})),
     )
+
+
+def _is_dispensable(name: str) -> bool:
+    """Whether a node can be restored without this file of its home."""
+    row = home_file(name)
+    if row is None or row is Home.boot_file:  # the last boot number may be ahead of the clock
+        return False
+    return row.damaged is IfDamaged.ANEW and not row.is_protected
 
 
 def _saved_images(backup: BackupFolder, record: BackupRecord) -> str:
@@ -200,9 +208,7 @@ def _restore_retained(backup: BackupFolder, home: Home, record: BackupRecord) ->
 class _Unfinished(Home):
     """A home whose `mesh.json` does not have its name yet."""
 
-    @property
-    def mesh_file(self) -> Path:
-        return self.folder / UNFINISHED_MESH_FILE
+    mesh_file = replace(Home.mesh_file, name=UNFINISHED_MESH_FILE)
 
 
 def _finish(backup: BackupFolder, home: Home, record: BackupRecord) -> None:
@@ -337,7 +343,7 @@ def _copy_files(
         remove_file(stale)
     for path in record.files:
         if path not in left_out:
-            file = home.folder / (UNFINISHED_MESH_FILE if path == MESH_FILE else path)
+            file = home.folder / (UNFINISHED_MESH_FILE if path == Home.mesh_file.name else path)
             if Path(path).is_relative_to(HIDDEN):
                 file = store.images.hidden / Path(path).relative_to(HIDDEN)
             make_folder(file.parent)

@@ -1,52 +1,4 @@
-"""`Home`: the folder with all files of a node, and its lock.
-
-| file | contents |
-|---|---|
-| `identity.key` | the node's private signing and link keys, mode 0600 |
-| `founder.key` | the private key of the mesh's founder, only where it was founded, mode 0600 |
-| `founder.unconfirmed` | `meshpacs setup` has yet to hear that the recovery key is on paper |
-| `mesh.secret` | the secret with which members recognise each other's connections, mode 0600 |
-| `mesh.json` | the mesh's id and name |
-| `roster.log` | signed roster entries, admissions and node records |
-| `boot` | the last boot number |
-| `archive/` | the index, and the instances unless `archive.images` is set |
-| `images.path` | that setting, as it was last used |
-| `archive.id` | recognizes this folder, see `archive/files/folder_id.py` |
-| `archive.replaced` | an empty folder was accepted as the archive, and no backup restored since |
-| `last-heard.json` | when each member was last heard |
-| `history.json` | the node's recent figures, for the page's charts |
-| `notified.json` | problems that were sent by mail or to a webhook |
-| `prefetch.json` | today's new studies, and the priors that the cache keeps, mode 0600 |
-| `config.toml` | the configuration |
-| `admin.token` | the token that commands send to the admin API, mode 0600 |
-| `tokens.json` | digests of the tokens of API clients that use DICOMweb, mode 0600 |
-| `shares.json` | links by which this clinic shares studies, mode 0600 |
-| `users.json` | users of the web page, with digests of their passwords, mode 0600 |
-| `pending-changes.json` | changes of users, tokens, AEs and settings, until they are audited |
-| `rejections.json` | rejection notes, and what was decided about them, mode 0600 |
-| `migration.json`, `migration.sqlite` | the source of a migration, mode 0600; its studies |
-| `unreleased.sqlite` | migrated studies that stay inside this clinic |
-| `moves.json` | series that were moved to other studies, mode 0600 |
-| `patients.json` | which patients are one person, and which are not, mode 0600 |
-| `scheduled/`, `filters.json` | worklist entries that staff have made; filters that users keep |
-| `opt-outs.json` | patients who object to research and teaching, mode 0600 |
-| `collections.sqlite`, `collections/` | collections with their keys and labels; their studies |
-| `viewer/` | the files of the full viewer, if it was added |
-| `dicom-aes.toml` | the registry of AEs |
-| `dicom-aes.last-valid.toml` | the same without its last mistake, if there is one |
-| `commitments.sqlite` | requests for storage commitment |
-| `copies.sqlite` | which members hold copies of which studies, if copies are made |
-| `performed-steps.sqlite` | procedure steps that modalities have reported by MPPS, if any |
-| `work-items.sqlite` | work items of UPS-RS, if any |
-| `access/` | the audit log, a file for each month, mode 0600 |
-| `notes.sqlite` | notes about studies: erasures and legal holds |
-| `dicom-tls/` | keys and certificates for DICOM over TLS, if any |
-| `backups.json` | folders with backups of this home, and when each was made |
-| `restored.json` | the backup from which this home was restored, until notes were compared |
-| `logs/` | the log of the Windows service |
-| `running.json` | process and addresses of the running node |
-| `lock` | locked by the one process that uses this home |
-"""
+"""`Home`: the data directory of a node, and its lock. `HomeLayout` lists its files."""
 
 import json
 import os
@@ -76,6 +28,7 @@ from meshpacs.common.disk import (
     write_secret,
 )
 from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.home_layout import HomeLayout
 from meshpacs.common.mounts import network_fault
 from meshpacs.windows.service_home import installed_home
 
@@ -132,39 +85,10 @@ def typable(text: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Home:
+class Home(HomeLayout):
     """The paths of one home, and its small files."""
 
     folder: Path
-
-    @property
-    def identity_key(self) -> Path:
-        return self.folder / "identity.key"
-
-    @property
-    def founder_key(self) -> Path:
-        """The founder's private key; most homes have none."""
-        return self.folder / "founder.key"
-
-    @property
-    def unconfirmed_key(self) -> Path:
-        return self.folder / "founder.unconfirmed"
-
-    @property
-    def mesh_secret(self) -> Path:
-        return self.folder / "mesh.secret"
-
-    @property
-    def mesh_file(self) -> Path:
-        return self.folder / "mesh.json"
-
-    @property
-    def roster_log(self) -> Path:
-        return self.folder / "roster.log"
-
-    @property
-    def archive(self) -> Path:
-        return self.folder / "archive"
 
     def folder_id(self, images: str | None = None) -> FolderId:
         """Finds the images for a value of `archive.images`; None: where they were last used."""
@@ -173,150 +97,11 @@ class Home:
     @property
     def has_run(self) -> bool:
         """Whether a node has been started here."""
-        return self._boot_file.exists()
-
-    @property
-    def _boot_file(self) -> Path:
-        return self.folder / "boot"
-
-    @property
-    def config(self) -> Path:
-        return self.folder / "config.toml"
-
-    @property
-    def ae_registry_file(self) -> Path:
-        return self.folder / "dicom-aes.toml"
-
-    @property
-    def history(self) -> Path:
-        return self.folder / "history.json"
-
-    @property
-    def commitments(self) -> Path:
-        return self.folder / "commitments.sqlite"
-
-    @property
-    def copies(self) -> Path:
-        return self.folder / "copies.sqlite"
-
-    @property
-    def audit_log(self) -> Path:
-        return self.folder / "access"
-
-    @property
-    def performed_steps(self) -> Path:
-        return self.folder / "performed-steps.sqlite"
-
-    @property
-    def work_items(self) -> Path:
-        return self.folder / "work-items.sqlite"
-
-    @property
-    def notes(self) -> Path:
-        return self.folder / "notes.sqlite"
-
-    @property
-    def dicom_tls(self) -> Path:
-        return self.folder / "dicom-tls"
-
-    @property
-    def token_file(self) -> Path:
-        return self.folder / "admin.token"
-
-    @property
-    def tokens_file(self) -> Path:
-        return self.folder / "tokens.json"
-
-    @property
-    def shares_file(self) -> Path:
-        return self.folder / "shares.json"
-
-    @property
-    def users_file(self) -> Path:
-        return self.folder / "users.json"
-
-    @property
-    def opt_outs_file(self) -> Path:
-        return self.folder / "opt-outs.json"
-
-    @property
-    def collections_file(self) -> Path:
-        return self.folder / "collections.sqlite"
-
-    @property
-    def collections(self) -> Path:
-        return self.folder / "collections"
-
-    @property
-    def filters_file(self) -> Path:
-        """The filters of the study list that users keep."""
-        return self.folder / "filters.json"
-
-    @property
-    def scheduled(self) -> Path:
-        """The entries of the modality worklist that staff have made."""
-        return self.folder / "scheduled"
-
-    @property
-    def patient_links_file(self) -> Path:
-        return self.folder / "patients.json"
-
-    @property
-    def restrictions_file(self) -> Path:
-        """Patients whose studies stay inside this clinic."""
-        return self.folder / "restrictions.json"
-
-    @property
-    def rejections_file(self) -> Path:
-        return self.folder / "rejections.json"
-
-    @property
-    def migration_file(self) -> Path:
-        return self.folder / "migration.json"
-
-    @property
-    def migration_studies(self) -> Path:
-        return self.folder / "migration.sqlite"
-
-    @property
-    def unreleased(self) -> Path:
-        return self.folder / "unreleased.sqlite"
-
-    @property
-    def moves_file(self) -> Path:
-        return self.folder / "moves.json"
-
-    @property
-    def viewer(self) -> Path:
-        return self.folder / "viewer"
-
-    @property
-    def backups(self) -> Path:
-        return self.folder / "backups.json"
-
-    @property
-    def restored(self) -> Path:
-        return self.folder / "restored.json"
-
-    @property
-    def running_file(self) -> Path:
-        return self.folder / "running.json"
+        return self.boot_file.exists()
 
     @property
     def service_log(self) -> Path:
-        return self.folder / "logs" / "meshpacs.log"
-
-    @property
-    def last_heard(self) -> Path:
-        return self.folder / "last-heard.json"
-
-    @property
-    def prefetch_file(self) -> Path:
-        return self.folder / "prefetch.json"
-
-    @property
-    def notified(self) -> Path:
-        return self.folder / "notified.json"
+        return self.logs / "meshpacs.log"
 
     @property
     def has_node(self) -> bool:
@@ -371,7 +156,7 @@ class Home:
 
         At least the Unix time, so that it also grows after a restore or the loss of `boot`.
         """
-        path = self._boot_file
+        path = self.boot_file
         try:
             stored = int(path.read_text(encoding="ascii"))
         except (FileNotFoundError, ValueError):  # ValueError: damaged by a crash
@@ -409,7 +194,7 @@ class Home:
         """
         with self._disk_errors():
             make_folder(self.folder)
-            file = (self.folder / "lock").open("a+b")
+            file = self.lock_path.open("a+b")
         keep_private(self.folder)
         if sys.platform != "win32":
             with suppress(OSError):  # not allowed if the folder has another owner
