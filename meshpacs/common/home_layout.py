@@ -97,7 +97,7 @@ class HomeLayout:
     users_file = HomeFile("users.json", "users, with digests of their passwords", KEPT, FAILS)
     tokens_file = HomeFile("tokens.json", "digests of the tokens of API clients", KEPT, FAILS)
     shares_file = HomeFile("shares.json", "links to shared studies", KEPT, FAILS)
-    filters_file = HomeFile("filters.json", "users' study filters", KEPT, FAILS, patients=True)
+    filters_file = HomeFile("filters.json", "users' study filters", KEPT, FAILS)
     ae_registry_file = HomeFile("dicom-aes.toml", "the registry of AEs", KEPT, FAILS)
     last_valid_aes = HomeFile("dicom-aes.last-valid.toml", "the last valid registry", YES, ANEW)
     tls_key = HomeFile("dicom-tls/node.key", "the node's key for TLS", KEPT, FAILS)
@@ -171,6 +171,10 @@ class HomeLayout:
     history = HomeFile("history.json", "recent figures, for the page's charts", YES, ANEW)
     notified = HomeFile("notified.json", "problems that were sent as alerts", YES, ANEW)
     backups = HomeFile("backups.json", "folders and times of backups", NO, ANEW)
+    former = HomeFile(
+        "former/", "from a backup: protected files that were replaced", KEPT_OFFLINE, UNREAD,
+        patients=True,
+    )  # fmt: skip
     restoring = HomeFile("restoring*.json", "an unfinished restore", NO, UNREAD)
     restored = HomeFile("restored.json", "mark: restored, and no member heard yet", NO, UNREAD)
     logs = HomeFile("logs/", "the log of the Windows service", NO, UNREAD)

@@ -27,6 +27,7 @@ from meshpacs.node.core.home import Home, typable
 if TYPE_CHECKING:
     from meshpacs.node.backup.backup import BackupDone
     from meshpacs.node.backup.folder import BackupRecord
+    from meshpacs.node.backup.protected_files import KeptFile
     from meshpacs.node.backup.restore import Restored
 
 COMMANDS = {
@@ -65,17 +66,25 @@ FOLDER = click.Path(path_type=Path, file_okay=False)
     is_flag=True,
     help="Also read the images that the backup has already, and replace damaged ones.",
 )
+@click.option(
+    "--forget",
+    metavar="FILE",
+    multiple=True,
+    help="Give up the copy of a file or folder that was removed from the home on purpose.",
+)
 @json_option
 @home_option
-def backup(folder: Path, *, new: bool, verify: bool, as_json: bool, home: Home) -> int:
+def backup(
+    folder: Path, forget: tuple[str, ...], *, new: bool, verify: bool, as_json: bool, home: Home
+) -> int:
     """Back up this node into FOLDER, also while it runs.
 
         meshpacs backup /media/disk/north
 
     The next time, only new images are copied. Deleted ones stay in the backup for 30 days, erased
     ones until the node deletes them. An interrupted backup continues when the command is repeated.
-    The backup is not encrypted. Exits with 1 if some images could not be read, or if the archive
-    has lost images: those stay in the backup.
+    The backup is not encrypted. Exits with 1 if images, keys or other files that cannot be made
+    again are missing or damaged in the home: their good copies stay in the backup.
     """
     from meshpacs.node.backup.backup import back_up
 
@@ -83,7 +92,7 @@ def backup(folder: Path, *, new: bool, verify: bool, as_json: bool, home: Home) 
         if_interrupted(lambda: CONTINUES),
         progress_text("copying settings and lists", quiet=as_json) as show,
     ):
-        done = back_up(home, folder, _images(show, "copied"), new=new, verify=verify)
+        done = back_up(home, folder, _images(show, "copied"), new=new, verify=verify, forget=forget)
     if as_json:
         print_json(
             {
@@ -95,15 +104,21 @@ def backup(folder: Path, *, new: bool, verify: bool, as_json: bool, home: Home) 
                 "missing_images": len(done.missing),
                 "missing_studies": _missing_studies(done),
                 "recoverable_images": done.recoverable,
+                "kept_files": [
+                    {"name": name, "state": state, "copy": copy and str(copy)}
+                    for name, state, copy in done.kept
+                ],
             }
         )
     else:
         _show_backup(done, folder)
-    return int(bool(done.unreadable or done.missing))
+        _show_kept(done.kept)
+    return int(bool(done.unreadable or done.missing or any(e.is_problem for e in done.kept)))
 
 
 def _show_backup(done: "BackupDone", folder: Path) -> None:
-    state = "the present archive" if done.missing else "everything"
+    is_whole = not (done.missing or any(each.is_problem for each in done.kept))
+    state = "everything" if is_whole else "the present archive"
     click.echo(
         f"{folder} has {'the readable images' if done.unreadable else state} of "
         f"{safe(done.record.name) or 'this node'}: {_amount(done.record)}. "
@@ -126,6 +141,15 @@ def _show_backup(done: "BackupDone", folder: Path) -> None:
         print_list(_missing_studies(done), err=True)
         quoted = quoting.quote(str(folder.absolute()))
         click.echo(typable(f"  `meshpacs restore {quoted} --archive` brings them back."), err=True)
+
+
+def _show_kept(kept: "tuple[KeptFile, ...]") -> None:
+    if others := [f"{each.name} ({each.copy})" for each in kept if not each.is_problem]:
+        click.echo("It also keeps these files, which the home lacks, until `--forget FILE`:")
+        print_list(others)
+    for fault in (each.fault() for each in kept if each.is_problem):
+        click.secho(safe(fault.what), err=True, fg="red")
+        click.echo(typable(f"  {safe(fault.mend)}"), err=True)
 
 
 def _missing_studies(done: "BackupDone") -> list[str]:

@@ -9,7 +9,7 @@ import json
 import os
 import sqlite3
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -23,7 +23,7 @@ from meshpacs.archive.erased_instances import FETCHED, OWN
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.s3.bucket import Bucket, object_id
 from meshpacs.archive.s3.encryption import BucketKey
-from meshpacs.archive.s3.home_files import KEY_FILE, S3Files
+from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.common import quoting
 from meshpacs.common.disk import (
     disk_fault,
@@ -60,6 +60,7 @@ from meshpacs.node.backup.folder import (
     open_index,
     studies_of,
 )
+from meshpacs.node.backup.protected_files import KeptFile, keep_good_copies
 from meshpacs.node.backup.pruning import MissingImage, Review, with_time
 from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.config_file import load_config
@@ -93,15 +94,23 @@ class BackupDone:
     """Images that the archive lacks without a recorded deletion or erasure. They were kept."""
     recoverable: int = 0
     """Deleted images that the backup still has."""
+    kept: tuple[KeptFile, ...] = ()
 
 
 def back_up(
-    home: Home, folder: Path, show: Show, *, new: bool = False, verify: bool = False
+    home: Home,
+    folder: Path,
+    show: Show,
+    *,
+    new: bool = False,
+    verify: bool = False,
+    forget: Collection[str] = (),
 ) -> BackupDone:
     """Write the backup of a home, whether its node runs or not.
 
     `new` begins a new backup in a folder that has lost the one before. `verify` also reads the
-    images that the folder has already, and replaces damaged ones.
+    images that the folder has already, and replaces damaged ones. `forget` names protected files
+    or folders whose copies are given up if the home lacks them.
 
     Raises:
         LocalFault: the home has no node, or the folder cannot be used.
@@ -114,7 +123,7 @@ def back_up(
     with only_backup(home):
         try:
             _prepare(home, target, new=new)
-            done = _Backup(home, target, show).run(verify=verify)
+            done = _Backup(home, target, show, forget).run(verify=verify)
             note_made(home, folder, done.record.made_us)
         except (OSError, sqlite3.Error) as error:
             raise disk_fault(error, folder) from error
@@ -188,7 +197,10 @@ def _prepare(home: Home, target: BackupFolder, *, new: bool) -> None:
 
 
 class _Backup:
-    def __init__(self, home: Home, target: BackupFolder, show: Show) -> None:
+    def __init__(
+        self, home: Home, target: BackupFolder, show: Show, forget: Collection[str]
+    ) -> None:
+        self._forget = forget
         self._home = home
         self._target = target
         self._show = show
@@ -209,7 +221,7 @@ class _Backup:
 
     def _note_key(self, record: BackupRecord) -> None:
         """Let local files go, if the backup has the bucket's key and returns it from its disk."""
-        if (digest := record.files.get(KEY_FILE)) and self._target.is_intact(digest):
+        if (digest := record.files.get(Home.s3_key.name)) and self._target.is_intact(digest):
             with suppress(LocalFault):  # a damaged key, which `health` reports
                 key = BucketKey.parse((self._target.files / digest).read_text("ascii", "replace"))
                 self._s3.note_key_saved(key)
@@ -253,7 +265,7 @@ class _Backup:
         """Copy all but the images; returns the digest of each file by its path in the home."""
         self._folder_id.check_before_start()
         index = self._home.index
-        if not index.exists():
+        if not (index.exists() and index.stat().st_size):
             raise LocalFault(
                 f"{self._home.archive} has no index.", "Start the node once with `meshpacs up`."
             )
@@ -262,16 +274,31 @@ class _Backup:
         last = self._home.unreleased
         first = (each for each in _files(self._home, self._archive.folder) if each != last)
         for path in (*first, *sorted(self._hidden()[1]), index, last):
-            if path == last and not last.exists():
-                continue
-            copy = _copy_database if path.suffix == ".sqlite" else copy_file
-            with suppress(FileNotFoundError):  # removed meanwhile
-                digest = self._target.add_file(partial(copy, path))
+            with suppress(FileNotFoundError):  # removed meanwhile, or never made
+                if (digest := self._copy(path)) is None:
+                    continue
                 if path.is_relative_to(hidden):
                     files[(HIDDEN / path.relative_to(hidden)).as_posix()] = digest
                 else:
                     files[path.relative_to(self._home.folder).as_posix()] = digest
         return files
+
+    def _copy(self, path: Path) -> str | None:
+        """Copy one file, and return its digest; None for a database that the node makes anew.
+
+        Raises:
+            Damaged: the index or a protected database is.
+        """
+        if path.suffix != ".sqlite":
+            return self._target.add_file(partial(copy_file, path))
+        try:
+            is_empty = not path.stat().st_size
+            return None if is_empty else self._target.add_file(partial(_copy_database, path))
+        except Damaged:
+            row = home_file(path.relative_to(self._home.folder).as_posix())
+            if row is None or row is Home.index or row.is_protected:
+                raise
+            return None
 
     def _remove_damaged(self, index: sqlite3.Connection) -> None:
         """Remove damaged images from the backup, so that they are copied again."""
@@ -327,6 +354,8 @@ class _Backup:
         with suppress(LocalFault):  # a mistake in config.toml
             name = load_config(self._home.config, {}).name
         target, identity = self._target, read_stored_identity(self._home)
+        previous = target.record() or BackupRecord(identity.identity.node.hex())
+        kept = keep_good_copies(target, previous, files, self._forget)
         record = BackupRecord(
             node=identity.identity.node.hex(),
             name=name,
@@ -336,9 +365,9 @@ class _Backup:
             studies=studies,
             images=images,
             size_bytes=int(size),
-            without_s3=self._without_s3 and bool(self._s3.address().url),
+            without_s3=self._without_s3 and Home.s3_address.name in files,
+            kept=tuple(each.name for each in kept if each.copy and each.is_problem),
         )
-        previous = target.record() or BackupRecord(record.node)
         record = with_time(record, previous)
         notes = target.files / files[NOTES] if NOTES in files else None
         paths = {
@@ -360,7 +389,7 @@ class _Backup:
         _change_files(review)
         return BackupDone(
             record, self._copied, self._copied_bytes, studies_of(index, unreadable),
-            tuple(review.missing), review.recoverable,
+            tuple(review.missing), review.recoverable, tuple(kept),
         )  # fmt: skip
 
 
@@ -401,17 +430,22 @@ def _copy_database(source: Path, target: Path) -> None:
     Raises:
         Damaged: the database is damaged.
     """
-    with (
-        closing(sqlite3.connect(sqlite_uri(source, "mode=ro"), uri=True)) as reading,
-        closing(create_database(target)) as copy,
-    ):
-        reading.backup(copy)
-    with open_private(target, "r+b") as file:
-        # Leave WAL mode, which needs locks and further files (sqlite.org/fileformat.html, 1.3.3).
-        file.seek(18)
-        file.write(b"\x01\x01")
-    with closing(open_index(target)) as copy:
-        (result,) = copy.execute("PRAGMA quick_check(1)").fetchone()
+    try:
+        with (
+            closing(sqlite3.connect(sqlite_uri(source, "mode=ro"), uri=True)) as reading,
+            closing(create_database(target)) as copy,
+        ):
+            reading.backup(copy)
+        with open_private(target, "r+b") as file:
+            # Leave WAL mode, which needs locks and more files (sqlite.org/fileformat.html, 1.3.3).
+            file.seek(18)
+            file.write(b"\x01\x01")
+        with closing(open_index(target)) as copy:
+            (result,) = copy.execute("PRAGMA quick_check(1)").fetchone()
+    except sqlite3.Error as error:
+        if not isinstance(disk_fault(error, source), Damaged):
+            raise
+        result = str(error)
     if result != "ok":
         raise Damaged(
             f"{source} is damaged. The previous backup is unchanged.",

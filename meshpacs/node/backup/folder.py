@@ -97,6 +97,8 @@ class BackupRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     uptime_s: int = 0
     without_s3: bool = False
     """It need not have the images that are in the bucket."""
+    kept: tuple[str, ...] = ()
+    """Files that are older copies, because the home's were missing or damaged."""
 
 
 class BackupFolder:

@@ -5,6 +5,7 @@ disk.
 """
 
 import sqlite3
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -111,4 +112,7 @@ def _prepare(con: sqlite3.Connection, path: Path, schema: str) -> None:
     (found,) = con.execute("PRAGMA quick_check(1)").fetchone()
     if found != "ok":
         raise IndexDamaged(f"{path} is damaged.")
+    if not con.execute("SELECT 1 FROM sqlite_schema").fetchone():
+        # By this number a backup tells a file that was made anew from the one that it has.
+        schema += f"\nPRAGMA application_id = {time.time_ns() // 1000 % 2**31};"
     con.executescript(f"BEGIN IMMEDIATE;\n{schema}\nCOMMIT;")
