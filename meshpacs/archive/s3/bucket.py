@@ -28,7 +28,10 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 MARKER = "archive.id"
-"""The marker object. Without it the bucket is not the archive's, and nothing counts as lost."""
+"""The marker object. Without it the bucket is not the archive's, and nothing counts as lost.
+
+It has the key's fingerprint, a blank, and the id of the home that writes to the folder. Release
+0.3.0 wrote only the fingerprint."""
 
 PART_SEGMENTS = 4
 """Segments in a part of a multipart upload. S3 allows 10,000 parts: a file of 80 GB."""
@@ -54,21 +57,28 @@ class Bucket:
         self._key = key
         self.abort_uploads = client.abort_uploads
 
+    def writer(self) -> str | None:
+        """The id of the home that writes here; empty if none is named, None without a marker."""
+        found = self._client.get(MARKER, 0, 64)
+        return None if found is None else found[0].decode("ascii", "replace").partition(" ")[2]
+
     def is_marked(self) -> bool:
         """Whether the bucket has the marker of an archive with this key."""
-        return self._client.get(MARKER, 0, 64) is not None
+        return self.writer() is not None
 
-    def mark(self) -> None:
-        """Write the marker by which the bucket becomes this archive's."""
-        self._client.put(MARKER, [self._key.fingerprint.encode()])
+    def mark(self, writer: str) -> None:
+        """Write the marker, with the id of the home that writes here from now on."""
+        self._client.put(MARKER, [f"{self._key.fingerprint} {writer}".encode()])
 
-    def require_marked(self) -> None:
-        if not self.is_marked():
+    def require_marked(self) -> str:
+        """Check that the folder is there, and return its `writer`."""
+        if (writer := self.writer()) is None:
             raise BucketUnavailable(
                 "The S3 bucket does not have this archive's folder.",
                 "Correct archive.s3. If the images there are lost, run `meshpacs s3 move URL "
                 "--new`.",
             )
+        return writer
 
     def try_out(self) -> None:
         """Make each kind of request that an archive needs, and leave nothing behind."""

@@ -1,6 +1,13 @@
-"""`S3Files`: the folder `s3/` of a home. It outlasts the index, and backups have it."""
+"""`S3Files`: the folder `s3/` of a home. It outlasts the index, and backups have it.
+
+Only one home writes to a bucket's folder: the one whose id is in the folder's marker. No backup has
+that id, so a restored home only reads until a user takes the folder over.
+"""
 
 import os
+import re
+import secrets
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -11,9 +18,8 @@ from meshpacs.archive.s3.encryption import KEY_BYTES, BucketKey
 from meshpacs.archive.s3.location import Location
 from meshpacs.common.disk import disk_faults, make_folder, read_secret, write_secret
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.home_layout import HomeLayout
 from meshpacs.common.json_file import read_json_file, write_json_file
-
-KEY_FILE = "s3/key"
 
 
 class BucketAddress(msgspec.Struct, frozen=True):
@@ -23,16 +29,12 @@ class BucketAddress(msgspec.Struct, frozen=True):
     region: str = ""
 
 
-class S3Files:
+class S3Files(HomeLayout):
     """The files in `s3/`. Commands and the running node both use them, so nothing is cached."""
 
     def __init__(self, home: Path) -> None:
-        self._key = home / KEY_FILE
-        self._folder = folder = self._key.parent
-        self._saved = folder / "key.saved"
-        self._credentials = folder / "credentials.json"
-        self._address = folder / "bucket.json"
-        self._compare = folder / "compare"
+        self.folder = home
+        self._folder = self.s3_key.parent
 
     def _write(self, file: Path, text: str) -> None:
         with disk_faults(self._folder):
@@ -49,13 +51,13 @@ class S3Files:
         Raises:
             LocalFault: it is missing or damaged.
         """
-        if create and not self._key.exists() and not self.address().url:
-            self._write(self._key, BucketKey(os.urandom(KEY_BYTES)).text)
+        if create and not self.s3_key.exists() and not self.address().url:
+            self._write(self.s3_key, BucketKey(os.urandom(KEY_BYTES)).text)
         try:
-            return BucketKey.parse(read_secret(self._key).decode("ascii", "replace"))
+            return BucketKey.parse(read_secret(self.s3_key).decode("ascii", "replace"))
         except (LocalFault, OSError) as error:
             raise LocalFault(
-                f"{self._key} is missing, damaged or not private.",
+                f"{self.s3_key} is missing, damaged or not private.",
                 "Copy it from a backup, or type it with `meshpacs s3 key --enter`.",
             ) from error
 
@@ -72,51 +74,76 @@ class S3Files:
                 is_right = self.bucket(self.address(), key).is_marked()
             if not is_right:
                 raise LocalFault("The images in the bucket have another key.", "Check the paper.")
-        self._write(self._key, key.text)
+        self._write(self.s3_key, key.text)
+        self._write(self.s3_key_entered, "")
         self.note_key_saved(key)
 
     def note_key_saved(self, key: BucketKey) -> None:
         """Record that this key is safe: in a verified backup, or on paper."""
-        self._write(self._saved, key.fingerprint)
+        self._write(self.s3_key_saved, key.fingerprint)
 
     def is_key_saved(self) -> bool:
         try:
-            return self._saved.read_bytes() == self.key().fingerprint.encode()
+            return self.s3_key_saved.read_bytes() == self.key().fingerprint.encode()
         except (LocalFault, OSError):
             return False
 
     @property
     def has_credentials(self) -> bool:
-        return self._credentials.exists()
+        return self.s3_credentials.exists()
 
     def credentials(self) -> Credentials:
         if not self.has_credentials:
             raise LocalFault("The node has no credentials for S3.", "Run `meshpacs s3 move URL`.")
-        return read_json_file(self._credentials, Credentials, "repeat `meshpacs s3 move`")
+        return read_json_file(self.s3_credentials, Credentials, "repeat `meshpacs s3 move`")
 
     def keep_credentials(self, login: Credentials) -> None:
         with disk_faults(self._folder):
             make_folder(self._folder)
-        write_json_file(self._credentials, login)
+        write_json_file(self.s3_credentials, login)
 
     def address(self) -> BucketAddress:
         """The bucket that has images of this archive. It stays until all have come back."""
-        return read_json_file(self._address, BucketAddress, "repeat `meshpacs s3 move`")
+        return read_json_file(self.s3_address, BucketAddress, "repeat `meshpacs s3 move`")
 
     def keep_address(self, address: BucketAddress) -> None:
-        write_json_file(self._address, address)
+        write_json_file(self.s3_address, address)
 
     @property
     def needs_comparison(self) -> bool:
         """Whether the index and the bucket may differ, as after a restore."""
-        return self._compare.exists()
+        return self.s3_compare.exists()
 
     @needs_comparison.setter
     def needs_comparison(self, needed: bool) -> None:
         if needed:
-            self._write(self._compare, "")
+            self._write(self.s3_compare, "")
         else:
-            self._remove(self._compare)
+            self._remove(self.s3_compare)
+
+    @property
+    def writer_id(self) -> str:
+        """This home's id in the bucket's marker; empty until it has claimed a folder."""
+        with disk_faults(self._folder), suppress(FileNotFoundError):
+            text = self.s3_writer.read_text("ascii", "replace")
+            return text if re.fullmatch("[0-9a-f]{32}", text) else ""
+        return ""
+
+    def note_restored(self) -> None:
+        """Keep this home from claiming a folder of release 0.3.0, which names no writer."""
+        self._write(self.s3_restored, "")
+
+    def is_writer(self, writer: str) -> bool:
+        """Whether this home may write to a folder whose marker has this id."""
+        return not self.s3_restored.exists() and writer in ("", self.writer_id)
+
+    def claim(self, bucket: Bucket) -> None:
+        """Become the home that writes to a folder. After a crash it can be repeated."""
+        if not self.writer_id:  # first, so that no marker has an id which this home has lost
+            self._write(self.s3_writer, secrets.token_hex(16))
+        bucket.mark(self.writer_id)
+        self._remove(self.s3_key_entered)
+        self._remove(self.s3_restored)
 
     def bucket(
         self, address: BucketAddress, key: BucketKey | None = None, login: Credentials | None = None

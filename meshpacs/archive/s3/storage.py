@@ -50,9 +50,13 @@ class S3Storage:
         self._connected: tuple[BucketAddress, Credentials, Bucket] | None = None
         self._connecting = Lock()
         self._downloads = Downloads(storage, self._bucket)
-        self._transfers = Transfers(storage, hidden, self._check, self._downloads.forget)
+        self._transfers = Transfers(
+            storage, hidden, self._check, self._downloads.forget, self._may_write
+        )
+        self._is_writer: bool | None = None
+        """The last result of `_ask_writer`."""
         self._comparison: Iterator[None] | None = None
-        self._has_aborted = False
+        self._has_aborted = self._is_leaving = False
         self.on_found: Callable[[str], None] = lambda _study_uid: None
         """See `compare_bucket`. `Archive.open` may set it for a rebuilt index, then the node."""
         self.deletion_fault: MeshError | None = None
@@ -115,6 +119,7 @@ class S3Storage:
         Raises:
             MeshError: the bucket or the disk fails.
         """
+        self._is_leaving = not wanted.url
         if wanted.url and wanted != self.files.address():
             self._change_bucket(wanted)
         if not self.is_on:
@@ -123,15 +128,18 @@ class S3Storage:
             self._begin()
         bucket = self._bucket(anew=True)
         if self.files.needs_comparison:
+            if not self._is_writer:  # a takeover asks for a comparison
+                self._ask_writer(bucket)
             self._compare_some()
             return True
         if not self._has_aborted:
-            bucket.require_marked()
-            with suppress(BucketUnavailable):  # not every store or policy allows it
-                bucket.abort_uploads()
+            if self._ask_writer(bucket):
+                with suppress(BucketUnavailable):  # not every store or policy allows it
+                    bucket.abort_uploads()
             self._has_aborted = True
         try:
-            deleted, self.deletion_fault = self._transfers.delete(bucket), None
+            deleted = self._transfers.delete(bucket, is_leaving=self._is_leaving)
+            self.deletion_fault = None
         except MeshError as fault:  # a missing permission must not stop the uploads
             deleted, self.deletion_fault = False, fault
         if wanted.url:
@@ -139,13 +147,34 @@ class S3Storage:
         moved = self._transfers.move_back(bucket) or deleted
         return moved or (self.deletion_fault is None and self._end(bucket))
 
+    def _ask_writer(self, bucket: Bucket) -> bool:
+        """Read from the folder's marker whether this home writes there. Claims an unnamed one."""
+        writer = bucket.require_marked()
+        is_writer = self.files.is_writer(writer)
+        if is_writer and not writer:
+            self.files.claim(bucket)
+        if is_writer and self._is_writer is False:  # the other home may have written until now
+            self._comparison, self._has_aborted, self.files.needs_comparison = None, False, True
+        self._is_writer = is_writer
+        return is_writer
+
+    def _may_write(self, bucket: Bucket) -> bool:
+        return not self.is_read_only and self._ask_writer(bucket)
+
+    @property
+    def is_read_only(self) -> bool:
+        """Whether another home writes to the bucket's folder, or may still do so."""
+        if self._is_writer is None:
+            return self._files is not None and self._files.s3_restored.exists()
+        return not self._is_writer
+
     def _change_bucket(self, wanted: BucketAddress) -> None:
         """Use a first bucket, or another address of the same objects."""
         is_first = not self.is_on and not self.files.address().url
         bucket = self.files.bucket(wanted, self.files.key(create=is_first))
         if is_first and not bucket.is_marked():
             bucket.try_out()
-            bucket.mark()
+            self.files.claim(bucket)
         else:
             bucket.require_marked()
             self.files.needs_comparison = True
@@ -166,7 +195,8 @@ class S3Storage:
     def _end(self, bucket: Bucket) -> bool:
         """Forget the bucket, once it has no image of the index any more."""
         index, left = self._storage.index, []
-        for content, _, _ in bucket.listing():  # such as uploads that a kill kept from the index
+        # Such as uploads that a kill kept from the index.
+        for content, _, _ in bucket.listing() if self._may_write(bucket) else ():
             with index.reader() as con:
                 left += [content] if find_content(con, *content) else []
 
@@ -208,13 +238,20 @@ class S3Storage:
         self.files.needs_comparison = True
 
     def check_bucket(self) -> None:
-        """Raise a `MeshError` unless the bucket answers, and is this archive's."""
-        self._bucket().require_marked()
+        """Between steps, raise a `MeshError` unless the bucket answers and is this archive's."""
+        self._ask_writer(self._bucket())
         self._downloads.fault = None
 
     @property
     def read_fault(self) -> MeshError | None:
-        """Why a download has failed since the last `check_bucket` that succeeded."""
+        """Why a download has failed since the last good `check_bucket`, or why it is only read."""
+        if self.is_on and self.is_read_only and not self._is_leaving:
+            return self._downloads.fault or LocalFault(
+                "This node only reads the S3 bucket, because another home may write there. New "
+                "images stay on the local disk, and deleted ones in the bucket.",
+                "If this is no trial, and the other node never runs again, run "
+                "`meshpacs s3 move --take-over`.",
+            )
         return self._downloads.fault if self.is_on else None
 
     # ------------------------------------------------------------ verification
@@ -279,5 +316,5 @@ class S3Storage:
     def shrink_cache(self, size_bytes: int) -> None:
         """Remove `size_bytes` of uploaded files, if the key is safe and the bucket is available."""
         if self.files.is_key_saved() and not self.files.needs_comparison:
-            self.check_bucket()
+            self._bucket().require_marked()
             local_files.remove_files(self._storage, size_bytes)

@@ -1,7 +1,8 @@
 """`Transfers`: uploads, deletions of objects, and permanent downloads, one batch at a time.
 
 Only one batch runs at a time, so an object is never written and deleted at once. An object is
-deleted only if the table `unwanted_objects` names it, never because the index lacks it.
+deleted only if the table `unwanted_objects` names it, never because the index lacks it. Before each
+batch that writes, the bucket is asked whether this home may do so.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -41,12 +42,14 @@ class Transfers:
         hidden: HiddenStudies,
         verify: Callable[[BlobName], None],
         on_upload: Callable[[BlobName], None],
+        may_write: Callable[[Bucket], bool],
     ) -> None:
         """`verify` reads a content, and lists it as lost if that fails."""
         self._storage = storage
         self._hidden = hidden
         self._verify = verify
         self._on_upload = on_upload
+        self._may_write = may_write
         self.workers = Workers(REQUESTS)
         self._moved_back = 0
         """The row of the last content that `move_back` has handled."""
@@ -75,6 +78,8 @@ class Transfers:
             " WHERE uploaded = 0 AND NOT EXISTS (SELECT 1 FROM staged WHERE content = c.content)"
             " AND (root, transfer_syntax) NOT IN unwanted_objects ORDER BY used_s"
         )
+        if not batch or not self._may_write(bucket):
+            return False
 
         def upload(found: StoredContent) -> bool:
             try:
@@ -99,28 +104,34 @@ class Transfers:
                     (is_done, found.number),
                 )
 
-        if futures := self.workers.each(upload, batch):
-            self._storage.index.write(note)
-            self._raise_first(futures)
+        futures = self.workers.each(upload, batch)
+        self._storage.index.write(note)
+        self._raise_first(futures)
         return any(future.result() for future in futures.values())
 
-    def delete(self, bucket: Bucket) -> bool:
-        """Delete the objects of deleted contents. Hidden instances are downloaded first."""
+    def delete(self, bucket: Bucket, *, is_leaving: bool) -> bool:
+        """Delete the objects of deleted contents. Hidden instances are downloaded first.
+
+        A home that may not write waits for its takeover, or if it `is_leaving` forgets the objects.
+        """
         index = self._storage.index
         with index.reading() as con:
             rows = con.execute("SELECT * FROM unwanted_objects LIMIT ?", (BATCH,)).fetchall()
             batch = [ObjectId(*row) for row in rows]
             used = {each for each in batch if is_uploaded(con, BlobName(*each, fetched=False))}
+        may_write = bool(batch) and self._may_write(bucket)
+        if not (may_write or (batch and is_leaving)):
+            return False
 
         def delete(content: ObjectId) -> None:
             if content not in used:
                 for path in self._hidden.paths_of(*content):
                     with suppress(ObjectLost):  # restoring it will say that it is damaged
                         self._hidden.fill(path, self._download(bucket, content)[0])
-                bucket.delete(content)
+                if may_write:
+                    bucket.delete(content)
 
-        if not (futures := self.workers.each(delete, batch)):
-            return False
+        futures = self.workers.each(delete, batch)
         done = [content for content, future in futures.items() if not future.exception()]
         query = "DELETE FROM unwanted_objects WHERE root = ? AND transfer_syntax = ?"
         index.write(lambda tx: tx.con.executemany(query, done))

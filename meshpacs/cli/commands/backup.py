@@ -53,6 +53,10 @@ NEWER = """\
 `meshpacs fetch --own` gets newer studies back that other clinics have. The modalities must send
 the others again: those of restricted patients, and those that were not copied yet."""
 
+READS_BUCKET = """\
+This node only reads the S3 bucket {bucket}, and keeps new images on its disk.
+If it replaces the former node and is no trial, run `meshpacs s3 move --take-over`."""
+
 CONTINUES = "The same command continues."
 
 FOLDER = click.Path(path_type=Path, file_okay=False)
@@ -229,6 +233,7 @@ def restore(
                 "damaged_files": list(found.damaged_files),
                 "damaged_images": found.damaged_images,
                 "damaged_studies": list(found.damaged_studies),
+                "bucket": found.bucket,
             }
         )
     else:
@@ -328,6 +333,8 @@ def _show_restored(found: "Restored", home: Home | None) -> None:
             click.echo("Everything in the backup was read, and is undamaged.")
         return
     click.echo(f"Restored in {home.folder}. Make sure that the former node never runs again.")
+    if found.bucket:
+        click.echo(typable(READS_BUCKET.format(bucket=safe(found.bucket))))
     click.echo(typable(TO_CHECK.format(date=clock(record.made_us))))
     click.echo(typable("Next: `meshpacs up` starts the node. Then, in another window,"))
     click.echo(typable(NEWER))

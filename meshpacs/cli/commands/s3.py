@@ -39,6 +39,9 @@ def status(*, as_json: bool, home: Home) -> int:
 @click.option("--cache-gib", type=click.FloatRange(0), help="The size of the cache. Default: 100.")
 @click.option("--access-key", help='The access key ID; "" for the credentials of an AWS role.')
 @click.option("--new", is_flag=True, help="Go on with an empty bucket, as the former one is lost.")
+@click.option(
+    "--take-over", is_flag=True, help="Write to the bucket's folder instead of the former node."
+)
 @json_option
 @home_option
 def move(
@@ -49,6 +52,7 @@ def move(
     *,
     back: bool,
     new: bool,
+    take_over: bool,
     as_json: bool,
     home: Home,
 ) -> int:
@@ -58,22 +62,23 @@ def move(
 
     It asks for the credentials, unless it has them or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
     are set. The node does the work and goes on serving, also after Ctrl-C or a restart. Exits with
-    1 if transfers fail.
+    1 if transfers fail. A restored node only reads the bucket until --take-over, which needs no
+    URL.
     """
     from meshpacs.node.s3.setup import S3Setup
 
-    if back == (url is not None):
+    if back == (url is not None or take_over):
         raise click.UsageError("Name either the bucket's URL, or --back.")
     if back and new:
         raise click.UsageError("If the bucket is lost, first move to an empty one: URL --new.")
     home.require_node()
     act_for_caller()
     setup = S3Setup(home)
-    if url is None:
+    if back:
         setup.move_back()
     else:
         login = _login(access_key, is_known=setup.has_credentials)
-        setup.connect(url, login, region, cache_gib, new=new)
+        url = setup.connect(url, login, region, cache_gib, new=new, take_over=take_over)
     try:
         client = Client(home)
         client.post("/v1/config/reload")
@@ -83,7 +88,11 @@ def move(
         else:
             click.echo("The settings are changed. The images move once the node runs.")
         return 0
-    return _show(_follow(client, quiet=as_json), as_json=as_json)
+    state = _follow(client, quiet=as_json)
+    code = _show(state, as_json=as_json)
+    if back and home.s3_restored.exists() and not as_json:
+        click.echo("The objects stay in the bucket, because this node has not taken it over.")
+    return code
 
 
 def _login(access_key: str | None, *, is_known: bool) -> tuple[str, str] | None:

@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 
 from meshpacs.archive.file_import.other_archives import BACKUP_RECORD
 from meshpacs.archive.index.instance_header import unpack
-from meshpacs.archive.s3.home_files import KEY_FILE
 from meshpacs.archive.writers.restoring import SavedCorrection
 from meshpacs.common.disk import sqlite_uri
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
@@ -103,7 +102,7 @@ class OldHome:
 
     def check_complete(self, own: Home) -> None:
         """Raise `LocalFault` if it has images in a bucket whose key this node lacks."""
-        key, own_key = self._path(self._home.folder / KEY_FILE), own.folder / KEY_FILE
+        key, own_key = self._path(self._home.s3_key), own.s3_key
         if key is None or (self._record is not None and not self._record.without_s3):
             return
         with _readable(key):

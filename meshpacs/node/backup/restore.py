@@ -12,7 +12,7 @@ from sqlite3 import Connection
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.files.folder_id import FolderId
-from meshpacs.archive.s3.home_files import KEY_FILE, S3Files
+from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.common import quoting
 from meshpacs.common.disk import (
     DiskFull,
@@ -68,6 +68,8 @@ class Restored:
     damaged_files: tuple[str, ...]
     damaged_images: int
     damaged_studies: tuple[str, ...]
+    bucket: str = ""
+    """The address of the bucket that the restored home reads."""
 
 
 def check(folder: Path, show: Show) -> Restored:
@@ -140,6 +142,7 @@ def restore(folder: Path, home: Home, show: Show, images: str | None = None) -> 
         found,
         damaged_images=found.damaged_images + retained.damaged_images,
         damaged_studies=tuple(sorted({*found.damaged_studies, *retained.damaged_studies})),
+        bucket=S3Files(home.folder).address().url,
     )
 
 
@@ -186,6 +189,8 @@ def _place(home: Home, saved: str, chosen: str | None) -> FolderId:
 def _restore_retained(backup: BackupFolder, home: Home, record: BackupRecord) -> RestoredImages:
     """Add the images that the archive had hidden or lost, and prepare it for its bucket."""
     s3_files = S3Files(home.folder)
+    if home.s3_key.exists():
+        s3_files.note_restored()
     if has_bucket := bool(s3_files.address().url):
         s3_files.needs_comparison = True  # before an index is rebuilt from the bucket
     identity = read_stored_identity(_Unfinished(home.folder))
@@ -308,7 +313,7 @@ def _copy_images(
     present = sum(sum(sizes.values()) for _, _, sizes in target.walk())
     size = record.size_bytes
     # Images that are in the bucket are copied if there is much space: it may be gone.
-    stay = index is not None and KEY_FILE in record.files and size > present + free / 2
+    stay = index is not None and Home.s3_key.name in record.files and size > present + free / 2
     if index is not None and stay:
         size -= int(index.execute("SELECT total(size_bytes) FROM uploaded").fetchone()[0])
     if size > free + present:

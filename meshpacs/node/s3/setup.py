@@ -23,22 +23,32 @@ class S3Setup:
 
     def connect(
         self,
-        url: str,
+        url: str | None,
         login: tuple[str, str] | None,
         region: str | None,
         cache_gib: float | None,
         *,
         new: bool,
-    ) -> None:
-        """Try a bucket, and set `archive.s3`. None keeps a value. With `new` it may be empty."""
-        Location.parse(url)
+        take_over: bool = False,
+    ) -> str:
+        """Try a bucket, and set `archive.s3`, which is returned. None keeps a value.
+
+        With `new` the folder may be empty. That of another home is only read, unless `take_over` is
+        set or the key was typed in.
+        """
         files, config = self._files, load_config(self._home.config)
+        url = url or config.s3 or files.address().url
+        if not url:
+            raise LocalFault("This node uses no bucket.", "Name the bucket's URL.")
+        Location.parse(url)
         address = BucketAddress(url, config.s3_region if region is None else region)
         credentials = files.credentials() if login is None else Credentials(*login)
         bucket = files.bucket(address, files.key(create=True), credentials)
-        bucket.try_out()
-        is_in_use = bool(files.address().url)
-        if is_in_use and not new and not bucket.is_marked():
+        writer, is_in_use = bucket.writer(), bool(files.address().url)
+        takes_over = writer is not None and (take_over or files.s3_key_entered.exists())
+        if writer is None or takes_over or files.is_writer(writer):
+            bucket.try_out()
+        if is_in_use and not new and writer is None:
             raise LocalFault(
                 f"The images are in {files.address().url}, and {url} does not have them.",
                 "Copy the objects there first, or use --back first. If they are lost, add --new.",
@@ -49,8 +59,12 @@ class S3Setup:
         change_settings(self._home.config, {**settings, "archive.s3_cache_gib": cache})
         if is_in_use and new:
             files.keep_address(address)
+        if takes_over or (is_in_use and new):
             files.needs_comparison = True
-            bucket.mark()
+        if takes_over or (is_in_use and writer is None):
+            files.claim(bucket)
+            files.needs_comparison = True  # again: a running node may just have finished one
+        return url
 
     def move_back(self) -> None:
         change_settings(self._home.config, {"archive.s3": ""})

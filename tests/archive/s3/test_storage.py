@@ -405,3 +405,43 @@ def test_a_lost_key_is_never_replaced_by_another_one(site):
         site.files.enter_key(S3Files(site.home / "other").key(create=True))
     site.files.enter_key(paper)
     assert site.read(root) == image(1)
+
+
+@pytest.fixture
+def other(site, tmp_path):
+    """A second home with the key and the address of `site`, whose bucket has one image."""
+    site.put_away(image(1))
+    (tmp_path / "other").mkdir()
+    other = Site(tmp_path / "other", site.store)
+    other.files.enter_key(site.files.key())
+    other.address = site.address
+    yield other
+    other.archive.close()
+
+
+def test_after_a_takeover_only_the_new_home_writes_and_it_knows_all_objects(site, other):
+    take(other.archive, image(2, study="1.2"))
+    other.move()
+    assert (other.archive.s3.is_read_only, len(site.objects)) == (True, 1)
+    site.put_away(image(3))
+    other.files.claim(other.files.bucket(other.address))
+    site.archive.remove_study(STUDY, site.archive.study_entries(STUDY))
+    take(site.archive, image(4))
+    site.move()
+    assert (site.archive.s3.is_read_only, len(site.objects)) == (True, 2)
+    other.archive.s3.check_bucket()
+    other.move()
+    assert (other.archive.s3.uploaded()[0], len(site.objects)) == (3, 3)
+
+
+def test_a_folder_of_release_0_3_0_is_claimed_by_its_home_but_not_by_a_restored_one(site, other):
+    marker = next(iter(site.objects)).rpartition("/")[0] + "/archive.id"
+    site.store.client.put_object(Bucket=BUCKET, Key=marker, Body=site.files.key().fingerprint)
+    site.files.s3_writer.unlink()
+    other.files.note_restored()
+    take(other.archive, image(2))
+    other.move()
+    site.restart()
+    site.put_away(image(3))
+    assert (other.archive.s3.is_read_only, len(site.objects)) == (True, 2)
+    assert site.files.bucket(site.address).writer() == site.files.writer_id != ""

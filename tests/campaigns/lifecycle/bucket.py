@@ -5,6 +5,7 @@ from meshpacs.archive.s3.home_files import BucketAddress, S3Files
 from meshpacs.common.limits import GIB
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.home import Home
+from meshpacs.node.s3.setup import S3Setup
 from testbed.seaweedfs import ACCESS_KEY, SECRET_KEY, SeaweedFS
 from tests.campaigns.lifecycle.images import Image, images_in
 
@@ -18,7 +19,7 @@ class ClinicBucket:
         self._read: dict[object, set[Image]] = {}
 
     def connect(self, home: Home) -> None:
-        """Set a home up, before its first start."""
+        """Set a home up, before its first start. A restored one takes the folder over."""
         if self._bucket is None:
             files = S3Files(home.folder)
             files.keep_credentials(Credentials(ACCESS_KEY, SECRET_KEY))
@@ -26,6 +27,8 @@ class ClinicBucket:
             settings = {"archive.s3": self._url, "archive.s3_cache_gib": CACHE_BYTES / GIB}
             change_settings(home.config, settings)
             self._bucket = files.bucket(BucketAddress(self._url))
+        elif home.s3_restored.exists():
+            S3Setup(home).connect(None, None, None, None, new=False, take_over=True)
 
     def images(self) -> set[Image]:
         """Those that have an object."""

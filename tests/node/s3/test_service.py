@@ -2,6 +2,7 @@
 
 import shutil
 from contextlib import closing
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -67,6 +68,12 @@ async def settled(node, **expected):
             await trio.sleep(0.02)
 
 
+async def take_over(node):
+    connect = partial(S3Setup(node.home).connect, None, None, None, None, new=False, take_over=True)
+    await trio.to_thread.run_sync(connect)
+    await settled(node, problem="")
+
+
 async def problems(node):
     return " ".join(each.what for each in node.service.s3.problems())
 
@@ -99,9 +106,38 @@ async def test_files_stay_until_a_backup_has_the_key_and_a_restore_needs_no_disk
     assert blobs(nord.home.archive) == []
     await nord.start()
     await settled(nord, uploaded=3)
+    assert "only reads" in await problems(nord)
+    await take_over(nord)
     assert all([study(n) in await exported(nord, n) for n in (1, 2, 3)])
     assert await problems(nord) == ""
     assert [*nord.service.s3._unreleased] == [uid(3)]
+
+
+async def test_a_trial_restore_changes_nothing_in_the_bucket_whatever_it_does(
+    mesh, s3_store, tmp_path
+):
+    nord, backup, url = await mesh.founder(), tmp_path / "backup", s3_store.new_folder()
+    await connect(nord, url)
+    await nord.take_in(tmp_path / "1", {"1": study(1), "2": study(2)})
+    await settled(nord)
+    await trio.to_thread.run_sync(back_up, nord.home, backup, quiet)
+    trial, before = mesh.new_node("Trial"), s3_store.versions(url)
+    assert (await trio.to_thread.run_sync(restore, backup, trial.home, quiet)).bucket == url
+    await trial.start()
+    await trial.take_in(tmp_path / "3", {"3": study(3)})
+    await trial.service.deletion.delete(uid(1), confirmed=True, even_if_last=True)
+    await connect(trial, url, new=True)
+    assert "--take-over" in (await settled(trial, waiting=1, deletions=1)).problem
+    assert study(2) in await exported(trial, 2)
+    S3Setup(trial.home).move_back()
+    await trial.service.reload()
+    await until(lambda: not trial.context.archive.s3.is_on)
+    assert (len(blobs(trial.home.archive)), await problems(trial)) == (2, "")
+    await connect(trial, url)
+    assert "--take-over" in (await settled(trial, waiting=2, uploaded=1)).problem
+    assert s3_store.versions(url) == before
+    await nord.take_in(tmp_path / "4", {"4": study(4)})
+    await settled(nord, uploaded=3, problem="")
 
 
 async def test_studies_of_the_bucket_stay_inside_if_a_restore_has_no_index(
@@ -218,7 +254,7 @@ async def test_the_paper_key_gives_a_new_node_the_images(mesh, s3_store, tmp_pat
         old.check_complete(new.home)
     S3Setup(new.home).enter_key(S3Files(nord.home.folder).key().text)
     await connect(new, url, save_key=False)
-    await settled(new, uploaded=1)
+    await settled(new, uploaded=1, problem="")
     assert uids(await new.find()) == [uid(1)]
     assert study(1) in await exported(new, 1)
 
