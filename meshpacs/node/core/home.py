@@ -142,14 +142,16 @@ class Home(HomeLayout):
     # ------------------------------------------------------------ small files
 
     def admin_token(self) -> str:
-        """The admin API's token. The first call creates it.
+        """The admin API's token. A missing or damaged one is made anew.
 
         Raises:
             LocalFault: other users can read it.
         """
-        if not self.token_file.exists():
-            write_secret(self.token_file, secrets.token_urlsafe(32).encode() + b"\n")
-        return read_secret(self.token_file).decode("ascii").strip()
+        token = read_secret(self.token_file).strip() if self.token_file.exists() else b""
+        if not re.fullmatch(rb"[ -~]+", token):
+            token = secrets.token_urlsafe(32).encode()
+            write_secret(self.token_file, token + b"\n")
+        return token.decode()
 
     def next_boot(self, wall_s: int | None = None, *, restored: bool = False) -> int:
         """A boot number higher than all before, durable before it is used (PROTOCOL 4.5).
