@@ -57,9 +57,9 @@ class S3Files(HomeLayout):
             return BucketKey.parse(read_secret(self.s3_key).decode("ascii", "replace"))
         except (LocalFault, OSError) as error:
             raise LocalFault(
-                f"{self.s3_key} is missing, damaged or not private.",
+                "{s3_key} is missing, damaged or not private.",
                 "Copy it from a backup, or type it with `meshpacs s3 key --enter`.",
-            ) from error
+            ).format(s3_key=self.s3_key) from error
 
     def enter_key(self, key: BucketKey) -> None:
         """Take a key that somebody has typed from paper.

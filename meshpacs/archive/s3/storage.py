@@ -84,9 +84,9 @@ class S3Storage:
                 pass
         except MeshError as fault:
             raise ArchiveMissing(
-                f"The index must be rebuilt from the S3 bucket. {fault.what}",
-                f"{fault.mend} Then restart the node.",
-            ) from fault
+                "The index must be rebuilt from the S3 bucket. {cause}",
+                "{remedy} Then restart the node.",
+            ).format(cause=fault.what, remedy=fault.mend) from fault
         return True
 
     def _switch(self, *, on: bool) -> None:

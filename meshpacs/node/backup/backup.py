@@ -41,6 +41,7 @@ from meshpacs.common.disk import (
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.home_layout import InBackup, home_file
 from meshpacs.common.mounts import absent_mount
+from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.node.backup.catalog import NOTES, Decisions, open_catalog
@@ -166,32 +167,36 @@ def _prepare(home: Home, target: BackupFolder, *, new: bool) -> None:
     folder, here = target.folder, home.folder.resolve()
     if folder.resolve().is_relative_to(here) or here.is_relative_to(folder.resolve()):
         raise LocalFault(
-            f"{folder} and the node's home {home.folder} contain each other.",
+            "{folder} and the node's home {other} contain each other.",
             "Choose a folder on another disk.",
-        )
+        ).format(folder=folder, other=home.folder)
     node = read_identity(home).node.hex()
     record = target.record()
     if record is None:
         if str(folder) in backups_made(home) and not new:
             raise LocalFault(
-                f"The backup in {folder} is not there any more.",
+                "The backup in {folder} is not there any more.",
                 "Mount its disk. To begin a new backup in this folder, add --new.",
-            )
+            ).format(folder=folder)
         if point := absent_mount(folder):
-            raise LocalFault(f"No disk is mounted at {point}.", "Mount its disk.")
+            raise LocalFault("No disk is mounted at {point}.", "Mount its disk.").format(
+                point=point
+            )
         if not folder.parent.is_dir():
-            raise LocalFault(f"{folder.parent} does not exist.", "Mount the disk, or create it.")
+            raise LocalFault("{folder} does not exist.", "Mount the disk, or create it.").format(
+                folder=folder.parent
+            )
         if target.files.exists() or (folder / "archive").exists():
             raise LocalFault(
-                f"{folder} has other files, but no {RECORD}.", "Choose an empty folder."
-            )
+                "{folder} has other files, but no {record}.", "Choose an empty folder."
+            ).format(folder=folder, record=RECORD)
         make_folder(folder)
         target.write_record(BackupRecord(node))
     elif record.node != node:
         raise LocalFault(
-            f"{folder} has the backup of another node{record.name and f', {record.name}'}.",
+            "{folder} has the backup of another node{name}.",
             "Choose a folder of its own for each node.",
-        )
+        ).format(folder=folder, name=record.name and f", {record.name}")
     target.files.mkdir(mode=0o700, exist_ok=True)
     keep_private(target.files)
 
@@ -267,8 +272,8 @@ class _Backup:
         index = self._home.index
         if not (index.exists() and index.stat().st_size):
             raise LocalFault(
-                f"{self._home.archive} has no index.", "Start the node once with `meshpacs up`."
-            )
+                "{archive} has no index.", "Start the node once with `meshpacs up`."
+            ).format(archive=self._home.archive)
         files, hidden = {}, self._archive.images.hidden
         # After the index: a migration lists a study there before it stores any image of it.
         last = self._home.unreleased
@@ -448,10 +453,10 @@ def _copy_database(source: Path, target: Path) -> None:
         result = str(error)
     if result != "ok":
         raise Damaged(
-            f"{source} is damaged. The previous backup is unchanged.",
+            "{source} is damaged. The previous backup is unchanged.",
             "Restart the node, which repairs its index, and repeat the command. If that does not "
             "help, restore the backup.",
-        )
+        ).format(source=source)
 
 
 def _check_complete(index: sqlite3.Connection) -> None:
@@ -471,8 +476,11 @@ def backup_age(context: NodeContext) -> Iterator[Problem]:
         old = context.clock.wall() - made[folder] > BACKUP_OLD_US
         yield Problem(
             Health.DEGRADED if old else Health.FINE,
-            f"The last backup was made on {day_of(made[folder])}, in {folder}.",
-            f"Repeat `meshpacs backup {quoting.quote(folder)}`, and check its timer."
+            "The last backup was made on {day}, in {folder}.",
+            phrase(
+                "Repeat `meshpacs backup {quote}`, and check its timer.",
+                quote=quoting.quote(folder),
+            )
             if old
             else "",
-        )
+        ).format(day=day_of(made[folder]), folder=folder)

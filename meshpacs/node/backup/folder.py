@@ -123,14 +123,18 @@ class BackupFolder:
         except OSError as error:
             raise disk_fault(error, self.folder) from error
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise Damaged(f"{path} cannot be read.", "Use another backup.") from error
+            raise Damaged("{path} cannot be read.", "Use another backup.").format(
+                path=path
+            ) from error
         if record.format > FORMAT:
             raise LocalFault(
-                f"A newer version of meshpacs than {__version__} has written {self.folder}.",
+                "A newer version of meshpacs than {version} has written {folder}.",
                 "Install the newest version.",
-            )
+            ).format(version=__version__, folder=self.folder)
         if not all(map(_is_in_home, record.files)):
-            raise Damaged(f"{path} names files outside of a home.", "Use another backup.")
+            raise Damaged("{path} names files outside of a home.", "Use another backup.").format(
+                path=path
+            )
         return record
 
     def complete_record(self) -> BackupRecord:
@@ -142,13 +146,13 @@ class BackupFolder:
         record = self.record()
         if record is None:
             raise LocalFault(
-                f"There is no backup in {self.folder}.",
+                "There is no backup in {folder}.",
                 "Name the folder that was given to `meshpacs backup`, and mount its disk.",
-            )
+            ).format(folder=self.folder)
         if not record.made_us:
             raise LocalFault(
-                f"The first backup in {self.folder} was never completed.", "Use another backup."
-            )
+                "The first backup in {folder} was never completed.", "Use another backup."
+            ).format(folder=self.folder)
         return record
 
     def write_record(self, record: BackupRecord) -> None:
@@ -247,8 +251,8 @@ def _drop_cached(handle: int) -> None:
 
 def _written_wrongly(folder: Path) -> Unavailable:
     return Unavailable(
-        f"The disk of {folder} does not return what was written.", "Replace that disk."
-    )
+        "The disk of {folder} does not return what was written.", "Replace that disk."
+    ).format(folder=folder)
 
 
 # ---------------------------------------------------------------- the index of a backup

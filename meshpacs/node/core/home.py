@@ -30,6 +30,7 @@ from meshpacs.common.disk import (
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.home_layout import HomeLayout
 from meshpacs.common.mounts import network_fault
+from meshpacs.common.phrases import phrase
 from meshpacs.windows.service_home import installed_home
 
 HOME_FORMAT = 1
@@ -123,19 +124,19 @@ class Home(HomeLayout):
         """Raise LocalFault if this home has no node."""
         if not self.has_node:
             raise LocalFault(
-                f"There is no node in {self.folder}.",
+                "There is no node in {folder}.",
                 "Make one in the browser with `meshpacs setup`, or with `meshpacs init --name "
                 "NAME` or `meshpacs join INVITE --name NAME`; another home is chosen by --home. If "
                 "its disk is not mounted, mount it.",
-            )
+            ).format(folder=self.folder)
 
     def require_no_node(self) -> None:
         """Raise LocalFault if this home has a node, or is no safe place for a new one."""
         if self.has_node:
             raise LocalFault(
-                f"There is already a node in {self.folder}.",
+                "There is already a node in {folder}.",
                 "Choose another folder with --home, or move this one away first.",
-            )
+            ).format(folder=self.folder)
         if fault := network_fault(self.folder) or network_fault(self.archive):
             raise fault
 
@@ -224,11 +225,15 @@ class Home(HomeLayout):
 
     def _in_use(self) -> LocalFault:
         running = self.running()
-        user = f"process {running['pid']}" if running and "pid" in running else "another process"
-        return LocalFault(
-            f"The home {self.folder} is in use by {user}.",
-            "Stop it first with `meshpacs down`, or choose another home with --home.",
+        user = (
+            phrase("process {pid}", pid=running["pid"])
+            if running and "pid" in running
+            else phrase("another process")
         )
+        return LocalFault(
+            "The home {folder} is in use by {user}.",
+            "Stop it first with `meshpacs down`, or choose another home with --home.",
+        ).format(folder=self.folder, user=user)
 
     def write_mesh_file(self, facts: Mapping[str, str]) -> None:
         """Write `mesh.json`. It is written last, since a home with this file has a node."""
@@ -246,12 +251,12 @@ class Home(HomeLayout):
             facts = {str(key): str(value) for key, value in document.items()}
             home_format = int(facts.get("format", "1"))
         except (ValueError, AttributeError) as error:
-            raise Damaged(
-                f"{self.mesh_file} cannot be read.", "Restore this file from a backup."
+            raise Damaged("{file} cannot be read.", "Restore this file from a backup.").format(
+                file=self.mesh_file
             ) from error
         if home_format > HOME_FORMAT:
             raise LocalFault(
-                f"A newer version of meshpacs than {__version__} has used {self.folder}.",
+                "A newer version of meshpacs than {version} has used {folder}.",
                 "Install the newest version. An older one could damage what is stored there.",
-            )
+            ).format(version=__version__, folder=self.folder)
         return facts

@@ -54,7 +54,9 @@ class SqliteStore:
 
         def transaction() -> T:
             if self._closed:
-                raise Unavailable(f"{self._path.name} is closed.", "Try again later.")
+                raise Unavailable("{name} is closed.", "Try again later.").format(
+                    name=self._path.name
+                )
             try:
                 self._con.execute("BEGIN IMMEDIATE")
                 changes = self._con.total_changes
@@ -111,7 +113,7 @@ def _prepare(con: sqlite3.Connection, path: Path, schema: str) -> None:
     con.execute("PRAGMA synchronous = FULL")
     (found,) = con.execute("PRAGMA quick_check(1)").fetchone()
     if found != "ok":
-        raise IndexDamaged(f"{path} is damaged.")
+        raise IndexDamaged("{path} is damaged.").format(path=path)
     if not con.execute("SELECT 1 FROM sqlite_schema").fetchone():
         # By this number a backup tells a file that was made anew from the one that it has.
         schema += f"\nPRAGMA application_id = {time.time_ns() // 1000 % 2**31};"

@@ -19,6 +19,7 @@ from tests.web.page.message_templates import (
     place,
     placeholders,
     templates,
+    untranslatable,
 )
 
 FROM_THE_SYSTEM = {
@@ -92,3 +93,13 @@ def test_names_stay_text_and_commands_are_shown_as_code():
     shown = advice_html("de", text, str)
     assert shown.startswith("&lt;b&gt;[x](/y){error} ist suspendiert.")
     assert shown.endswith('<span lang="en">Run </span><code>a &lt;i&gt;</code> [x](/y)')
+
+
+def test_each_message_that_the_page_can_show_has_a_german_text():
+    shown = [key for key, uses in templates().items() if any(each.is_shown for each in uses)]
+    assert len(shown) > 1000
+    assert [key for key in shown if key not in translations("de")] == []
+
+
+def test_each_message_that_the_page_can_show_is_a_template():
+    assert [place(node) for node, _ in untranslatable()] == []
