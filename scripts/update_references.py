@@ -10,6 +10,7 @@ from pathlib import Path
 
 import click
 
+import architecture_tables
 import conformance_tables
 import route_tables
 from meshpacs.cli.main import command_groups, meshpacs
@@ -64,13 +65,19 @@ def _product_pages() -> dict[Path, str]:
             ("settings.md", _settings_page()),
             ("home.md", _home_page()),
         )
-    } | {DOCS / "conformance.md": _with_tables(DOCS / "conformance.md")}
+    } | {
+        DOCS / name: _with_tables(DOCS / name, tables)
+        for name, tables in (
+            ("architecture.md", architecture_tables.tables()),
+            ("conformance.md", conformance_tables.tables()),
+        )
+    }
 
 
 def _with_tables(page: Path, tables: Tables = conformance_tables.tables) -> str:
     """The text of a page, with the current table below each `<!-- generated: NAME -->`."""
     text = page.read_text(encoding="utf-8")
-    for name, (heading, *rows) in tables().items():
+    for name, (heading, *rows) in tables.items():
         lines = (_row(*heading), "|---" * len(heading) + "|", *(_row(*row) for row in rows))
         marker = f"<!-- generated: {name} -->\n"
         before, after = text.split(marker)
