@@ -70,7 +70,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_identity, read_stored_identity
 
 ATTEMPTS = 20
-"""How often all but the images is copied while images are being deleted."""
+"""Maximum attempts to copy the files and databases while images are being deleted."""
 
 BACKUP_OLD_US = 8 * DAY_US
 """Age of the newest backup from which it is a problem: many are made once a week."""
@@ -78,7 +78,7 @@ BACKUP_OLD_US = 8 * DAY_US
 LOCK = "backup.lock"
 
 Show = Callable[[int, int], None]
-"""Gets the number of finished images, and the total."""
+"""A progress callback, which gets the number of finished images and the total."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,7 +225,7 @@ class _Backup:
         return self._s3.bucket(address) if address.url else None
 
     def _note_key(self, record: BackupRecord) -> None:
-        """Let local files go, if the backup has the bucket's key and returns it from its disk."""
+        """Allow local images to be evicted once the bucket's key was read back from the backup."""
         if (digest := record.files.get(Home.s3_key.name)) and self._target.is_intact(digest):
             with suppress(LocalFault):  # a damaged key, which `health` reports
                 key = BucketKey.parse((self._target.files / digest).read_text("ascii", "replace"))
@@ -267,7 +267,7 @@ class _Backup:
         return images, others
 
     def _copy_files(self) -> dict[str, str]:
-        """Copy all but the images; returns the digest of each file by its path in the home."""
+        """Copy everything but the images; return each file's digest by its path in the home."""
         self._folder_id.check_before_start()
         index = self._home.index
         if not (index.exists() and index.stat().st_size):
@@ -275,7 +275,7 @@ class _Backup:
                 "{archive} has no index.", "Start the node once with `meshpacs up`."
             ).format(archive=self._home.archive)
         files, hidden = {}, self._archive.images.hidden
-        # After the index: a migration lists a study there before it stores any image of it.
+        # Copied after the index: a migration lists a study in this file before storing its images.
         last = self._home.unreleased
         first = (each for each in _files(self._home, self._archive.folder) if each != last)
         for path in (*first, *sorted(self._hidden()[1]), index, last):

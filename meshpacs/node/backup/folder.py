@@ -81,7 +81,7 @@ class BackupRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     mesh_name: str = ""
     version: str = __version__
     made_us: int = 0
-    """0: no backup has been completed yet."""
+    """When the backup was made; 0 if none has been completed yet."""
     files: dict[str, str] = {}
     """The digest of each file by its path in the home."""
     studies: int = 0
@@ -96,7 +96,7 @@ class BackupRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     boot: str = ""
     uptime_s: int = 0
     without_s3: bool = False
-    """It need not have the images that are in the bucket."""
+    """Whether the backup may omit images that are in the bucket."""
     kept: tuple[str, ...] = ()
     """Files that are older copies, because the home's were missing or damaged."""
 
@@ -188,7 +188,7 @@ class BackupFolder:
     # ------------------------------------------------------------ files of the home
 
     def add_file(self, write: Callable[[Path], None]) -> str:
-        """Have a file written, and return its digest. The same content is stored once."""
+        """Store the file that `write` creates; return its digest. Equal files are stored once."""
         temporary = self.files / "unfinished"
         remove_file(temporary, missing_ok=True)
         write(temporary)
@@ -369,7 +369,7 @@ def copy_images(
 def _copy_image(
     source: Callable[[BlobName], BinaryIO], target: BlobStore, name: BlobName
 ) -> tuple[Path, str]:
-    """Copy an image to a temporary file; returns that and what is wrong with the source."""
+    """Copy an image to a temporary file; return its path, and any fault of the source."""
     path, copy = target.new_file()
     with copy:
         try:

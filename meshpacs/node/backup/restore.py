@@ -162,7 +162,7 @@ def _saved_images(backup: BackupFolder, record: BackupRecord) -> str:
 
 
 def _place(home: Home, saved: str, chosen: str | None) -> FolderId:
-    """Where the images go. Unless it is chosen, a folder must be an unused one on its own disk.
+    """The folder for the images. Unless `chosen`, it must be unused and on its own disk.
 
     Raises:
         LocalFault: its disk is not mounted, or the former node may still use it.
@@ -312,7 +312,7 @@ def _copy_images(
     free = shutil.disk_usage(target.folder).free
     present = sum(sum(sizes.values()) for _, _, sizes in target.walk())
     size = record.size_bytes
-    # Images that are in the bucket are copied if there is much space: it may be gone.
+    # Images in the bucket are copied too if there is ample space: the bucket may be gone.
     stay = index is not None and Home.s3_key.name in record.files and size > present + free / 2
     if index is not None and stay:
         size -= int(index.execute("SELECT total(size_bytes) FROM uploaded").fetchone()[0])
@@ -324,7 +324,7 @@ def _copy_images(
         )
     damaged: dict[BlobName, str] = {}
     source, done = backup.images(create=False), 0
-    retained = {*_retained(backup, record)}  # they need more than their files
+    retained = {*_retained(backup, record)}  # restored later, as they need more than their files
     names = (
         name
         for name in _names(source, index, record)

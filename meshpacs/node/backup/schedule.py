@@ -28,7 +28,7 @@ from meshpacs.node.core.home import Home
 log = structlog.get_logger()
 
 LOOK_S = 60.0
-"""Seconds between two looks whether a backup is due."""
+"""Poll interval in seconds for a due backup."""
 
 RETRY_S = 3600.0
 """Seconds until a failed backup is tried again."""
@@ -70,7 +70,7 @@ class BackupSchedule:
 
     @property
     def failure(self) -> Failure | None:
-        """None also if the folder has changed since, or `meshpacs backup` has succeeded."""
+        """The last failure; None if the folder has changed or `meshpacs backup` succeeded since."""
         failure = self._failure
         is_current = failure and failure.folder == self._folder and failure.at_us > self.made_us
         return failure if is_current else None
@@ -127,7 +127,7 @@ class BackupSchedule:
             ).format(count=count)
 
     def _check_not_newer(self, folder: str) -> None:
-        """After a restore from another folder, this one may have what the node has lost."""
+        """Refuse a newer backup: after a restore from elsewhere, it may have what the node lost."""
         record, known = BackupFolder(Path(folder)).record(), backups_made(self._home)
         if record and known and folder not in known and record.made_us > max(known.values()):
             raise LocalFault(

@@ -165,7 +165,7 @@ class Home(HomeLayout):
         except (FileNotFoundError, ValueError):  # ValueError: damaged by a crash
             stored = 0
         now_s = int(time.time()) if wall_s is None else wall_s
-        # If a wrong clock has left it far ahead, two restores of one backup must not give the same.
+        # A wrong clock may have set it far ahead: two restores of one backup must still differ.
         step = 1 + secrets.randbelow(1000) if restored and stored > now_s + 3600 else 1
         boot = max(stored + step, now_s)
         with self._disk_errors():

@@ -29,7 +29,7 @@ class SqliteStore:
     """An open file. Its methods are for trio tasks."""
 
     def __init__(self, path: Path, con: sqlite3.Connection) -> None:
-        """`con` is what `open_sqlite` has returned."""
+        """`con` is the result of `open_sqlite`."""
         self._path = path
         self._con = con
         self._one_thread = trio.CapacityLimiter(1)
@@ -97,7 +97,7 @@ def _connected(path: Path, schema: str) -> sqlite3.Connection:
         con = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=5.0)
         try:
             _prepare(con, path, schema)
-            path.chmod(0o600)  # its UIDs lead to patients
+            path.chmod(0o600)  # its UIDs can identify patients
             sync_folder(path.parent)
         except BaseException:
             con.close()

@@ -55,10 +55,10 @@ log = structlog.get_logger()
 HOUR_S = 3600.0
 
 CLOCK_S = 10.0
-"""Seconds between two looks whether the clock was set back."""
+"""Poll interval in seconds for a clock that was set back."""
 
 POSTPONED_S = 5.0
-"""Seconds until a study is tried again that is being fetched."""
+"""Seconds until hiding is retried for a study that is being fetched."""
 
 
 class ErasedCopies:
@@ -125,7 +125,11 @@ class ErasedCopies:
         return bool(self._store.table.notes.about(self._store.digest(study_uid), Act.WITHDRAW))
 
     async def apply(self) -> None:
-        """Apply the notes to this archive. After an error, the worker tries again."""
+        """Apply the notes to this archive: hide, then restore or delete, then sign receipts.
+
+        Receipts come last, so that they report only what has happened. Each step follows from the
+        notes and the archive, so a crash only delays it. After an error, the worker tries again.
+        """
         try:
             await self._apply()
         except MeshError:
@@ -143,12 +147,12 @@ class ErasedCopies:
                         await self._finish(study, uids.get(study, ""))
                 await self._context.executor.write(self._delete_damaged_index)
                 await self._sign_receipts(postponed)
-        except trio.Cancelled:  # the link has ended over which the notes came
+        except trio.Cancelled:  # the link that brought the notes has closed
             self._applier.wake()
             raise
 
     def _hidden(self) -> dict[Digest, int]:
-        """The studies with hidden instances, and how many. Runs in a worker thread."""
+        """The number of hidden instances of each study. Runs in a worker thread."""
         hidden = self._context.archive.hidden
         names = [name for name in hidden.names() if re.fullmatch("[0-9a-f]{64}", name)]
         return {Digest(bytes.fromhex(name)): hidden.count(name) for name in names}
@@ -191,9 +195,9 @@ class ErasedCopies:
         return not located.unheard or await self._context.executor.read(is_known)
 
     async def _hide_study(self, study_uid: str, study: Digest) -> bool:
-        """Hide a study's erased instances. False: some may be left.
+        """Hide a study's erased instances; return False if some may still be visible.
 
-        While its owners are unknown, all are hidden but this clinic's own; see `_finish`.
+        While its owners are unknown, all instances but this clinic's own are hidden; see `_finish`.
         """
         own: list[InstanceEntry] = []
         if not await self._has_manifests(study_uid):
@@ -202,9 +206,9 @@ class ErasedCopies:
             own += await self._context.executor.read(partial(own_entries, study_uid))
         await self._store.name_study(study_uid)
         is_shown = await self._context.executor.read(partial(self._shows_unlisted, study_uid))
-        with trio.CancelScope(shield=True):  # so that the rest always follows
+        with trio.CancelScope(shield=True):  # so that listeners hear of all that is hidden
             try:
-                if is_shown:  # or one retrieval after another could keep it on show
+                if is_shown:  # or successive retrievals could keep it visible
                     await self._fetcher.stop_fetches(study_uid)
                 with self._fetcher.block_fetches(study_uid):
                     patient, count = await self._context.executor.write(
@@ -269,7 +273,13 @@ class ErasedCopies:
         return [entry for manifest in manifests for entry in manifest.entries]
 
     async def _finish(self, study: Digest, study_uid: str) -> None:
-        """Show hidden instances again whose erasure was stopped, or delete them when it is time."""
+        """Restore a study's hidden instances if their erasure was stopped; delete them when due.
+
+        Invariant: no instance is deleted that a valid manifest lists or a legal hold protects, and
+        no restricted one that its owner has not confirmed. Hence the order: learn the manifests,
+        restore the instances that they list, check the clock, ask the owners, and delete. Legal
+        holds are checked again last, because one can arrive while other members are asked.
+        """
         hidden, name = self._context.archive.hidden, study.hex()
         is_current = self._exchange.is_current
         step = hidden_step(self._store.table, study, self._store.now_s, is_current=is_current)
@@ -282,13 +292,13 @@ class ErasedCopies:
             return  # hidden while its owners were unknown: some instances may not be erased
 
         def restore() -> int:
-            if study_uid and not self._context.archive.manifests(study_uid):  # a new index
+            if study_uid and not self._context.archive.manifests(study_uid):  # the index is new
                 with suppress(PeerFault):  # the file is damaged
                     store = self._services.manifest_store
                     store.keep(study_uid, [hidden.manifests(name)], withdrawn=True)
             if step is HiddenStep.RESTORE:
                 return hidden.restore(name)
-            # One of several erasures may have been stopped, or another clinic has received them.
+            # Only some of the erasures may be stopped, or another clinic owns the instances, too.
             listed = {entry.root for entry in self._listed(study_uid)} if study_uid else set()
             if not (roots := listed & hidden.files(name).keys()):
                 return 0
@@ -301,20 +311,20 @@ class ErasedCopies:
                 await self._context.events.restored.tell(study_uid)
         if step is HiddenStep.DELETE and await self._has_waited(study):
             spared = await self._unconfirmed(study, study_uid)
-            if not self._store.table.notes.holds(study):  # one may have come meanwhile
+            if not self._store.table.notes.holds(study):  # a legal hold may have arrived
                 delete = partial(self._delete, study, study_uid, spared)
                 if count := await self._context.executor.write(delete):
                     log.info("study_erased", erasure=name[:8], instances=count)
 
     async def _has_waited(self, study: Digest) -> bool:
-        """Whether there is more evidence than this node's clock that the week is over."""
+        """Whether the neighbours' clocks, or else this node's uptime, confirm the week is over."""
         if await self._offsets():
             return await self.is_clock_right(DELETE_OFFSET_S)
         hours = await self._store.do(lambda _: self._store.table.hidden_hours(study))
         return hours >= UNCONFIRMED_HOURS
 
     async def _unconfirmed(self, study: Digest, study_uid: str) -> set[Digest]:
-        """The hidden contents that are only restricted, and that no owner says it has."""
+        """The hidden contents that are only restricted, and that no owner confirms having."""
         erasures = self._store.table.notes.erasures(study)
         restrictions = [each.note for each in erasures if each.note.act == Act.RESTRICT]
         if not restrictions:
@@ -366,7 +376,7 @@ class ErasedCopies:
     def _delete_damaged_index(self) -> None:
         """Delete an index in `damaged/` once an erasure is due whose study it may name.
 
-        It cannot be edited, and nothing reads it. Runs in a worker thread.
+        The index cannot be edited, and nothing reads it. Runs in a worker thread.
         """
         table, hidden = self._store.table, self._context.archive.hidden
         if (written_s := hidden.damaged_index_s()) is not None and any(

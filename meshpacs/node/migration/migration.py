@@ -48,7 +48,7 @@ OBSTACLE_S = 900.0
 
 
 class Migration:
-    """Works while `run` does."""
+    """The node's migration, which makes progress while `run` runs."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class Migration:
         self._work: Work | None = None
         self._scope = trio.CancelScope()
         self._fault = ""
-        """Why there is no `_work`."""
+        """Why `_work` is None."""
         self._failed = 0
         self._deciding, self._working = trio.Lock(), trio.Lock()
         self._opening, self._saving = trio.Lock(), trio.Lock()
@@ -165,7 +165,7 @@ class Migration:
                 await (await self._opened()).note_deleted(study.uid, DELETED)
 
     async def _tell_replication(self) -> None:
-        """Let replication look at released studies again, also after a crash."""
+        """Let replication evaluate released studies again, also after a crash."""
         executor, unreleased = self._context.executor, self._unreleased
         while uids := await executor.read(unreleased.untold):
             await executor.write(partial(self._context.archive.note_changed, uids))

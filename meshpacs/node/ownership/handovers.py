@@ -22,16 +22,16 @@ from meshpacs.node.membership.membership import SHORTEST_ID, Membership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 LOOK_S = 10.0
-"""Seconds between two looks for new predecessors."""
+"""Poll interval in seconds for new predecessors."""
 
 
 class HandoverState(StrEnum):
     OFFERED = "offered"
     ACCEPTED = "accepted"
-    """It applies, and can still be stopped."""
+    """The handover applies, and can still be stopped."""
     FINAL = "final"
     STOPPED = "stopped"
-    """Also if another handover of the same studies came first."""
+    """It was stopped, or another handover of the same studies came first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class HandoverView:
     state: HandoverState
     offered_us: Micros
     stoppable_until_us: Micros
-    """0 until it is accepted."""
+    """Until when it can be stopped; 0 until it is accepted."""
     unsupporting: tuple[str, ...]
     """Clinics whose version knows no handovers."""
 
@@ -217,7 +217,7 @@ class Handovers:
         return node
 
     def _find(self, who: str, nodes: Collection[NodeId], kind: str, fix: str) -> NodeId:
-        """The one of these nodes that has this name, or whose id begins so."""
+        """The node among `nodes` whose name is `who`, or whose id begins with it."""
         chosen, shown = self._context.chosen_names(), self._context.names()
         wanted = who.strip().casefold()
         found = [

@@ -47,7 +47,7 @@ class _Rejection(msgspec.Struct, frozen=True):
     instances: frozenset[str]
     hidden: frozenset[str] = frozenset()
     erasures: frozenset[bytes] = frozenset()
-    """The digests of the signed notes that hide them."""
+    """The digests of the signed notes that hide the rejected instances."""
     accepted: bool = False
     dismissed: bool = False
     withdrawn: bool = False
@@ -59,8 +59,6 @@ class _Document(msgspec.Struct, frozen=True):
 
 
 class Rejections:
-    """The rejection notes that this clinic has received."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -186,7 +184,7 @@ class Rejections:
         return await self._save(replace(rejection, hidden=hidden, erasures=erasures))
 
     def _is_withdrawn(self, rejection: _Rejection) -> bool:
-        """Also by `erase --stop`, or before the restore of an older file."""
+        """Whether a note is withdrawn, also by `erase --stop` or before a restore."""
         stopped = rejection.erasures and not self._erasures.in_force(rejection.erasures)
         return rejection.withdrawn or bool(stopped)
 

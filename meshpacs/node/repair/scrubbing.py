@@ -27,13 +27,13 @@ SPREAD = 0.9
 """Share of the time over which the images are spread. The rest is for days without the node."""
 
 PAUSE = 3.0
-"""Pause after an image, in durations of its reading."""
+"""The pause after an image, as a multiple of the time that reading it took."""
 
 LOOK_S = 60.0
 """Longest pause, after which the settings are read again."""
 
 BUSY_S = 60.0
-"""An image waits so long for other work at most; else a busy archive would never be read."""
+"""Maximum seconds that an image waits for an idle archive; else a busy one is never read."""
 
 KEPT_EVERY = 50
 """Images after which the progress is stored. After a crash, these are read again."""
@@ -46,8 +46,6 @@ DAMAGE_SHOWN_US = 14 * DAY_US
 
 
 class ImageChecks:
-    """Checks the images of a running node."""
-
     def __init__(self, context: NodeContext, fetcher: FetchManager) -> None:
         """`fetcher` gets damaged images from other clinics."""
         self._context = context

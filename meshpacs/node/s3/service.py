@@ -21,13 +21,13 @@ from meshpacs.node.s3.views import S3View
 T = TypeVar("T")
 
 LOOK_S = 2.0
-"""Seconds between two looks for work."""
+"""Poll interval in seconds for pending transfers."""
 
 CHECK_S = 15.0
 """Seconds between two requests to an idle bucket, so that `health` knows whether it is there."""
 
 PAUSE, LONGEST_PAUSE_S = 8.0, 10.0
-"""While the archive is in use, transfers pause so many times as long as their last step took."""
+"""While the archive is in use, transfers pause for this multiple of their last step's time."""
 
 FREE_BYTES = 2 * LOW_DISK_BYTES
 """The cache shrinks to keep this free, so that the node does not run short of space for copies."""
@@ -62,7 +62,7 @@ class S3Service:
         self.workers = () if context.archive.is_missing else (self._mover, cache)
 
     def _keep_inside(self, study_uid: str) -> None:
-        """A study that only the bucket has may have been migrated, and never released."""
+        """Withhold a study that only the bucket has: it may be migrated and not released."""
         archive = self._context.archive
         if archive.absent_studies([study_uid]) and not archive.manifests(study_uid):
             self._unreleased.add(study_uid)
@@ -109,7 +109,7 @@ class S3Service:
 
         def read() -> S3View:
             self._context.archive.check_folder()
-            # Before the counts: with older ones, a move that just begins would look finished.
+            # Read before the counts, or a move that just begins could look finished.
             bucket = s3.files.address().url if s3.is_on else ""
             comparing = s3.files.needs_comparison
             backlog, fault = s3.backlog(), self._present_fault or s3.deletion_fault
@@ -150,5 +150,5 @@ class S3Service:
 
 
 async def _in_thread(work: Callable[..., T], *arguments: object) -> T:
-    """A stop does not wait for a store that hangs. Each step may be interrupted anywhere."""
+    """Run an interruptible step in a thread. A stop does not wait for a store that hangs."""
     return await trio.to_thread.run_sync(work, *arguments, abandon_on_cancel=True)
