@@ -41,16 +41,16 @@ POLL_S = 1.0
 """Seconds between checks of the file. A change must take effect within 2 s."""
 
 LOOK_UP_S = 60.0
-"""Seconds between two times that all host names are looked up: an AE may get a new address."""
+"""Seconds between two resolutions of all host names: an AE may get a new address."""
 
 UNKNOWN_LOOK_UP_S = 3.0
-"""The same for names without an address. After a power cut the name server may start later."""
+"""Seconds between retries of unresolved names. After a power cut the DNS may start later."""
 
 LOOK_UP_WAIT_S = 1.0
 """Seconds that a changed file waits for the addresses of its host names."""
 
 MAX_ENTRIES = 1024
-"""Entries in one registry."""
+"""Maximum entries in one registry."""
 
 
 SERVICES = ("echo", "store", "find", "get", "move", "worklist", "commit")
@@ -72,22 +72,23 @@ class RemoteAe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     host: str
     """An address, a network (192.0.2.0/24), a host name, or `*`."""
     port: int = 0
-    """Port at which it listens; 0 if nothing is ever sent to it."""
+    """Port at which the AE listens; 0 if nothing is ever sent to it."""
     services: tuple[str, ...] = SERVICES
-    """Services that it may use here."""
+    """Services that the AE may use here."""
     tls: bool = False
-    """Whether this node connects to it over TLS."""
+    """Whether this node connects to the AE over TLS."""
     prefer: str = ""
     """Transfer syntax, by keyword or UID, in which instances are sent to it if it accepts that and
     they can be converted; empty: as they are stored, if it accepts that."""
     shared: bool = False
-    """Whether other members may have this node send to it (docs/protocol.md, 12)."""
+    """Whether other members may have this node send to the AE (docs/protocol.md, 12)."""
     online: bool = False
-    """Whether studies of other members are reported to it as ONLINE: some viewers hide NEARLINE."""
+    """Whether other members' studies are reported to the AE as ONLINE: some viewers hide
+    NEARLINE."""
     incomplete_fails: bool = False
-    """Whether its C-FIND ends with a failure status if a member has not answered."""
+    """Whether the AE's C-FIND ends with a failure status if a member has not answered."""
     may_reject: bool = False
-    """Whether its rejection notes also count for instances that others have sent."""
+    """Whether the AE's rejection notes also count for instances that others have sent."""
 
     def __post_init__(self) -> None:
         """Normalise a typed host."""
@@ -169,7 +170,7 @@ def add_ae(
 ) -> RemoteAe:
     """List an AE at `HOST` or `HOST:PORT`, and return its entry.
 
-    One that is listed already keeps what it may do, its port and its options, and gets the new ones
+    An AE that is listed already keeps its services, its port and its options, and gets the new ones
     in addition. A new one may use all services if none is given.
 
     Raises:
@@ -303,7 +304,7 @@ class AeRegistry:
         """Modification time and size of the file that was read last."""
         self._reading = trio.Lock()
         self.fault: LocalFault | None = None
-        """Why the file is not in force."""
+        """The error because of which the file is not in effect."""
         self._all_s = 0.0
         """When all host names are looked up next, in trio's clock."""
         self.workers = (
@@ -383,7 +384,7 @@ class AeRegistry:
         return sorted(host for host in hosts if host != ANY_HOST and _network(host) is None)
 
     async def _look_up_again(self) -> None:
-        """Look up host names again, those without an address more often."""
+        """Resolve the host names again, those without an address more often."""
         names = self._host_names()
         if trio.current_time() >= self._all_s:
             self._all_s = trio.current_time() + LOOK_UP_S
@@ -392,7 +393,7 @@ class AeRegistry:
         await self._look_up(names)
 
     async def _look_up(self, names: Iterable[str]) -> None:
-        """Look up names. One that has no address at the moment keeps its last ones."""
+        """Resolve host names. One that has no address at the moment keeps its last ones."""
         for name in names:
             found = await trio.to_thread.run_sync(_addresses_of, name, abandon_on_cancel=True)
             if found:
@@ -420,7 +421,9 @@ class AeRegistry:
         return next((syntax_uid(entry.prefer) for entry in entries if entry.prefer), None)
 
     def destination(self, title: str) -> tuple[RemoteAe, ...]:
-        """Entries with this title and a port. Only if there is one, it is clear where to send."""
+        """Entries with this title and a port. The destination is unambiguous only if there is
+        one.
+        """
         return tuple(e for e in self._entries if e.title == title and e.port)
 
     def shared(self) -> tuple[str, ...]:

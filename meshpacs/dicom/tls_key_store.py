@@ -52,13 +52,13 @@ POLL_S = 1.0
 """Seconds between checks of the folder, as for the AE registry."""
 
 MAX_TRUSTED = 256
-"""Files in `trusted/`."""
+"""Maximum files in `trusted/`."""
 
 MAX_FILE_BYTES = 256 * 1024
-"""Size of a certificate file; one certificate has 2 KiB."""
+"""Maximum size of a certificate file; one certificate has 2 KiB."""
 
 WARN_S = 30 * 86_400
-"""`status` warns so long before a certificate expires: time enough to get a new one."""
+"""`status` warns this long before a certificate expires: time enough to get a new one."""
 
 CIPHERS = (
     "ECDHE-ECDSA-AES128-GCM-SHA256",
@@ -144,7 +144,8 @@ def create_credentials(
 ) -> None:
     """Make this node's key and certificate, and unless it is renewed, its authority.
 
-    It is valid for `also`, and for `hosts`: by default those of the old one, or all of this host.
+    The certificate is valid for `also`, and for `hosts`: by default those of the old one, or all of
+    this host.
 
     Raises:
         LocalFault: there is one and it is not renewed, or it cannot be renewed here.
@@ -172,7 +173,7 @@ def own_authority(home: Home) -> KeyAndCertificate:
     """The key and certificate with which this node signs.
 
     Raises:
-        LocalFault: it has none.
+        LocalFault: this node has no authority of its own.
     """
     if not authority_key_file(home).exists():
         raise LocalFault(
@@ -204,7 +205,8 @@ class TlsCredentials:
     authority: Certificate | None
     """The node's own authority; certificates that it has signed are trusted too."""
     trusted: Mapping[str, tuple[Certificate, ...]]
-    """By name. If that is an AE title, only these certificates are accepted for that title."""
+    """Trusted certificates by name. If that is an AE title, only these are accepted for that
+    title."""
     server_context: ssl.SSLContext
     """TLS context for connections from others."""
     web_context: ssl.SSLContext
@@ -344,7 +346,7 @@ class CredentialsWatcher:
         self._home = home
         self._stamp: object = None
         self.current: TlsCredentials | None = None
-        """None if there is no key, or there has been no usable one since the start."""
+        """The credentials; None if there is no key, or no usable one since the start."""
         self.worker = Worker("tls_keys", self.refresh, POLL_S, delay_s=POLL_S)
 
     async def refresh(self) -> None:

@@ -64,10 +64,10 @@ COPIES_S = 12 * 3600.0
 instances fail, so that the requestor keeps them."""
 
 CHECKED_AT_ONCE = 4
-"""Transactions whose instances are checked at the same time."""
+"""Maximum transactions whose instances are checked at the same time."""
 
 LOGGED_TITLES = 1024
-"""Unknown requestors that are logged, each once."""
+"""Maximum unknown requestors that are logged, each once."""
 
 FAILURE_REASONS: Mapping[CommitmentResult, int] = {
     CommitmentResult.ABSENT: NO_SUCH_INSTANCE,
@@ -93,7 +93,7 @@ class _OpenTransaction:
 
     transaction: CommitmentTransaction
     send_report: SendReport | None
-    """None if the association of the request is gone or was tried."""
+    """Reports on the request's association; None if that has ended or was tried."""
     began_s: float
     hashed: bool = False
     """Whether the bytes of its instances were read since this start of the node."""
@@ -130,7 +130,8 @@ class CommitmentReporter:
         self._open: dict[int, _OpenTransaction] = {}
         self._checks = trio.CapacityLimiter(CHECKED_AT_ONCE)
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
-        """By title: one report at a time, because some AEs accept a single association."""
+        """A lock per AE title: one report at a time, because some AEs accept a single
+        association."""
         self._logged_titles: set[str] = set()
 
     async def _resume(self) -> None:
@@ -142,7 +143,7 @@ class CommitmentReporter:
             log.info("commitments_resumed", transactions=len(transactions))
 
     def begin(self, transaction: CommitmentTransaction, send_report: SendReport | None) -> None:
-        """Report on a stored transaction; at once if it waits already."""
+        """Start reporting on a stored transaction; if it is waiting already, retry at once."""
         current = self._open.get(transaction.number)
         if current is not None:
             current.send_report = send_report
@@ -381,7 +382,7 @@ def check_response(response: Response | None) -> None:
     """Check that a report was acknowledged. None: there was no response in time.
 
     Raises:
-        Unavailable: it was not.
+        Unavailable: the report was not acknowledged.
     """
     if response is None:
         what = phrase("It has not answered the report within {seconds:.0f} s.", seconds=RESPONSE_S)
