@@ -68,16 +68,16 @@ def _product_pages() -> dict[Path, str]:
     } | {
         DOCS / name: _with_tables(DOCS / name, tables)
         for name, tables in (
-            ("architecture.md", architecture_tables.tables()),
-            ("conformance.md", conformance_tables.tables()),
+            ("architecture.md", architecture_tables.tables),
+            ("conformance.md", conformance_tables.tables),
         )
     }
 
 
-def _with_tables(page: Path, tables: Tables = conformance_tables.tables) -> str:
+def _with_tables(page: Path, tables: Tables) -> str:
     """The text of a page, with the current table below each `<!-- generated: NAME -->`."""
     text = page.read_text(encoding="utf-8")
-    for name, (heading, *rows) in tables.items():
+    for name, (heading, *rows) in tables().items():
         lines = (_row(*heading), "|---" * len(heading) + "|", *(_row(*row) for row in rows))
         marker = f"<!-- generated: {name} -->\n"
         before, after = text.split(marker)
