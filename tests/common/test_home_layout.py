@@ -117,11 +117,9 @@ def intact_images(archive):
     return entries and not archive.losses()
 
 
-async def ran(task):
-    async with trio.open_nursery() as nursery:
-        await nursery.start(task)
-        nursery.cancel_scope.cancel()
-    return True
+async def recorded(node):
+    await node.service.history.load()
+    return await node.service.history._write()
 
 
 async def undoable(node):
@@ -184,7 +182,7 @@ FEATURES = {
     H.copies: lambda node: node.service.copies.overview(),
     H.migration_studies: migrates,
     H.collections_file: lambda node: node.service.collections.all() == (),
-    H.history: lambda node: ran(node.service.history.run),
+    H.history: recorded,
     H.notified: lambda node: node.service.notifier._read_sent() == (),
     H.backups: lambda node: backups_made(node.home) == {},
 }

@@ -1,7 +1,5 @@
 """A home in which every feature was used, by the features' own code."""
 
-import trio
-
 from meshpacs.archive.s3.client import Credentials
 from meshpacs.archive.s3.home_files import BucketAddress, S3Files
 from meshpacs.common.patient_id import PatientId
@@ -94,10 +92,8 @@ async def _run_workflows(node):
 async def _use_parts_of_the_daemon(node):
     service, home = node.service, node.home
     write_ae_registry(home.ae_registry_file, (RemoteAe("CT1", "127.0.0.1"),))
-    async with trio.open_nursery() as nursery:
-        await nursery.start(service.history.run)
-        await AeRegistry(home.ae_registry_file).refresh()
-        nursery.cancel_scope.cancel()
+    await AeRegistry(home.ae_registry_file).refresh()
+    await service.history._write()
     service.prefetch._stored.kept.add(STUDY)
     await service.prefetch._save()
     await service.notifier._write_sent()
