@@ -5,7 +5,6 @@ template is the key of its translation (`web/page/advice.py`). Commands, logs, J
 members get the English text.
 """
 
-import json
 import re
 from enum import StrEnum
 from typing import Any
@@ -67,6 +66,8 @@ def counted(number: int, one: str, many: str) -> str:
 
 def to_stored(message: str) -> str:
     """A message with its template and values, for a database that the page shows later."""
+    import json  # not at the top: `meshpacs --help` imports this module
+
     if not isinstance(message, Phrase) or not message.values:
         return message
     values = {
@@ -78,6 +79,8 @@ def to_stored(message: str) -> str:
 
 def from_stored(stored: str) -> str:
     """The reverse of `to_stored`. Releases up to 0.3.0 stored only the English text."""
+    import json
+
     try:
         text, template, values = json.loads(stored)
         values = {k: v if isinstance(v, str) else from_stored(v[0]) for k, v in values.items()}
