@@ -60,6 +60,7 @@ EXPECTED = (
     Expected("news of the mesh that could not be written", "ledger_failed"),
     Expected("entries of the access record that wait for the disk", "access_record_waits"),
     Expected("the text index, which waits for the disk", "worker_failed", '"text_index"'),
+    Expected("times of contact, if they are due while the disk is full", "last_heard_not_written"),
     Expected("repairs after a kill", "archive_repaired"),
     Expected(
         "files that are compared later, when the disk works", "worker_failed", '"archive_check"'
