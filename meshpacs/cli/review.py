@@ -18,6 +18,7 @@ from meshpacs.cli.output import (
     plural,
     print_lines,
     progress_text,
+    warning,
 )
 from meshpacs.common.errors import Unavailable
 
@@ -130,5 +131,5 @@ def review_lines(view: Json) -> Lines:
     yield f"Words: {len(view['words']) - len(unticked)} ticked, {len(unticked)} become X{some}"
     masked = sum(bool(each["masks"]) for each in view["series"])
     yield f"Masks: in {masked} of {len(view['series'])} series."
-    for warning in view["warnings"]:
-        yield warning(WARNINGS[warning])
+    for key in view["warnings"]:
+        yield warning(WARNINGS[key])
