@@ -112,7 +112,9 @@ def test_images_of_any_size_come_back_the_same_and_the_bucket_shows_nothing(site
     assert (site.archive.losses(), site.archive.s3.uploaded()[0]) == ((), 3)
     assert [site.read(root) for root in roots] == files
     seen = b"".join(key.encode() + data for key, data in site.objects.items())
-    for secret in (b"Muster", b"DICM", STUDY.encode(), roots[0], roots[0].hex().encode()):
+    prefix = b"DICM\2\0\0\0UL"  # 21 MiB of ciphertext have any four bytes in 1 of 200 runs
+    assert all(prefix in file for file in files)
+    for secret in (b"Muster", prefix, STUDY.encode(), roots[0], roots[0].hex().encode()):
         assert secret not in seen
 
 
