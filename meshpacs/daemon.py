@@ -15,7 +15,6 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
 from functools import partial
 from types import MappingProxyType
 
@@ -28,6 +27,7 @@ from meshpacs.common.connection_limits import web_connection_limiter
 from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.problems import Problem
+from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import Worker
 from meshpacs.dicom.access_control import AccessControl
 from meshpacs.dicom.ae_registry import AeRegistry
@@ -88,8 +88,7 @@ OPEN_FILES = 4096
 """Files that the process may open: about 1,750 sockets (`limits.py`), and those of the archive."""
 
 
-@dataclass(slots=True)
-class Process:
+class Process(Mutable):
     """The state that outlasts a restart of the node."""
 
     sessions: Sessions = field(default_factory=Sessions)

@@ -3,7 +3,6 @@
 import re
 import shlex
 from pathlib import Path
-from typing import get_args
 
 import click
 import pytest
@@ -11,7 +10,7 @@ import pytest
 import update_references
 from meshpacs.cli.main import meshpacs
 from meshpacs.cli.options import CommandWithOthers
-from meshpacs.mesh.protocol.messages import Message
+from meshpacs.mesh.protocol.messages import MESSAGES
 
 ROOT = Path(__file__).parents[1]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")])
@@ -52,7 +51,7 @@ def test_the_protocol_lists_every_message_with_its_type() -> None:
         for numbers, names in rows
         for number, name in zip(numbers.split(","), re.findall(r"\w+", names), strict=True)
     }
-    assert listed == {(each.TYPE, each.__name__) for each in get_args(Message)}
+    assert listed == {(each.TYPE, each.__name__) for each in MESSAGES.values()}
 
 
 @each_page

@@ -2,13 +2,13 @@
 
 import subprocess
 import sys
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from live import FLOOD, SETTLED, NotEqual, Outcome, PlannedQuery, compare
+from meshpacs.common.structs import replace
 from meshpacs_sim.graphs.topologies import ring
 
 SCRIPT = Path(__file__).parents[1] / "scripts" / "live.py"

@@ -1,12 +1,12 @@
 """`Storage`: the files, index and settings that all operations of one archive share."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from enum import StrEnum
 from threading import Lock
 
 from meshpacs.archive.files.blob_store import BlobStore
 from meshpacs.archive.index.database import Index
+from meshpacs.common.structs import Mutable, field
 
 
 class CorrectionPolicy(StrEnum):
@@ -25,8 +25,7 @@ Decode = Callable[[bytes, str], bytes | bytearray | None]
 Returns None if that is not possible. For worker threads."""
 
 
-@dataclass(slots=True)
-class Storage:
+class Storage(Mutable):
     """The files and the index of an archive, and its settings."""
 
     blobs: BlobStore

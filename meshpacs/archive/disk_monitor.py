@@ -5,7 +5,6 @@ Every check writes a little, so that a repaired disk is reported as fine at the 
 a worker thread, and no caller waits longer than `STUCK_S` for it.
 """
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 import structlog
@@ -17,6 +16,7 @@ from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.common.disk import DiskFull, DiskReadOnly
 from meshpacs.common.errors import MeshError
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen
 from meshpacs.common.workers import Worker
 
 log = structlog.get_logger()
@@ -54,8 +54,7 @@ class DiskState(StrEnum):
     """The archive's folder is not the one that this node has used."""
 
 
-@dataclass(frozen=True, slots=True)
-class Disk:
+class Disk(Frozen):
     """The result of a disk check."""
 
     state: DiskState

@@ -11,7 +11,6 @@ import os
 import shutil
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import product
 from pathlib import Path
 from sqlite3 import Connection
@@ -41,6 +40,7 @@ from meshpacs.common.disk import (
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content
+from meshpacs.common.structs import Frozen
 
 NEVER_US = 2**63 - 1
 """A time after all others."""
@@ -52,8 +52,7 @@ MANIFESTS = "manifests"
 """The file with a hidden study's manifests, in case the index is lost."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Row:
+class _Row(Frozen):
     """An instance of a study, visible or an inactive version."""
 
     table: str

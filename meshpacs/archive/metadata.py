@@ -9,7 +9,6 @@ import time
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from hashlib import sha256
 
 import msgspec
@@ -34,6 +33,7 @@ from meshpacs.common.limits import (
     MAX_METADATA_BYTES,
     MAX_SERIES_METADATA_BYTES,
 )
+from meshpacs.common.structs import Frozen, field
 from meshpacs.dataset.byte_stream import InflatedWindow, Read, memory_reader
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
 from meshpacs.json_xml.json_writer import Document, RepeatedElements, write_json
@@ -54,8 +54,7 @@ PAUSE = 3.0
 AVAILABLE_SYNTAX = "00083002"
 
 
-@dataclass(frozen=True, slots=True)
-class SeriesMetadata:
+class SeriesMetadata(Frozen):
     """The metadata of one series."""
 
     compressed: bytes

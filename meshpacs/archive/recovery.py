@@ -21,7 +21,6 @@ A blob of the right size is verified only when it is read: hashing a whole archi
 
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
@@ -39,14 +38,14 @@ from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import DIGEST_BYTES, Content, LeafDigests
 from meshpacs.common.limits import MAX_FILE_META_BYTES
+from meshpacs.common.structs import Mutable
 from meshpacs.dataset.part10 import read_file_meta
 
 BATCH = 128
 """Blobs whose rows change in one transaction."""
 
 
-@dataclass(slots=True)
-class RepairReport:
+class RepairReport(Mutable):
     """Repairs since the start; all zero after a clean shutdown."""
 
     temporary_removed: int = 0
@@ -60,7 +59,7 @@ class RepairReport:
     """Instances whose bytes are missing; see `Archive.losses`."""
     damaged: int = 0
     """Files moved to `damaged/`."""
-    is_new_index: bool = field(default=False, compare=False)
+    is_new_index: bool = False
     index_rebuilt: bool = False
     unclean: bool = False
     """The last process did not close the archive."""

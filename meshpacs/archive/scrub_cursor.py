@@ -3,15 +3,14 @@
 Disks change bytes unnoticed. Whoever reads an image verifies it, but many are not read for years.
 """
 
-from dataclasses import dataclass
-
 import msgspec
 
 from meshpacs.archive.context import Storage
 from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.structs import Frozen
 
 
-class RereadProgress(msgspec.Struct, frozen=True):
+class RereadProgress(Frozen):
     """The progress of the scrub, which reads and verifies all images."""
 
     began_us: Micros
@@ -25,8 +24,7 @@ class RereadProgress(msgspec.Struct, frozen=True):
     """When the last full pass was completed."""
 
 
-@dataclass(frozen=True, slots=True)
-class NextImage:
+class NextImage(Frozen):
     """The image that the scrub verifies next."""
 
     content: int

@@ -1,6 +1,5 @@
 """`meshpacs collection export` and `verify`: a collection as a data set in a folder."""
 
-from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -41,6 +40,7 @@ def export(name: str, folder: Path, home: Home) -> Output:
     """
     import msgspec
 
+    from meshpacs.node.core.view_json import to_json
     from meshpacs.node.research.datasets import folder as files
     from meshpacs.node.research.datasets.lists import SignedDocuments
     from meshpacs.node.research.datasets.views import SeriesView
@@ -63,7 +63,7 @@ def export(name: str, folder: Path, home: Home) -> Output:
             lambda uid: client.file("/v1/collections/files", {"name": signed.id, "study_uid": uid}),
             lambda done, total: tell(f"{done} of {total} files"),
         )
-    done = asdict(view) | {"silent": event["silent"], "exported_to": str(folder.absolute())}
+    done = to_json(view) | {"silent": event["silent"], "exported_to": str(folder.absolute())}
     yield Answer(done, incomplete=view.not_fetched)
     yield (
         f"{count_studies(view.studies)} with {view.series} series in {folder}, "
@@ -82,6 +82,7 @@ def verify(folder: Path, home: Home) -> Output:
     It needs no node. If one runs and has the collection, it also names the studies that were
     withdrawn since. Exits with 1 if it finds anything.
     """
+    from meshpacs.node.core.view_json import to_json
     from meshpacs.node.research.datasets import folder as files
     from meshpacs.node.research.datasets.lists import folder_name
 
@@ -91,7 +92,7 @@ def verify(folder: Path, home: Home) -> Output:
         news = Client(home).post("/v1/collections/withdrawn", {"name": view.id}, answer_s=None)
     except MeshError:
         news = {"is_known": False, "silent": [], "withdrawn": []}
-    found = asdict(view) | news
+    found = to_json(view) | news
     found["withdrawn"] = sorted({*map(folder_name, news["withdrawn"])}.intersection(view.studies))
     found["has_ended"] = "" < view.until < datetime.now(UTC).astimezone().date().isoformat()
     found["is_valid"] = not any(found[key] for key in (*FINDINGS, "has_ended"))

@@ -2,7 +2,6 @@
 
 import ipaddress
 import re
-from dataclasses import dataclass, field
 
 from meshpacs.common.errors import LocalFault
 
@@ -124,12 +123,3 @@ def is_ae_title(text: str) -> bool:
     """Whether the text is a valid AE title (PS3.5 6.2)."""
     plain = text.isascii() and text.isprintable() and text == text.strip()
     return plain and "\\" not in text and 1 <= len(text) <= 16
-
-
-@dataclass(frozen=True, slots=True)
-class IceServer:
-    """A STUN or TURN server that browser and clinic can use for a direct connection (RFC 7065)."""
-
-    url: str
-    username: str = ""
-    credential: str = field(default="", repr=False)

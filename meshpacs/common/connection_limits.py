@@ -15,7 +15,6 @@ import os
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
 
 import structlog
 import trio
@@ -30,6 +29,7 @@ from meshpacs.common.limits import (
     MAX_UNIDENTIFIED_WEB_CLIENTS,
     MAX_WEB_CLIENTS,
 )
+from meshpacs.common.structs import Mutable, field
 
 log = structlog.get_logger()
 
@@ -47,8 +47,7 @@ LOG_INTERVAL_S = 60.0
 """Minimum time between two log lines about such errors."""
 
 
-@dataclass(eq=False, slots=True)
-class LimitedConnection:
+class LimitedConnection(Mutable, eq=False):
     """One connection that counts for a limit."""
 
     source: str

@@ -1,15 +1,14 @@
 """Progress and result of a fetch. Field names are keys of the admin API's JSON."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from pathlib import Path
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.structs import Frozen, field
 
 
-@dataclass(frozen=True, slots=True)
-class FetchProgress:
+class FetchProgress(Frozen):
     instances: int
     instances_total: int
     bytes: int
@@ -20,8 +19,7 @@ class FetchProgress:
     """Why the fetch waits, by the name of each holder that it cannot reach now."""
 
 
-@dataclass(frozen=True, slots=True)
-class FetchDone:
+class FetchDone(Frozen):
     study_uid: str
     instances: int
     """Visible instances of the study in this archive."""

@@ -2,7 +2,6 @@
 
 import hashlib
 from collections.abc import Iterable
-from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import PurePath
 from re import compile as regex
@@ -10,6 +9,7 @@ from typing import NamedTuple
 
 from meshpacs.common.ids import Digest
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.structs import Frozen
 
 DIGEST_BYTES = 32
 
@@ -92,8 +92,7 @@ class InstanceEntry(NamedTuple):
         return Content(self.transfer_syntax, self.size_bytes, self.root)
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class InstanceReference:
+class InstanceReference(Frozen, order=True):
     """One instance in a request for storage commitment."""
 
     sop_class: str
@@ -101,8 +100,7 @@ class InstanceReference:
     sop_uid: str
 
 
-@dataclass(frozen=True, slots=True)
-class StudyState:
+class StudyState(Frozen):
     """The state of one study at one holder. Equal roots mean equal instances (5.6)."""
 
     study_uid: str

@@ -1,10 +1,9 @@
 """A Patient ID together with its issuer."""
 
-from dataclasses import dataclass
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class PatientId:
+class PatientId(Frozen, order=True):
     """A Patient ID with its issuer: two clinics may give one ID to two patients."""
 
     number: str

@@ -1,9 +1,9 @@
 """Problems that an administrator must know of, each with its remedy."""
 
-from dataclasses import dataclass
 from enum import IntEnum
 
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen
 
 
 class Health(IntEnum):
@@ -14,8 +14,7 @@ class Health(IntEnum):
     BROKEN = 2
 
 
-@dataclass(frozen=True, slots=True)
-class Problem:
+class Problem(Frozen):
     """One problem of a node: `what` is wrong, and `mend` is the remedy."""
 
     level: Health

@@ -14,12 +14,12 @@ from pathlib import Path
 from traceback import extract_tb
 from typing import TypeVarTuple
 
-import msgspec
 import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, Unavailable, fault_within
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Mutable
 
 log = structlog.get_logger()
 
@@ -88,7 +88,7 @@ def logged(event: str, **fields: object) -> Iterator[None]:
         log.warning(event, **fields, cause=fault.what)
 
 
-class _Failing(msgspec.Struct):
+class _Failing(Mutable):
     """The failures in a row of one function."""
 
     fault: MeshError

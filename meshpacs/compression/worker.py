@@ -4,17 +4,16 @@ It has the limits of `transcoding/worker.py`. It is not one of those processes, 
 chunk would wait for a long video, and they take several times as long to start.
 """
 
-import msgspec
-
+from meshpacs.common.structs import Frozen
 from meshpacs.compression.codecs import Undecodable
 from meshpacs.transcoding.worker import serve_jobs
 
 
-class Encode(msgspec.Struct, frozen=True, tag=True):
+class Encode(Frozen, tag=True):
     """Encode a chunk. The answer is empty if it has no image."""
 
 
-class Decode(msgspec.Struct, frozen=True, tag=True):
+class Decode(Frozen, tag=True):
     """Decode a chunk. The answer is empty if it is invalid."""
 
     size_bytes: int

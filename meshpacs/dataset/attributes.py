@@ -8,8 +8,9 @@ PS3.3.
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from enum import StrEnum
+
+from meshpacs.common.structs import Frozen
 
 Record = dict[int, "Value"]
 """Attributes of a patient, study, series or instance, by tag. Never changed after its creation."""
@@ -44,8 +45,7 @@ def levels_to(level: Level) -> tuple[Level, ...]:
     return LEVELS[: LEVELS.index(level) + 1]
 
 
-@dataclass(frozen=True, slots=True)
-class Attribute:
+class Attribute(Frozen):
     """One attribute that can be a key of a query."""
 
     keyword: str
@@ -60,8 +60,7 @@ class Attribute:
     """For SQ: the tags that the index keeps of each item."""
 
 
-@dataclass(frozen=True, slots=True)
-class Element:
+class Element(Frozen):
     """One element that only items of sequences have."""
 
     keyword: str

@@ -8,8 +8,9 @@ not have becomes replacement characters.
 import codecs
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import lru_cache
+
+from meshpacs.common.structs import Frozen
 
 ESCAPE = 0x1B
 
@@ -119,8 +120,7 @@ def _number_of(term: str) -> str:
     return found[1] if found else ""
 
 
-@dataclass(frozen=True, slots=True)
-class Charset:
+class Charset(Frozen):
     """Decodes the text of one data set."""
 
     first: str

@@ -7,9 +7,10 @@ whole hour. A stored value is in a period if its first microsecond is. So the ke
 
 import re
 from calendar import isleap, monthrange
-from dataclasses import dataclass
 from datetime import date
 from functools import lru_cache
+
+from meshpacs.common.structs import Frozen
 
 DAY_US = 86_400_000_000
 
@@ -24,8 +25,7 @@ _DT = re.compile(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Period:
+class Period(Frozen):
     """The period that a value means, from its first to its last microsecond, both included.
 
     It is counted from midnight (TM) or from year 1 (DA, DT) in local time. If the time zone is
@@ -114,8 +114,7 @@ def _days(year: str, month: str | None, day: str | None) -> Period | None:
 PARSERS = {"DA": parse_da, "TM": parse_tm, "DT": parse_dt}
 
 
-@dataclass(frozen=True, slots=True)
-class Range:
+class Range(Frozen):
     """A key with the VR DA, TM or DT: a single value, or a range, whose open end is None."""
 
     first: Period | None

@@ -9,7 +9,6 @@ keeps only the attributes of the index.
 
 import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from itertools import accumulate, takewhile
 
 from meshpacs.common.errors import PeerFault
@@ -20,6 +19,7 @@ from meshpacs.common.limits import (
     MAX_VALUE_CHARACTERS,
     MAX_VALUES_PER_KEY,
 )
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.dataset.attributes import CHARACTER_SET, Record, Value, element
 from meshpacs.dataset.character_sets import ESCAPE, Charset, charset, encode_text, is_defined_term
 
@@ -149,8 +149,7 @@ MAX_IDENTIFIER_ELEMENTS = 8 * MAX_QUERY_KEYS
 """Elements of one identifier, including those in sequences and unknown ones."""
 
 
-@dataclass(frozen=True, slots=True)
-class DataSetLimits:
+class DataSetLimits(Frozen):
     """Limits of a small data set."""
 
     size_bytes: int = MAX_IDENTIFIER_BYTES
@@ -178,8 +177,7 @@ VRS: Mapping[int, str] = {
 commitment (PS3.4 J.3)."""
 
 
-@dataclass(slots=True)
-class DataSet:
+class DataSet(Mutable):
     """A small data set that was read."""
 
     record: Record = field(default_factory=dict)
@@ -222,8 +220,7 @@ def read_data_set(
     return found
 
 
-@dataclass(frozen=True, slots=True)
-class _Header:
+class _Header(Frozen):
     """Header of one element or item."""
 
     tag: int

@@ -15,7 +15,6 @@ import math
 import re
 import struct
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import (
@@ -27,6 +26,7 @@ from meshpacs.common.limits import (
     MIB,
 )
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.attributes import CHARACTER_SET, Record
 from meshpacs.dataset.byte_stream import FileWindow, Truncated
 from meshpacs.dataset.character_sets import Charset, charset
@@ -78,8 +78,7 @@ Wanted = Mapping[int, "str | Wanted"]
 """Tags to read, with their VR, or for a sequence with the tags to read of its items."""
 
 
-@dataclass(slots=True)
-class _Elements:
+class _Elements(Mutable):
     """Position inside a data set or an item."""
 
     end: int | None
@@ -91,8 +90,7 @@ class _Elements:
     record: Record
 
 
-@dataclass(slots=True)
-class _Items:
+class _Items(Mutable):
     """Position inside a sequence."""
 
     end: int | None
@@ -104,8 +102,7 @@ class _Items:
     """Records of the items that were read; None if the sequence was not requested."""
 
 
-@dataclass(slots=True)
-class Scanner:
+class Scanner(Mutable):
     """Reads the header of one data set."""
 
     window: FileWindow

@@ -6,12 +6,12 @@ bytes of the data set stay unchanged.
 """
 
 import struct
-from dataclasses import dataclass, replace
 
 from meshpacs import __version__
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_UID_CHARACTERS
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.encoding import LONG_VRS, SHORT_VRS, UNDEFINED, write_element
 from meshpacs.dataset.uids import (
     EXPLICIT_BIG,
@@ -35,8 +35,7 @@ MAX_FIRST_LENGTH = 1024
 """Maximum value length of the first elements of a file without preamble."""
 
 
-@dataclass(frozen=True, slots=True)
-class FileMeta:
+class FileMeta(Frozen):
     """The preamble and file meta information of a file."""
 
     transfer_syntax: str

@@ -2,9 +2,9 @@
 
 import uuid
 from collections.abc import Container, Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import LEVELS, Level
 
 IMPLEMENTATION_CLASS = "2.25.149817340917351205120373893024519874031"
@@ -141,8 +141,7 @@ class Service(StrEnum):
     COMMIT = "commit"
 
 
-@dataclass(frozen=True, slots=True)
-class Retrieval:
+class Retrieval(Frozen):
     """One SOP class of the Query/Retrieve service (PS3.4 C.6)."""
 
     service: Service

@@ -4,7 +4,6 @@ import hashlib
 import os
 import secrets
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from sqlite3 import Connection
@@ -23,6 +22,7 @@ from meshpacs.common.disk import (
 from meshpacs.common.errors import LocalFault, Reason, Refused
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.deidentification import store
 from meshpacs.deidentification.jobs import Why
@@ -32,8 +32,7 @@ from meshpacs.deidentification.review import FILE, Review, Workers, batches
 SCOPE = ""
 
 
-@dataclass(slots=True)
-class Written:
+class Written(Mutable):
     """The result of de-identifying a folder."""
 
     written: int = 0

@@ -2,9 +2,8 @@
 
 from enum import StrEnum
 
-import msgspec
-
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen, field
 
 Box = tuple[int, int, int, int]
 """Left, top, width and height of a mask, in pixels of the image."""
@@ -29,7 +28,7 @@ class Why(StrEnum):
     UNAVAILABLE = "unavailable"
 
 
-class Inspection(msgspec.Struct, frozen=True, tag=True):
+class Inspection(Frozen, tag=True):
     """Find what a person must review in a data set. The answer is `Findings`, as MessagePack."""
 
     source: str
@@ -38,7 +37,7 @@ class Inspection(msgspec.Struct, frozen=True, tag=True):
     """The codec for text that its declared character set does not have."""
 
 
-class Cleaning(msgspec.Struct, frozen=True, tag=True):
+class Cleaning(Frozen, tag=True):
     """De-identify a data set. The answer is a Part 10 file in explicit VR little endian."""
 
     source: str
@@ -51,7 +50,7 @@ class Cleaning(msgspec.Struct, frozen=True, tag=True):
     """Whether OCR or a person has looked for text in the pixels."""
 
 
-class TextSearch(msgspec.Struct, frozen=True, tag=True):
+class TextSearch(Frozen, tag=True):
     """Find text in a JPEG picture of an image with this size. The answer is boxes, as JSON."""
 
     columns: int
@@ -61,7 +60,7 @@ class TextSearch(msgspec.Struct, frozen=True, tag=True):
 Job = Inspection | Cleaning | TextSearch
 
 
-class Series(msgspec.Struct, frozen=True):
+class Series(Frozen):
     """What the instances of one series and image size have in common."""
 
     study_uid: str = ""
@@ -76,14 +75,14 @@ class Series(msgspec.Struct, frozen=True):
     may_show_face: bool = False
 
 
-class Picture(msgspec.Struct, frozen=True):
+class Picture(Frozen):
     """The brightest value of each pixel over all frames, with a byte for each, perhaps reduced."""
 
     size: tuple[int, int]
     greys: bytes
 
 
-class Findings(msgspec.Struct, frozen=True):
+class Findings(Frozen):
     """What an inspection has found in one instance."""
 
     why: Why | None = None
@@ -92,6 +91,6 @@ class Findings(msgspec.Struct, frozen=True):
     sop_uid: str = ""
     number: int = 0
     patient: PatientId = PatientId("", "")
-    words: dict[str, tuple[str, str]] = {}
+    words: dict[str, tuple[str, str]] = field(default_factory=dict)
     """See `WordFilter.found`."""
     picture: Picture | None = None

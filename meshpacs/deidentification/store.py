@@ -15,6 +15,7 @@ import msgspec
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_MASKS, MAX_REVIEW_PICTURES
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.words import split_words
 from meshpacs.deidentification.jobs import Box, Findings, Picture, Series, Why
 from meshpacs.deidentification.views import Decisions, LeftOutView, Mask, SeriesView, WordView
@@ -47,11 +48,11 @@ _TICKED = """coalesce((SELECT is_ticked FROM ticks WHERE ticks.word = words.word
 encode = msgspec.json.encode
 
 
-class _Choice(msgspec.Struct):
+class _Choice(Mutable):
     """The decisions about one series."""
 
-    added: set[Box] = set()
-    removed: set[Box] = set()
+    added: set[Box] = field(default_factory=set)
+    removed: set[Box] = field(default_factory=set)
     is_left_out: bool = False
     looked_at: int | None = None
     """The digest of the series' instances at the time when a person checked it."""

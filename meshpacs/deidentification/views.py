@@ -1,14 +1,10 @@
 """What a review shows, and what a person can decide. Field names are JSON keys."""
 
-from dataclasses import dataclass
-
-import msgspec
-
+from meshpacs.common.structs import Frozen
 from meshpacs.deidentification.jobs import Box, Why
 
 
-@dataclass(frozen=True, slots=True)
-class WordView:
+class WordView(Frozen):
     word: str
     is_ticked: bool
     patients: int
@@ -16,8 +12,7 @@ class WordView:
     example: str
 
 
-@dataclass(frozen=True, slots=True)
-class SeriesView:
+class SeriesView(Frozen):
     """The instances of a series that have one image size."""
 
     id: str
@@ -47,8 +42,7 @@ class SeriesView:
         return self.is_searched or self.is_looked_at
 
 
-@dataclass(frozen=True, slots=True)
-class LeftOutView:
+class LeftOutView(Frozen):
     why: Why
     instances: int
     study_uid: str
@@ -58,8 +52,7 @@ class LeftOutView:
     """The id of a `SeriesView`, if a decision can take it back."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReviewView:
+class ReviewView(Frozen):
     done: int
     total: int
     """Steps of the preparation: instances, and then pictures for OCR."""
@@ -77,14 +70,14 @@ class ReviewView:
     """Why the preparation has stopped."""
 
 
-class Mask(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Mask(Frozen, forbid_unknown_fields=True):
     series: str
     box: Box
     similar: bool = False
     """Whether the masks also apply to all series of the same device model and image size."""
 
 
-class Decisions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Decisions(Frozen, forbid_unknown_fields=True):
     """Changes to a review. Series are named by `SeriesView.id`."""
 
     tick: tuple[str, ...] = ()

@@ -1,7 +1,6 @@
 """Decides which AE may open an association, and what it may do."""
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 
 import structlog
 
@@ -9,6 +8,7 @@ from meshpacs.common import quoting
 from meshpacs.common.addresses import is_ae_title, is_loopback
 from meshpacs.common.limits import MIN_PDU_BYTES
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.uids import Service
 from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.protocol.pdu import (
@@ -29,8 +29,7 @@ MAX_REMEMBERED = 1024
 """Log entries that `RepeatFilter` remembers."""
 
 
-@dataclass(slots=True)
-class RepeatFilter:
+class RepeatFilter(Mutable):
     """Recognises repeated log entries: an AE that tries again every minute fills no log."""
 
     _seen: dict[tuple[str, ...], None] = field(default_factory=dict)
@@ -45,8 +44,7 @@ class RepeatFilter:
         return True
 
 
-@dataclass(slots=True)
-class AccessControl:
+class AccessControl(Mutable):
     """Decides whether an association is accepted, and which services it may use."""
 
     own_titles: Callable[[], tuple[str, ...]]

@@ -30,6 +30,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_SHARED_DESTINATIONS
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen
 from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS, syntax_uid
@@ -65,7 +66,7 @@ FILE_HEADER = """\
 """
 
 
-class RemoteAe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class RemoteAe(Frozen, forbid_unknown_fields=True):
     """One AE: an entry of the registry."""
 
     title: str
@@ -103,7 +104,7 @@ class RemoteAe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 # ---------------------------------------------------------------- the file
 
 
-class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _File(Frozen, forbid_unknown_fields=True):
     ae: tuple[RemoteAe, ...] = ()
 
 

@@ -16,7 +16,6 @@ import socket
 import ssl
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import quote, unquote
 
@@ -28,6 +27,7 @@ from meshpacs.common.disk import make_folder, read_secret, write_durably, write_
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen, field
 from meshpacs.common.workers import Worker
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.x509_certificates import (
@@ -197,8 +197,7 @@ def _own_hosts(config: Config) -> tuple[str, ...]:
 # ---------------------------------------------------------------- credentials
 
 
-@dataclass(frozen=True, slots=True)
-class TlsCredentials:
+class TlsCredentials(Frozen):
     """All credentials, read from the files at one time."""
 
     own: Certificate

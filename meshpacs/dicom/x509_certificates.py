@@ -7,7 +7,6 @@ authority. So they need no change when the node's certificate is renewed, which 
 import datetime as dt
 import ipaddress
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -16,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen
 
 KEY_BITS = 3072
 """RSA, as strong as 128 bits (NIST SP 800-57); RFC 9325 4.5 requires at least 2048. Not an elliptic
@@ -36,8 +36,7 @@ Certificate = x509.Certificate
 # ---------------------------------------------------------------- make
 
 
-@dataclass(frozen=True, slots=True)
-class KeyAndCertificate:
+class KeyAndCertificate(Frozen):
     """A private key and its certificate chain, both as PEM."""
 
     key: bytes

@@ -8,11 +8,11 @@ import base64
 import binascii
 import struct
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.encoding import (
     ITEM,
@@ -37,8 +37,7 @@ DS_CHARACTERS = 16
 Json = Mapping[str, Any]
 
 
-@dataclass(frozen=True, slots=True)
-class BulkElement:
+class BulkElement(Frozen):
     """An element whose value is not in the document."""
 
     tag: int

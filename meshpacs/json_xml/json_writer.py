@@ -17,7 +17,6 @@ import base64
 import re
 import struct
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import NamedTuple
 
 import msgspec
@@ -32,6 +31,7 @@ from meshpacs.common.limits import (
     MAX_SEQUENCE_DEPTH,
     MIB,
 )
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read
 from meshpacs.dataset.character_sets import Charset, charset
@@ -99,8 +99,7 @@ Document = dict[str, msgspec.Raw]
 """The encoded attributes of a data set, by their tags."""
 
 
-@dataclass(frozen=True, slots=True)
-class BulkValue:
+class BulkValue(Frozen):
     """The place of a value that has an address; in a deflated data set, after inflating it."""
 
     start: int

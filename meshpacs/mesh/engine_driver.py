@@ -8,7 +8,6 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from traceback import extract_tb
 from typing import Protocol, TypeVar, assert_never
 
@@ -17,6 +16,7 @@ import trio
 
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ids import Micros, NodeId, QueryId, short
+from meshpacs.common.structs import Mutable, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
 from meshpacs.mesh.pending_query import PendingQuery, no_holdings
 from meshpacs.mesh.protocol.effects import (
@@ -136,8 +136,7 @@ class ArchiveSearch(Protocol):
         """Return the number of studies in which the query's text cannot be found yet."""
 
 
-@dataclass(slots=True)
-class _AwaitedCall:
+class _AwaitedCall(Mutable):
     """A call of the engine whose end another task awaits."""
 
     call: EngineCall

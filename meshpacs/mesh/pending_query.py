@@ -1,7 +1,6 @@
 """Collects the answers to one query of this node, reports progress and merges the result."""
 
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
-from dataclasses import replace
 from typing import Protocol
 
 import trio
@@ -9,6 +8,7 @@ import trio
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import replace
 from meshpacs.query.matching import recent_keys_matcher
 from meshpacs.query.merge import Match, Progress, QueryResult, merge, needs_holdings
 from meshpacs.query.query import CompletenessReport, Query, Row, Status

@@ -8,7 +8,6 @@ that may continue only when its change is durable (an admission) awaits `settled
 import zlib
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from threading import Lock
 from typing import Literal
@@ -19,6 +18,7 @@ import trio
 from meshpacs.common.disk import remove_file, sync_file, sync_folder, write_durably
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Mutable
 from meshpacs.mesh.protocol.messages import RosterItems
 
 log = structlog.get_logger()
@@ -42,8 +42,7 @@ MARK_HEAD = (8).to_bytes(4, "big") + bytes([MARK])
 MARK_BYTES = len(MARK_HEAD) + 8 + 4
 
 
-@dataclass(slots=True)
-class RosterLog:
+class RosterLog(Mutable):
     """The file `roster.log`. Each record has a length, a kind, signed bytes and a CRC-32.
 
     The checksums find records that were not written completely. Each append begins with a mark, and

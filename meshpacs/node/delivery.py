@@ -8,7 +8,6 @@ ends before the result, the order is cancelled.
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 
 import structlog
 import trio
@@ -24,6 +23,7 @@ from meshpacs.common.limits import (
 )
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import (
     Deliver,
     Delivered,
@@ -70,8 +70,7 @@ OrderHandler = Callable[[DeliveryOrder, SubOperationCounts, trio.Event], Awaitab
 """Sends the ordered instances and updates the counts, until the event is set. Raises nothing."""
 
 
-@dataclass(frozen=True, slots=True)
-class SharedDestinationView:
+class SharedDestinationView(Frozen):
     """An AE that another member sends to (docs/protocol.md 12)."""
 
     title: str

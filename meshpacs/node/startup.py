@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
 from functools import partial
 from math import inf
 from typing import Any, NamedTuple, TypeVar
@@ -15,6 +14,7 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.files.disk_space import free_reserve_to_start
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, NodeId, short
+from meshpacs.common.structs import replace
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.compression.compressor import Codecs
 from meshpacs.mesh.engine_driver import wall_us

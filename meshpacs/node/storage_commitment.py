@@ -11,7 +11,6 @@ import hashlib
 import sqlite3
 import zlib
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import Any
@@ -32,6 +31,7 @@ from meshpacs.common.limits import (
     MAX_OPEN_COMMITMENTS_PER_AE,
 )
 from meshpacs.common.phrases import from_stored, to_stored
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
 
 RETRY_LEAST_US = 60 * SECOND
@@ -74,8 +74,7 @@ CREATE INDEX IF NOT EXISTS transactions_state ON transactions (state);
 OPEN, REPORTED, GIVEN_UP = "open", "reported", "given up"
 
 
-@dataclass(frozen=True, slots=True)
-class TransactionView:
+class TransactionView(Frozen):
     """One request for storage commitment that is unreported or given up."""
 
     calling: str
@@ -94,8 +93,7 @@ class TransactionView:
     mend: str
 
 
-@dataclass(frozen=True, slots=True)
-class CommitmentsView:
+class CommitmentsView(Frozen):
     """Requests for storage commitment."""
 
     open: int = 0
@@ -110,8 +108,7 @@ class RequestNotAccepted(Unavailable):
     """The request cannot be accepted now: too many are open, or the disk is full."""
 
 
-@dataclass(frozen=True, slots=True)
-class CommitmentTransaction:
+class CommitmentTransaction(Frozen):
     """One request for storage commitment, without its instances."""
 
     number: int

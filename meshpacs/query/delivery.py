@@ -1,11 +1,11 @@
 """Deliveries: one member sends instances to an AE for another (docs/protocol.md 12)."""
 
 from collections import Counter
-from dataclasses import dataclass, field
 from typing import Self
 
 from meshpacs.common.addresses import is_ae_title
 from meshpacs.common.limits import MAX_DELIVERY_UIDS, MAX_UID_CHARACTERS
+from meshpacs.common.structs import Frozen, Mutable, field
 
 SUCCESS = 0x0000
 CANNOT_PERFORM_SUB_OPERATIONS = 0xA702
@@ -20,8 +20,7 @@ MAX_REASONS = 16
 """Maximum different reasons for failures that are counted separately."""
 
 
-@dataclass(frozen=True, slots=True)
-class DeliveryOrder:
+class DeliveryOrder(Frozen):
     """Names the instances to send, and their destination."""
 
     destination: str
@@ -56,8 +55,7 @@ class DeliveryOrder:
         return ""
 
 
-@dataclass(slots=True)
-class SubOperationCounts:
+class SubOperationCounts(Mutable):
     """Counts the C-STORE sub-operations of one retrieval, as its responses report them."""
 
     total: int
@@ -68,7 +66,7 @@ class SubOperationCounts:
     """SOP Instance UIDs of failed sub-operations."""
     lost: int = 0
     """Further failures, whose UIDs are unknown because the member that sent them is gone."""
-    reasons: Counter[str] = field(default_factory=Counter, compare=False)
+    reasons: Counter[str] = field(default_factory=Counter)
     """Number of failures by reason, so that the log needs only one line for a retrieval."""
 
     @property
@@ -98,8 +96,7 @@ class SubOperationCounts:
         self.reasons[reason if known else "Other reasons."] += count
 
 
-@dataclass(frozen=True, slots=True)
-class DeliveryResult:
+class DeliveryResult(Frozen):
     """Result of a delivery: a C-MOVE status (PS3.4 table C.4-2) and its Error Comment."""
 
     status: int

@@ -5,8 +5,8 @@ get wild cards, which all releases understand, and the node that has asked selec
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
 
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Record, attribute_by_tag, levels_to
 from meshpacs.dataset.person_names import NameKey
 from meshpacs.query.matching import EMPTY, Predicate

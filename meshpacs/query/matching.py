@@ -22,9 +22,9 @@ choice, or archives usually deviate from it:
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
 from decimal import Decimal
 
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
     LEVELS,
     NEVER_MATCHED,

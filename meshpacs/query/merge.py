@@ -10,10 +10,10 @@ or of the next one that has a value.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import InstanceEntry, StudyState
+from meshpacs.common.structs import Frozen, field
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -31,8 +31,7 @@ from meshpacs.dataset.person_names import fold_name
 from meshpacs.query.query import CompletenessReport, Row, Snippet
 
 
-@dataclass(frozen=True, slots=True)
-class Progress:
+class Progress(Frozen):
     """Progress of a query: number of queried members, and of those with a verified answer."""
 
     answered: int
@@ -40,8 +39,7 @@ class Progress:
     rows: int
 
 
-@dataclass(frozen=True, slots=True)
-class QueryResult:
+class QueryResult(Frozen):
     """Result of a finished query."""
 
     matches: "tuple[Match, ...]"
@@ -73,8 +71,7 @@ Holdings = Mapping[tuple[NodeId, str], tuple[InstanceEntry, ...]]
 """Lists of instances that were fetched, by holder and study."""
 
 
-@dataclass(frozen=True, slots=True)
-class Match:
+class Match(Frozen):
     """One patient, study, series or instance, merged from the rows of all its holders."""
 
     record: Record
@@ -251,8 +248,7 @@ def _attributes(records: Sequence[Record]) -> tuple[Record, bool]:
     return dict(sorted(merged.items())), differing
 
 
-@dataclass(frozen=True, slots=True)
-class _Union:
+class _Union(Frozen):
     """The instances of one study at all its holders."""
 
     instances: int

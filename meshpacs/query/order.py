@@ -4,8 +4,8 @@ All members must compute the same sort keys, so a changed key needs a new name f
 """
 
 import re
-from dataclasses import replace
 
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,

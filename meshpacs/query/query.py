@@ -3,7 +3,6 @@
 Section numbers are those of docs/protocol.md.
 """
 
-from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from meshpacs.common.errors import LocalFault
@@ -15,10 +14,8 @@ from meshpacs.common.limits import (
     MAX_VALUE_CHARACTERS,
     MAX_VALUES_PER_KEY,
 )
+from meshpacs.common.structs import Frozen, OmittedIfNone, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, Value
-
-OMITTED_IF_NONE = {"omitted_if_none": True}
-"""Metadata of a class's last fields, which are encoded only up to the last value (3.4)."""
 
 
 class QueryPurpose(StrEnum):
@@ -29,8 +26,7 @@ class QueryPurpose(StrEnum):
     ADMIN = "admin"
 
 
-@dataclass(frozen=True, slots=True)
-class Rules:
+class Rules(Frozen):
     """Options of extended negotiation (PS3.4 C.5.1.1). All off is the baseline of the standard."""
 
     relational: bool = False
@@ -43,8 +39,7 @@ Position = tuple[str, str]
 """A place in a sorted list: the sort key of a study, and its Study Instance UID."""
 
 
-@dataclass(frozen=True, slots=True)
-class Order:
+class Order(Frozen):
     """Asks each holder for the next studies of a sorted list (5.10)."""
 
     column: str
@@ -54,8 +49,7 @@ class Order:
     count: int = 100
 
 
-@dataclass(frozen=True, slots=True)
-class Query:
+class Query(Frozen):
     """A C-FIND identifier with its negotiated options (4.1)."""
 
     level: Level
@@ -67,9 +61,9 @@ class Query:
     purpose: QueryPurpose = QueryPurpose.TREATMENT
     limit: int = MAX_ROWS_PER_HOLDER
     """Maximum number of rows from one holder."""
-    order: Order | None = field(default=None, metadata=OMITTED_IF_NONE)
+    order: OmittedIfNone[Order] = None
     """The sort order. Releases before 0.3.0 ignore it, and return any `limit` rows."""
-    text: str | None = field(default=None, metadata=OMITTED_IF_NONE)
+    text: OmittedIfNone[str] = None
     """What a study must contain besides the keys, in the syntax of `text.py` (5.11)."""
 
 
@@ -98,13 +92,11 @@ class TextIndexOff(LocalFault):
     """A query has a text, and the archive has no text index."""
 
 
-@dataclass(frozen=True, slots=True)
-class Everyone:
+class Everyone(Frozen):
     """Query the whole mesh (4.3)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Ball:
+class Ball(Frozen):
     """Query every member within `ttl` hops, 1 to 16 (4.3)."""
 
     ttl: int
@@ -133,8 +125,7 @@ def beyond_limits(query: Query) -> str:
 # ---------------------------------------------------------------- answers
 
 
-@dataclass(frozen=True, slots=True)
-class Snippet:
+class Snippet(Frozen):
     """A part of the value because of which a study matches a text."""
 
     attribute: str
@@ -144,8 +135,7 @@ class Snippet:
     after: str
 
 
-@dataclass(frozen=True, slots=True)
-class Row:
+class Row(Frozen):
     """One match at one holder."""
 
     record: Record
@@ -153,9 +143,9 @@ class Row:
     IssuerOfPatientID (5.6)."""
     studies: tuple[StudyState, ...]
     """The holder's state of the study; for a patient, of each study."""
-    origin: NodeId | None = field(default=None, metadata=OMITTED_IF_NONE)
+    origin: OmittedIfNone[NodeId] = None
     """The study's owner, if the Patient ID has no issuer (5.6)."""
-    snippet: Snippet | None = field(default=None, metadata=OMITTED_IF_NONE)
+    snippet: OmittedIfNone[Snippet] = None
 
 
 class Status(StrEnum):
@@ -185,8 +175,7 @@ class Status(StrEnum):
     """Not queried, as it is more hops away than requested."""
 
 
-@dataclass(frozen=True, slots=True)
-class MemberAnswer:
+class MemberAnswer(Frozen):
     """Result of a query at one member, with details."""
 
     node: NodeId
@@ -207,8 +196,7 @@ class MemberAnswer:
     """Studies that the member's text index lacks so far, if the query has a text."""
 
 
-@dataclass(frozen=True, slots=True)
-class CompletenessReport:
+class CompletenessReport(Frozen):
     """How complete an answer is: the result of every member (5.4)."""
 
     query_id: QueryId

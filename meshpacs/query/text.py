@@ -10,13 +10,13 @@ Errors name a place and never quote the text, which is patient data.
 import re
 import unicodedata
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from functools import cache
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_TEXT_DEPTH, MAX_TEXT_TERMS, MAX_VALUE_CHARACTERS
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import NUMBER, Level
 from meshpacs.dataset.words import split_words
 from meshpacs.query.query import Query
@@ -43,8 +43,7 @@ _TIME = r"\d\d(:?\d\d){0,2}"
 _MOMENTS = {"DA": _DAY, "TM": _TIME, "DT": f"{_DAY}(T?{_TIME})?"}
 
 
-@dataclass(frozen=True, slots=True)
-class Term:
+class Term(Frozen):
     """Words that follow each other in one value, or a range of values."""
 
     tag: int | None
@@ -60,18 +59,15 @@ class Term:
     """The words as typed, which may also mean a number, a date or a time."""
 
 
-@dataclass(frozen=True, slots=True)
-class Not:
+class Not(Frozen):
     part: "TextQuery"
 
 
-@dataclass(frozen=True, slots=True)
-class AllOf:
+class AllOf(Frozen):
     parts: "tuple[TextQuery, ...]"
 
 
-@dataclass(frozen=True, slots=True)
-class AnyOf:
+class AnyOf(Frozen):
     parts: "tuple[TextQuery, ...]"
 
 

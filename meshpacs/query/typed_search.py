@@ -8,12 +8,12 @@ as the birth date, or as a whole number.
 import re
 import unicodedata
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from datetime import date
 from itertools import product
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_SEARCH_CHARACTERS
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,
@@ -41,8 +41,7 @@ MOST_UMLAUTS = 3
 """Maximum places in a name at which both spellings are searched. Each doubles the key's values."""
 
 
-@dataclass(frozen=True, slots=True)
-class TypedSearch:
+class TypedSearch(Frozen):
     """A search for studies by a text."""
 
     queries: tuple[Query, ...]

@@ -6,11 +6,11 @@ tolerate the same errors of real files.
 
 import struct
 from collections.abc import Iterator
-from dataclasses import dataclass
 from enum import Enum
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.encoding import ITEM, ITEM_END, LONG_VRS, SEQUENCE_END, SHORT_VRS, UNDEFINED
 from meshpacs.dataset.header_scanner import (
     ITEM_HEAD,
@@ -38,8 +38,7 @@ class Kind(Enum):
     """A value or items that end after the data; only if that is the beginning of a data set."""
 
 
-@dataclass(frozen=True, slots=True)
-class Element:
+class Element(Frozen):
     """One element. The reader is past its value, or before the first item or fragment."""
 
     tag: int
@@ -55,8 +54,7 @@ class Element:
     """Position after the last item; None if a delimiter ends them."""
 
 
-@dataclass(frozen=True, slots=True)
-class Item:
+class Item(Frozen):
     """One item of a sequence."""
 
     start: int

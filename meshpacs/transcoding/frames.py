@@ -9,10 +9,10 @@ fragments or the first bytes of each. A video is one stream for all frames.
 import struct
 from array import array
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_CONVERTED_BYTES, MAX_HEADER_BYTES, MIB
+from meshpacs.common.structs import Frozen, field
 from meshpacs.dataset.attributes import first_text
 from meshpacs.dataset.byte_stream import FileWindow, Read
 from meshpacs.dataset.encoding import ITEM, SEQUENCE_END, UNDEFINED, element_header, write_element
@@ -63,8 +63,7 @@ Piece = tuple[int, int]
 """Position in the data set, and length."""
 
 
-@dataclass(frozen=True, slots=True)
-class Frame:
+class Frame(Frozen):
     """The location of one frame in a data set."""
 
     pieces: tuple[Piece, ...]
@@ -350,8 +349,7 @@ def _numbers(code: str, data: bytes) -> "array[int]":
     return numbers
 
 
-@dataclass(frozen=True, slots=True)
-class _Pixels:
+class _Pixels(Frozen):
     """The element that has the pixels."""
 
     tag: int
@@ -367,11 +365,10 @@ class _Pixels:
 class _PixelScanner(Scanner):
     """Reads the header up to the pixels, and notes where they are."""
 
-    def __init__(self, window: FileWindow) -> None:
-        super().__init__(window, "ascii")
-        self.pixels: _Pixels | None = None
-        self.table: Piece | None = None
-        """The Extended Offset Table."""
+    default: str = "ascii"
+    pixels: _Pixels | None = None
+    table: Piece | None = None
+    """The Extended Offset Table."""
 
     def _element(self, position, *, top: bool) -> bool:  # type: ignore[no-untyped-def]
         """Read one element. True at the pixels, which ends the scan."""
@@ -390,11 +387,9 @@ class _PixelScanner(Scanner):
 class _DisplayScanner(_PixelScanner):
     """Also notes where the elements of `DISPLAY_GROUPS` are."""
 
-    def __init__(self, window: FileWindow) -> None:
-        super().__init__(window)
-        self.pieces: list[Piece] = []
-        self._start: int | None = None
-        """Position of the last element, if it is in `DISPLAY_GROUPS`."""
+    pieces: list[Piece] = field(default_factory=list)
+    _start: int | None = None
+    """Position of the last element, if it is in `DISPLAY_GROUPS`."""
 
     def _read_ordinary_elements(self, position) -> None:  # type: ignore[no-untyped-def]
         if position is not self.stack[0]:  # the others must pass `_element`

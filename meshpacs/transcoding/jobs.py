@@ -3,13 +3,13 @@
 import struct
 from typing import Literal
 
-import msgspec
+from meshpacs.common.structs import Frozen
 
 WindowFunction = Literal["LINEAR", "LINEAR_EXACT", "SIGMOID"]
 """How a window maps values to greys (PS3.3 C.11.2.1.3)."""
 
 
-class Decoding(msgspec.Struct, frozen=True, tag=True):
+class Decoding(Frozen, tag=True):
     """Replace compressed pixels by decoded ones. The answer is a data set."""
 
     source: str
@@ -18,14 +18,14 @@ class Decoding(msgspec.Struct, frozen=True, tag=True):
     """Transfer syntax of the answer."""
 
 
-class FrameDecoding(msgspec.Struct, frozen=True, tag=True):
+class FrameDecoding(Frozen, tag=True):
     """Decode the only frame of a data set. The answer is its pixels, as the data set describes."""
 
     source: str
     """Transfer syntax of the data set."""
 
 
-class Window(msgspec.Struct, frozen=True):
+class Window(Frozen):
     """The values that are shown between black and white, after the modality LUT."""
 
     center: float
@@ -33,7 +33,7 @@ class Window(msgspec.Struct, frozen=True):
     function: WindowFunction = "LINEAR"
 
 
-class Region(msgspec.Struct, frozen=True):
+class Region(Frozen):
     """A part of an image, in pixels from its top left corner."""
 
     left: int
@@ -52,7 +52,7 @@ DEFAULT_QUALITY = 96
 square). The files are half as large as PNG; with 90 they are a quarter."""
 
 
-class Rendering(msgspec.Struct, frozen=True, tag=True):
+class Rendering(Frozen, tag=True):
     """Render frames as a viewer would show them. The answer is a file for each, or one GIF."""
 
     source: str = ""
@@ -70,7 +70,7 @@ class Rendering(msgspec.Struct, frozen=True, tag=True):
     overlays: bool = True
 
 
-class Photo(msgspec.Struct, frozen=True, tag=True):
+class Photo(Frozen, tag=True):
     """Read a JPEG or PNG file instead of a data set. The answer is `PHOTO_SIZE` and its pixels."""
 
     compressed: bool

@@ -7,10 +7,10 @@ could be that of another person.
 import unicodedata
 import zlib
 from collections.abc import Iterator
-from dataclasses import dataclass
 
 from meshpacs.common.errors import LocalFault, Reason, Refused
 from meshpacs.common.limits import MAX_HEADER_BYTES
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
     CHARACTER_SET,
     ISSUER_OF_PATIENT_ID,
@@ -38,8 +38,7 @@ _GERMAN = str.maketrans(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class FilePatient:
+class FilePatient(Frozen):
     """The patient that a file names."""
 
     number: str
@@ -48,8 +47,7 @@ class FilePatient:
     birth_date: str
 
 
-@dataclass(frozen=True, slots=True)
-class PatientHead:
+class PatientHead(Frozen):
     """The beginning of a file, up to its patient."""
 
     patient: FilePatient

@@ -22,11 +22,11 @@ import struct
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.encoding import UNDEFINED, element_header, write_element
 from meshpacs.dataset.uids import (
     DECODABLE_SYNTAXES,
@@ -222,8 +222,7 @@ def complete_description(item: "Dataset") -> None:
             setattr(item, keyword, value)
 
 
-@dataclass(frozen=True, slots=True)
-class _Image:
+class _Image(Frozen):
     """Compressed pixels, and the elements beside them that describe them."""
 
     start: int

@@ -2,7 +2,6 @@
 
 import base64
 import binascii
-from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
@@ -11,6 +10,7 @@ from starlette.types import Scope
 
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Frozen
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.proxy import PUBLIC_URL
 from meshpacs.web.sessions import Session, Sessions
@@ -27,8 +27,7 @@ SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 """Methods that change nothing (RFC 9110 9.2.1)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Caller:
+class Caller(Frozen):
     """The sender of a request."""
 
     name: str

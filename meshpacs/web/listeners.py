@@ -4,11 +4,11 @@ import errno
 import socket
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import replace
 from meshpacs.dicom.tls_key_store import create_credentials, read_credentials
 from meshpacs.dicom.x509_certificates import hosts_of
 from meshpacs.node.core.config import WEB_LISTEN, Config

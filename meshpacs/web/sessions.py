@@ -8,9 +8,9 @@ import secrets
 import time
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass, field
 
 from meshpacs.common.limits import MAX_KEPT_VALUES, MAX_SESSIONS
+from meshpacs.common.structs import Mutable, field
 
 IDLE_S = 15 * 60.0
 """A session ends after this time without a request."""
@@ -24,8 +24,7 @@ FORGET_S = 3600.0
 """Wrong passwords are forgotten after this time."""
 
 
-@dataclass(slots=True)
-class Session:
+class Session(Mutable):
     """One user in one browser."""
 
     user: str

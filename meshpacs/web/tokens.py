@@ -9,12 +9,11 @@ import time
 from enum import StrEnum
 from pathlib import Path
 
-import msgspec
-
 from meshpacs.common.disk import locked
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_TOKENS
+from meshpacs.common.structs import Frozen
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.web.watched_file import WatchedFile
 
@@ -30,7 +29,7 @@ class TokenRole(StrEnum):
     """May only read metrics."""
 
 
-class Token(msgspec.Struct, frozen=True):
+class Token(Frozen):
     name: str
     """The name of the API client."""
     role: TokenRole
@@ -43,7 +42,7 @@ class Token(msgspec.Struct, frozen=True):
         return f"token {self.sha256}"
 
 
-class _Document(msgspec.Struct, frozen=True):
+class _Document(Frozen):
     tokens: tuple[Token, ...] = ()
 
 

@@ -11,7 +11,6 @@ from enum import StrEnum
 from functools import cache
 from pathlib import Path
 
-import msgspec
 from nacl.exceptions import InvalidkeyError
 from nacl.pwhash import argon2id
 
@@ -19,6 +18,7 @@ from meshpacs.common.disk import locked
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_PASSWORD_CHARACTERS, MAX_USERS
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.web.watched_file import WatchedFile
 
@@ -42,7 +42,7 @@ class UserRole(StrEnum):
         return roles.index(self) >= roles.index(other)
 
 
-class User(msgspec.Struct, frozen=True):
+class User(Frozen):
     name: str
     role: UserRole
     password: str
@@ -55,7 +55,7 @@ class User(msgspec.Struct, frozen=True):
         return f"user {self.created_us} {self.name}"
 
 
-class _Document(msgspec.Struct, frozen=True):
+class _Document(Frozen):
     users: tuple[User, ...] = ()
 
 
@@ -115,12 +115,10 @@ def change_user(
     Raises:
         LocalFault: there is no such user, or the password cannot be used.
     """
-    changes: dict[str, object] = {} if role is None else {"role": role}
-    if password is not None:
-        changes["password"] = _digest(password)
+    digest = None if password is None else _digest(password)
     with _edited(file) as users:
         user = _known(users, name)
-        changed = msgspec.structs.replace(user, **changes)
+        changed = replace(user, role=role or user.role, password=digest or user.password)
         users[users.index(user)] = changed
     detail = f"user {changed.name} is {changed.role}"
     record_change(file.parent, detail + ("" if password is None else ", with a new password"))

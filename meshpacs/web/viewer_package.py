@@ -25,6 +25,7 @@ from meshpacs.common.disk import (
 )
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_VIEWER_BYTES, MAX_VIEWER_FILES
+from meshpacs.common.structs import Frozen
 
 TRIED: Mapping[str, str] = {
     "3.13.2": "WZdxmpmG7rqFgW9ZJLcbgr3XCtLi1KDNPoMaeY5PPe6j4G4fjEjjkycZM6C6Zk2F87BKxFfpq+jd5xXZB9E8"
@@ -36,7 +37,7 @@ DIST = PurePosixPath("package/dist")
 """The built viewer in its package."""
 
 
-class ViewerPackage(msgspec.Struct, frozen=True):
+class ViewerPackage(Frozen):
     """The viewer that is here."""
 
     version: str

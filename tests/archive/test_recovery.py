@@ -305,7 +305,7 @@ def test_an_image_stored_while_files_are_compared_is_not_lost(
         monkeypatch.setattr(recovery, "_read_rows", store_after_listing)
         for _ in archive.compare_files():
             pass
-        assert archive.repaired == RepairReport()
+        assert archive.repaired == RepairReport(is_new_index=True)
         Contents(archive).read_leaf(root, 0)
 
 

@@ -5,13 +5,14 @@ members, revocations, and its boot number, which only grows.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.common.errors import Damaged, MeshError
 from meshpacs.common.instances import LeafDigests, leaf_count
+from meshpacs.common.structs import replace
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.node.core.config_file import parse_config
 from meshpacs.node.core.home import Home

@@ -1,11 +1,11 @@
 """docs/admin-api.md names every key of the JSON documents, every state and every route."""
 
 import re
-from dataclasses import fields
 from enum import StrEnum
 from pathlib import Path
 
 import pytest
+from msgspec.structs import fields
 
 from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.archive.file_import.views import ImportSummary
@@ -22,15 +22,8 @@ from meshpacs.node.corrections.views import (
     UncorrectableView,
     VersionsView,
 )
-from meshpacs.node.erasure.views import (
-    DeleteView,
-    EraseReason,
-    EraseView,
-    ErasureView,
-    HoldReason,
-    HoldView,
-    TracesView,
-)
+from meshpacs.node.erasure.reasons import EraseReason, HoldReason
+from meshpacs.node.erasure.views import DeleteView, EraseView, ErasureView, HoldView, TracesView
 from meshpacs.node.health.views import (
     ArchiveView,
     HealthView,

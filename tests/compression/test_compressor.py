@@ -5,7 +5,6 @@ import sys
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +13,7 @@ import trio
 
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.structs import replace
 from meshpacs.compression import compressor as module
 from meshpacs.compression.codecs import Codec, Undecodable, zstd
 from meshpacs.compression.compressor import ZSTD_CODECS, Codecs, Compressor

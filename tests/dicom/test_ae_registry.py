@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ import trio
 import trio.testing
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import replace
 from meshpacs.common.workers import Workers
 from meshpacs.dataset.uids import Service
 from meshpacs.dicom import access_control, ae_registry

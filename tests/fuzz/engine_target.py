@@ -1,6 +1,5 @@
 """A running protocol engine with its roster and archive, and members that send it anything."""
 
-from dataclasses import replace
 from random import Random
 from typing import assert_never
 
@@ -8,6 +7,7 @@ import msgpack
 
 from meshpacs.common.errors import MeshError, PeerFault
 from meshpacs.common.ids import MILLISECOND, SECOND, Micros, NodeId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.membership.founder_chains import ENTRY_CONTEXT
 from meshpacs.mesh.membership.gossip import RosterGossip

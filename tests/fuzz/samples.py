@@ -11,7 +11,7 @@ from pathlib import Path
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.writers.instance_writer import AnnouncedInstance
-from meshpacs.common.addresses import IceServer
+from meshpacs.common.ice_server import IceServer
 from meshpacs.common.ids import SECOND, Digest, MeshId, NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry, StudyState, content_root, leaf
 from meshpacs.common.members import Role

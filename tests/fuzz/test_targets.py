@@ -1,11 +1,10 @@
 """Readers of plain bytes accept valid input, and accept or refuse what is near it."""
 
 from random import Random
-from typing import get_args
 
 import pytest
 
-from meshpacs.mesh.protocol.messages import Message
+from meshpacs.mesh.protocol.messages import MESSAGES
 from tests.fuzz.fuzzer import Report, run_block
 from tests.fuzz.mutations import mutate_message
 from tests.fuzz.samples import messages, sample_mesh
@@ -15,7 +14,7 @@ SEED = 3
 
 
 def test_there_is_a_sample_of_each_type_of_message():
-    assert {type(message) for message in messages(sample_mesh())} == set(get_args(Message))
+    assert {type(message) for message in messages(sample_mesh())} == set(MESSAGES.values())
 
 
 @pytest.mark.parametrize("name", READERS)

@@ -4,7 +4,7 @@ import inspect
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,6 +18,7 @@ from meshpacs.common.fetch_results import FetchDone, FetchEvent, FetchProgress
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.instances import InstanceEntry, InstanceReference
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.structs import replace
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.member_requests import AuditRequests
 from meshpacs.node.backup.partial_restore import Backups, RestoredImages

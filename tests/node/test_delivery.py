@@ -67,7 +67,9 @@ async def test_the_ordering_member_receives_progress_and_result(autojump_clock):
             0xA702, "gone"
         )
         ordering.cut()
-    assert tally == SubOperationCounts(3, 1, 1, ["1.2.3"])
+    assert tally == SubOperationCounts(
+        3, 1, 1, ["1.2.3"], reasons={"The member that sends has failed; its log says why.": 1}
+    )
     assert (tally.remaining, tally.failures) == (0, 1)
 
 

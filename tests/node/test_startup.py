@@ -1,7 +1,6 @@
 """Whole nodes on loopback: founded, joined, asked, stopped, revoked."""
 
 import time
-from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -13,6 +12,7 @@ from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.members import Role
 from meshpacs.common.problems import Health
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.protocol.messages import AskSpace, LinkPurpose, Ping, Space
 from meshpacs.mesh.transport.dialer import Dialer

@@ -1,10 +1,10 @@
 """The admin API: its documents, streams, errors and access checks."""
 
-from dataclasses import fields
 from pathlib import Path
 
 import pytest
 import trio
+from msgspec.structs import fields
 from starlette.types import ASGIApp
 from structlog.testing import capture_logs
 from trio.testing import MockClock

@@ -8,7 +8,6 @@ between two files, and importing the same files again changes nothing.
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
-from dataclasses import dataclass, replace
 from pathlib import Path
 
 import trio
@@ -21,6 +20,7 @@ from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import MeshError, Reason, Refused, Unavailable
 from meshpacs.common.ids import Digest
+from meshpacs.common.structs import Frozen, Mutable, replace
 
 WORKERS = 4
 """Threads of one import. On two busy cores 4 were 1.5 to 2 times as fast as 1, and 8 no faster than
@@ -38,8 +38,7 @@ SKIPPED = frozenset({Reason.NOT_DICOM, Reason.DICOMDIR, Reason.LEFT_OUT})
 """Reasons for which a file is skipped and not refused: it is no instance, or none to publish."""
 
 
-@dataclass(frozen=True, slots=True)
-class Handling:
+class Handling(Frozen):
     """How one file is imported."""
 
     own: bool = True
@@ -54,8 +53,7 @@ Screen = Callable[[Path], Handling]
 """Decides by a file's path how it is imported. Raises `Refused` to leave it out."""
 
 
-@dataclass(frozen=True, slots=True)
-class ImportedFile:
+class ImportedFile(Frozen):
     """The outcome of one file."""
 
     name: str
@@ -70,8 +68,7 @@ class ImportedFile:
     """The result of storing the file, unless it was refused or skipped."""
 
 
-@dataclass(slots=True)
-class ImportCounts:
+class ImportCounts(Mutable):
     """Files so far, by outcome."""
 
     seen: int = 0

@@ -14,7 +14,6 @@ import struct
 import zipfile
 import zlib
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from threading import Lock
@@ -30,6 +29,7 @@ from meshpacs.common.limits import (
     MAX_ZIP_DIRECTORY_BYTES,
     MAX_ZIP_MEMBERS,
 )
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import FileWindow
 from meshpacs.dataset.header_scanner import Scanner
 from meshpacs.dataset.part10 import MEDIA_DIRECTORY, read_file_meta
@@ -57,8 +57,7 @@ ZIP_ERRORS = (
 bytes. ValueError means a name in no encoding, OverflowError an offset of 64 bits."""
 
 
-@dataclass(frozen=True, slots=True)
-class MediaFile:
+class MediaFile(Frozen):
     """A file that may be an instance."""
 
     name: str
@@ -70,8 +69,7 @@ class MediaFile:
     """The zip file that contains the file, if any."""
 
 
-@dataclass(frozen=True, slots=True)
-class UnreadableSource:
+class UnreadableSource(Frozen):
     """A file or folder that cannot be read."""
 
     name: str

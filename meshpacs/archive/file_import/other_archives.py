@@ -1,13 +1,13 @@
 """Recognizes the files of another node's home or backup, which an import must not take for new."""
 
 import os
-from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.files.image_folders import BESIDE_BLOBS, HOME_FILE
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen
 
 BACKUP_RECORD = "backup.json"
 
@@ -15,8 +15,7 @@ TEMPORARY = ".coming-"
 """The prefix of a temporary archive's folder. Its instances are new ones."""
 
 
-@dataclass(frozen=True, slots=True)
-class ArchiveFile:
+class ArchiveFile(Frozen):
     """A file that a node has stored."""
 
     name: BlobName | None

@@ -1,7 +1,8 @@
 """Results of an import. Field names are keys of the admin API's JSON."""
 
-from dataclasses import dataclass
 from enum import StrEnum
+
+from meshpacs.common.structs import Frozen
 
 
 class ImportStatus(StrEnum):
@@ -17,8 +18,7 @@ class ImportStatus(StrEnum):
     """Not DICOM, a DICOMDIR, whose files are imported instead, or left out of an old home."""
 
 
-@dataclass(frozen=True, slots=True)
-class ImportOutcome:
+class ImportOutcome(Frozen):
     """One file of an import."""
 
     name: str
@@ -28,8 +28,7 @@ class ImportOutcome:
     size_bytes: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class ImportSummary:
+class ImportSummary(Frozen):
     """Counts of an import so far. The last summary has `finished`."""
 
     seen: int

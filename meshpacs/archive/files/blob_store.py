@@ -26,7 +26,6 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from typing import BinaryIO, Protocol
@@ -49,6 +48,7 @@ from meshpacs.common.disk import (
 from meshpacs.common.ids import Digest
 from meshpacs.common.limits import MIB
 from meshpacs.common.mounts import network_type
+from meshpacs.common.structs import Frozen
 
 SUBFOLDERS = tuple(f"{number:02x}" for number in range(256))
 """A blob's subfolder is the first byte of its digest."""
@@ -57,8 +57,7 @@ COPY_BYTES = MIB
 """Bytes read at a time when a whole file is read."""
 
 
-@dataclass(frozen=True, slots=True)
-class BlobName:
+class BlobName(Frozen):
     """The identity of a blob."""
 
     root: Digest

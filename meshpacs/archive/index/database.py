@@ -17,7 +17,6 @@ import time
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
 from importlib import resources
 from pathlib import Path
 from typing import Any, Generic, TypeVar
@@ -25,6 +24,7 @@ from typing import Any, Generic, TypeVar
 from meshpacs.archive.index.sort_keys import add_missing_sort_keys
 from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault
 from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.structs import Frozen, Mutable, field
 
 T = TypeVar("T")
 
@@ -70,8 +70,7 @@ BEGIN SELECT note_outdated(study) FROM series WHERE series IN (old.series, new.s
 releases must be able to write."""
 
 
-@dataclass(slots=True)
-class IndexTransaction:
+class IndexTransaction(Mutable):
     """The transaction of a function given to `Index.write`, valid until it returns."""
 
     con: sqlite3.Connection
@@ -88,8 +87,7 @@ class IndexTransaction:
 Work = Callable[[IndexTransaction], T]
 
 
-@dataclass(slots=True)
-class _QueuedWrite(Generic[T]):
+class _QueuedWrite(Mutable, Generic[T]):
     work: Work[T]
     result: T | None = None
     error: Exception | None = None
@@ -434,8 +432,7 @@ def _call_all(acts: Collection[Callable[[], None]]) -> None:
             act()
 
 
-@dataclass(frozen=True, slots=True)
-class NewManifest:
+class NewManifest(Frozen):
     """A signed manifest, to be stored if its version is newer than the stored one's."""
 
     origin: bytes

@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Iterable
-from dataclasses import dataclass
 from functools import cache
 from typing import cast
 
@@ -10,6 +9,7 @@ import msgpack
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_SCANNED_BYTES
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
     ATTRIBUTES,
     SERIES_INSTANCE_UID,
@@ -51,8 +51,7 @@ TAGS: dict[Level, frozenset[int]] = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Header:
+class Header(Frozen):
     """The attributes of one instance."""
 
     sop_class: str

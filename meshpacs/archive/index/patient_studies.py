@@ -6,7 +6,6 @@ A node uses this to keep the studies of restricted patients from other members.
 import json
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass
 from functools import lru_cache
 
 from meshpacs.archive.index.instance_header import header_of, unpack
@@ -14,6 +13,7 @@ from meshpacs.archive.index.stored_corrections import unpack_correction
 from meshpacs.archive.index.writer import NOT_COMPARABLE
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -33,8 +33,7 @@ OWN = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class PatientStudy:
+class PatientStudy(Frozen):
     """A study with one of its Patient IDs."""
 
     study_uid: str
@@ -57,8 +56,7 @@ def patient_studies(con: sqlite3.Connection, numbers: Collection[str]) -> list[P
     return found
 
 
-@dataclass(frozen=True, slots=True)
-class StudyPatients:
+class StudyPatients(Frozen):
     """A study's record for each of its patients, normally one. See also `PatientStudy`."""
 
     records: list[Record]

@@ -8,13 +8,13 @@ import threading
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Iterable
-from dataclasses import dataclass
 from datetime import date
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content, InstanceEntry, StudyState, study_root
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import Record
 
 STATES_KEPT = 65_536
@@ -28,8 +28,7 @@ _ENTRIES = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class StoredContent:
+class StoredContent(Frozen):
     """A content and where its bytes are."""
 
     number: int
@@ -42,8 +41,7 @@ class StoredContent:
     """The leaf list; empty for a content of one leaf, which the root verifies."""
 
 
-@dataclass(frozen=True, slots=True)
-class StoredConflict:
+class StoredConflict(Frozen):
     """An instance that is inactive, because another one has its SOP Instance UID."""
 
     sop_uid: str
@@ -63,8 +61,7 @@ class StoredConflict:
     """Whether it was decided which version is active."""
 
 
-@dataclass(frozen=True, slots=True)
-class Instance:
+class Instance(Frozen):
     """The stored instance with one SOP Instance UID."""
 
     entry: InstanceEntry | None
@@ -73,8 +70,7 @@ class Instance:
     """Whether there is an inactive version with the same UID."""
 
 
-@dataclass(frozen=True, slots=True)
-class Loss:
+class Loss(Frozen):
     """An instance whose bytes the disk has lost."""
 
     sop_uid: str
@@ -90,16 +86,14 @@ ChangePosition = tuple[int, int]
 """A place in the order of changes: `changed` and row of a study."""
 
 
-@dataclass(frozen=True, slots=True)
-class ChangedStudy:
+class ChangedStudy(Frozen):
     """A study, and the position of its last change in the order of all changes."""
 
     study_uid: str
     position: ChangePosition
 
 
-@dataclass(frozen=True, slots=True)
-class Counts:
+class Counts(Frozen):
     """Counts of visible objects. Only `conflicts` and `bytes` include inactive versions."""
 
     patients: int

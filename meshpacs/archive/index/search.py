@@ -7,7 +7,6 @@ of several archives can be merged while they are read.
 
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, replace
 from typing import Protocol
 
 from meshpacs.archive.index.conditions import (
@@ -27,6 +26,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import StudyState
 from meshpacs.common.limits import MAX_ROWS_PER_HOLDER, MAX_VALUES_PER_KEY, ROWS_PER_PAGE
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -109,8 +109,7 @@ SORTED_TEXT_MATCHES = 2_000
 """If a text matches more studies, a page is filled sooner by reading all studies in their order."""
 
 
-@dataclass(frozen=True, slots=True)
-class SearchResult:
+class SearchResult(Frozen):
     """The rows that a search has found."""
 
     rows: tuple[Row, ...]
@@ -124,8 +123,7 @@ Position = tuple[str, int]
 START: Position = ("", 0)
 
 
-@dataclass(frozen=True, slots=True)
-class Page:
+class Page(Frozen):
     """Some matches, in the order of their unique keys."""
 
     rows: tuple[Row, ...]
@@ -133,8 +131,7 @@ class Page:
     """Where the next page begins; None if there is none."""
 
 
-@dataclass(frozen=True, slots=True)
-class Issuers:
+class Issuers(Frozen):
     """The Issuers of Patient ID for instances that name none."""
 
     own: str

@@ -10,7 +10,6 @@ The files stay as they were received, so a correction can be withdrawn.
 import re
 import sqlite3
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, field, fields, replace
 from functools import lru_cache
 
 import msgpack
@@ -18,6 +17,10 @@ import msgpack
 from meshpacs.archive.index.instance_header import WANTED, Header, header_of, scan
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.structs import (
+    Frozen,
+    replace,
+)
 from meshpacs.dataset.attributes import (
     CHARACTER_SET,
     ISSUER_OF_PATIENT_ID,
@@ -55,17 +58,25 @@ LATEST_S = 2**32
 """Times of corrections are before the year 2106, so that every node can write them."""
 
 
-@dataclass(frozen=True, slots=True)
-class Rule:
+class Rule(Frozen):
     """Replaces values. Both data sets are as `transcoding/corrections.py` makes them."""
 
     old: bytes
     """The values that an instance must have."""
     new: bytes
-    at_s: int = field(default=0, compare=False)
+    at_s: int = 0
     """When the correction was made, in Unix time."""
-    source: str = field(default="", compare=False)
+    source: str = ""
     """The AE title that has sent the old values; empty if there is none, or several."""
+
+    def __eq__(self, other: object) -> bool:
+        """Rules with the same values are equal, whenever and from whichever source they came."""
+        return type(other) is type(self) and (self.old, self.new) == (other.old, other.new)
+
+    __ne__ = object.__ne__  # negates `__eq__`, whereas msgspec's would compare all fields
+
+    def __hash__(self) -> int:
+        return hash((self.old, self.new))
 
     @property
     def tags(self) -> frozenset[int]:
@@ -126,10 +137,7 @@ class _RuleWithoutOriginals(Rule):
 
 def without_originals(correction: Correction) -> Correction:
     """The correction without sending the replaced values, which can name another patient."""
-    return tuple(
-        _RuleWithoutOriginals(*(getattr(rule, each.name) for each in fields(rule)))
-        for rule in correction
-    )
+    return tuple(_RuleWithoutOriginals(*_fields(rule)) for rule in correction)
 
 
 def write_rule(rule: Rule) -> bytes:

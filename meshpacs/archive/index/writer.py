@@ -14,7 +14,6 @@ have two PatientIDs is two rows. Without a PatientID every study has its own pat
 
 import time
 from contextlib import suppress
-from dataclasses import dataclass
 from enum import StrEnum
 from functools import lru_cache, partial
 from pathlib import Path
@@ -27,6 +26,7 @@ from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.common.disk import remove_file, replace_file
 from meshpacs.common.ids import Micros
 from meshpacs.common.instances import Content, InstanceEntry, leaf_count
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -60,8 +60,7 @@ class StoreOutcome(StrEnum):
     """Another instance has its SOP Instance UID; this one is kept as an inactive version."""
 
 
-@dataclass(frozen=True, slots=True)
-class StoreResult:
+class StoreResult(Frozen):
     """The result of storing an instance, which is durable."""
 
     outcome: StoreOutcome
@@ -69,8 +68,7 @@ class StoreResult:
     study_uid: str
 
 
-@dataclass(frozen=True, slots=True)
-class WrittenInstance:
+class WrittenInstance(Frozen):
     """An instance whose file is complete and not in the index yet."""
 
     header: Header

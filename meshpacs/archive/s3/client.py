@@ -13,11 +13,10 @@ from itertools import chain
 from math import inf
 from typing import Any
 
-import msgspec
-
 from meshpacs.archive.s3.location import Location
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen
 
 CONNECTIONS = 32
 
@@ -31,7 +30,7 @@ PAUSE_S = 2.0
 REFUSALS = ("AccessDenied", "InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "403")
 
 
-class Credentials(msgspec.Struct, frozen=True):
+class Credentials(Frozen):
     """An S3 access key. If empty, the AWS environment's is used, such as a role of the host."""
 
     access_key: str = ""

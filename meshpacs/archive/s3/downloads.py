@@ -9,7 +9,6 @@ from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from threading import Lock
@@ -23,6 +22,7 @@ from meshpacs.archive.s3.threads import Workers
 from meshpacs.common.disk import BucketUnavailable, open_private, write_all
 from meshpacs.common.errors import MeshError
 from meshpacs.common.limits import MIB
+from meshpacs.common.structs import Mutable, field
 
 REQUESTS = 8
 
@@ -47,8 +47,7 @@ class _File(NamedTuple):
     size_bytes: int
 
 
-@dataclass(slots=True)
-class _Study:
+class _Study(Mutable):
     """The files of a study, in the order in which retrievals and metadata read them."""
 
     files: list[_File]
@@ -57,8 +56,7 @@ class _Study:
     last: int = 0
 
 
-@dataclass(slots=True)
-class Copy:
+class Copy(Mutable):
     """A temporary file with segments of an object."""
 
     path: Path

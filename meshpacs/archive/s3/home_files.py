@@ -10,8 +10,6 @@ import secrets
 from contextlib import suppress
 from pathlib import Path
 
-import msgspec
-
 from meshpacs.archive.s3.bucket import Bucket
 from meshpacs.archive.s3.client import Credentials, S3Client
 from meshpacs.archive.s3.encryption import KEY_BYTES, BucketKey
@@ -20,9 +18,10 @@ from meshpacs.common.disk import disk_faults, make_folder, read_secret, write_se
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.home_layout import HomeLayout
 from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.structs import Frozen
 
 
-class BucketAddress(msgspec.Struct, frozen=True):
+class BucketAddress(Frozen):
     """The values of `archive.s3` and `archive.s3_region`. Empty: no bucket."""
 
     url: str = ""

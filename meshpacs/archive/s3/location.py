@@ -1,11 +1,11 @@
 """`Location`: the value of `archive.s3`, checked."""
 
 import re
-from dataclasses import dataclass
 from typing import Self
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen
 
 EXAMPLES = phrase("https://s3.example.org/BUCKET, or s3://BUCKET for AWS")
 
@@ -16,8 +16,7 @@ _URL = re.compile(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Location:
+class Location(Frozen):
     """A folder in a bucket."""
 
     endpoint: str

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 from threading import Lock
 
 from meshpacs.archive.contents import Contents
@@ -22,10 +21,10 @@ from meshpacs.archive.s3.transfers import Transfers, note_unwanted
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import Digest
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class Backlog:
+class Backlog(Frozen):
     """The local files, and the objects that are still to be deleted."""
 
     waiting: int = 0

@@ -7,7 +7,6 @@ technique of the images.
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
 from functools import cache, cached_property, partial
 from itertools import repeat
 from operator import rshift
@@ -17,6 +16,7 @@ import msgspec
 
 from meshpacs.archive.text.documents import unpack_document
 from meshpacs.archive.text.tokens import phrases_of, ranges_of, snippets_of
+from meshpacs.common.structs import Frozen
 from meshpacs.query.query import Snippet
 from meshpacs.query.text import AnyOf, Not, Term, TextQuery, terms_of
 
@@ -32,8 +32,7 @@ _IN_RANGE_OF_STUDIES = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class TextMatch:
+class TextMatch(Frozen):
     """A study that matches, and one place that shows why; none if all terms are negated."""
 
     study_uid: str

@@ -10,7 +10,6 @@ import sqlite3
 import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -33,6 +32,7 @@ from meshpacs.archive.versions.reindexing import reindex_study
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Micros
 from meshpacs.common.instances import Content
+from meshpacs.common.structs import Frozen, Mutable
 from meshpacs.dataset.attributes import Value
 from meshpacs.transcoding.corrections import is_same_image
 
@@ -40,8 +40,7 @@ COMPARE_S = 5.0
 """Seconds in which versions are compared for a list, one image of each study."""
 
 
-@dataclass(frozen=True, slots=True)
-class Difference:
+class Difference(Frozen):
     """An attribute that differs between two versions."""
 
     tag: int
@@ -49,8 +48,7 @@ class Difference:
     other: Value
 
 
-@dataclass(slots=True)
-class StudyVersions:
+class StudyVersions(Mutable):
     """The versions of one study's images."""
 
     study_uid: str
@@ -65,7 +63,7 @@ class StudyVersions:
     """When the first of the other versions arrived, or the correction."""
     same_image: bool | None = None
     """Whether only the metadata differs, in the first image; None if they were not compared."""
-    differences: tuple[Difference, ...] = field(default=())
+    differences: tuple[Difference, ...] = ()
 
 
 def list_versions(storage: Storage) -> tuple[StudyVersions, ...]:

@@ -2,7 +2,6 @@
 
 import sqlite3
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
 from functools import partial
 from threading import Lock
 from typing import TypeVar
@@ -22,6 +21,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.dataset.part10 import read_file_meta
@@ -49,8 +49,7 @@ REAL = "NOT EXISTS (SELECT 1 FROM equal_values WHERE root = a.root AND other = k
 """SQL condition: more differs than the encoding."""
 
 
-@dataclass(frozen=True, slots=True)
-class StoredVersion:
+class StoredVersion(Frozen):
     """One of a conflict's contents, and its location."""
 
     number: int
@@ -63,8 +62,7 @@ class StoredVersion:
         return BlobName(self.content.root, self.content.transfer_syntax, fetched=self.fetched)
 
 
-@dataclass(frozen=True, slots=True)
-class Conflict:
+class Conflict(Frozen):
     """Two contents with one SOP Instance UID."""
 
     number: int
@@ -78,8 +76,7 @@ class Conflict:
     visible: StoredVersion
 
 
-@dataclass(frozen=True, slots=True)
-class Redescription:
+class Redescription(Frozen):
     """The same image with other metadata."""
 
     rule: Rule

@@ -5,7 +5,6 @@ The result are the same rules as those of a study that was sent again (stored_co
 
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
 from functools import cache
 
 from meshpacs.archive.context import Storage
@@ -27,12 +26,12 @@ from meshpacs.archive.versions.comparison import common_source
 from meshpacs.archive.versions.conflicts import store_correction
 from meshpacs.archive.versions.reindexing import read_headers, reindex_study
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import Record
 from meshpacs.transcoding.corrections import merged, text_values
 
 
-@dataclass(frozen=True, slots=True)
-class PatientCorrection:
+class PatientCorrection(Frozen):
     """A correction of the patient of a study."""
 
     study_uid: str
@@ -46,8 +45,7 @@ class PatientCorrection:
     """Index in `SCOPES`: which images that arrive later are corrected, too."""
 
 
-@dataclass(frozen=True, slots=True)
-class CorrectedImages:
+class CorrectedImages(Frozen):
     """How a correction changes a study."""
 
     images: int

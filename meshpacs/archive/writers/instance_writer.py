@@ -12,7 +12,6 @@ instances, which are acknowledged one by one, wait less in prepared_files.py.
 import errno
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from typing import BinaryIO, Self
 
 from meshpacs.archive.context import Storage
@@ -37,6 +36,7 @@ from meshpacs.common.instances import (
     LeafDigests,
 )
 from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_INSTANCE_BYTES
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.byte_stream import Read, memory_reader
 from meshpacs.dataset.part10 import (
     FileMeta,
@@ -53,8 +53,7 @@ SPACE_CHECK_BYTES = 4 * 1024 * 1024
 end. Several instances at once may so use some tens of MiB that are to be kept free."""
 
 
-@dataclass(frozen=True, slots=True)
-class AnnouncedInstance:
+class AnnouncedInstance(Frozen):
     """An instance as a C-STORE request or a manifest announces it."""
 
     sop_class: str

@@ -6,7 +6,6 @@ An import would take them for new ones, which this clinic owns and no earlier er
 import os
 from collections.abc import Collection, Mapping
 from contextlib import ExitStack
-from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,10 +19,10 @@ from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common.disk import open_private
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Micros
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class SavedInstance:
+class SavedInstance(Frozen):
     """An instance as the index had it."""
 
     name: BlobName

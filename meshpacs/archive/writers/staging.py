@@ -16,7 +16,6 @@ import hashlib
 import shutil
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from threading import Lock, Semaphore
 from typing import BinaryIO
@@ -54,6 +53,7 @@ from meshpacs.common.instances import (
     leaf_count,
 )
 from meshpacs.common.limits import LEAF_BYTES, MAX_INSTANCE_BYTES
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import memory_reader
 
 WRITERS = 3
@@ -66,8 +66,7 @@ class WrongLeaf(PeerFault):
     """A leaf or leaf list does not fit the content's root; nothing of it was written."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReceivedLeaf:
+class ReceivedLeaf(Frozen):
     """One leaf of an instance, received from a member and not verified."""
 
     entry: InstanceEntry
@@ -78,8 +77,7 @@ class ReceivedLeaf:
     """Number of the leaf, from 0."""
 
 
-@dataclass(frozen=True, slots=True)
-class AdoptReport:
+class AdoptReport(Frozen):
     """The result of adopting a selection."""
 
     stored: int

@@ -6,7 +6,7 @@ from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Lines, ask, clock, day, person_name, plural, size
 from meshpacs.node.core.home import Home
-from meshpacs.node.erasure.views import EraseReason, HoldReason
+from meshpacs.node.erasure.reasons import EraseReason, HoldReason
 
 COMMANDS = {
     "Privacy and retention": {

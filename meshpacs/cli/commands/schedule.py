@@ -1,6 +1,5 @@
 """`meshpacs schedule`: lists, adds, changes and cancels entries of the modality worklist."""
 
-from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
@@ -77,6 +76,7 @@ def add(*, anyway: bool, home: Home, **fields: str | None) -> Output:
 @node_command
 def change(accession_number: str, *, anyway: bool, home: Home, **fields: str | None) -> Output:
     """Change the given values of the entry with this ACCESSION_NUMBER."""
+    from meshpacs.common.structs import replace
     from meshpacs.dicom.scp.worklist_entries import entry_of, find_entry, save_entry
 
     home.require_node()
@@ -171,6 +171,8 @@ def _given(fields: dict[str, str | None]) -> dict[str, str]:
 
 
 def _answer(done: str, entry: "Entry") -> Output:
+    from meshpacs.common.structs import asdict
+
     yield Answer(asdict(entry))
     day, time = entry.date, entry.time
     when = f"{day[:4]}-{day[4:6]}-{day[6:]} {time[:2]}:{time[2:4]}"

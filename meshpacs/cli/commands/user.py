@@ -116,8 +116,7 @@ def filter_(
     Keys: where (here), period (today, week, year), since, until, modality, description,
     referrer, and sort (date, patient, description, accession, referrer; descending after a minus).
     """
-    from dataclasses import asdict
-
+    from meshpacs.common.structs import asdict
     from meshpacs.web.page.study_filters import filters_in, keep_filters, kept_filters
     from meshpacs.web.users import known_user
 

@@ -6,10 +6,10 @@ the caller carries out. The ARTIM timer is a deadline, at which the caller calls
 primitive that is not allowed in a state is an error of this program, and fails an assertion.
 """
 
-from dataclasses import dataclass
 from enum import Enum, IntEnum
 
 from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.structs import Frozen
 from meshpacs.dicom.protocol.pdu import (
     PROTOCOL_VERSION,
     PROTOCOL_VERSION_NOT_SUPPORTED,
@@ -188,32 +188,27 @@ _FORWARDS_DATA = frozenset(
 # ---------------------------------------------------------------- effects
 
 
-@dataclass(frozen=True, slots=True)
-class Connect:
+class Connect(Frozen):
     """Open the transport connection."""
 
 
-@dataclass(frozen=True, slots=True)
-class SendPdu:
+class SendPdu(Frozen):
     """Send a PDU."""
 
     pdu: Pdu
 
 
-@dataclass(frozen=True, slots=True)
-class CloseTransport:
+class CloseTransport(Frozen):
     """Close the transport connection."""
 
 
-@dataclass(frozen=True, slots=True)
-class Indicate:
+class Indicate(Frozen):
     """Pass a PDU or fragment of the peer to the user of the association."""
 
     what: Pdu | PdvFragment
 
 
-@dataclass(frozen=True, slots=True)
-class ProviderAbort:
+class ProviderAbort(Frozen):
     """Tell the user that the association has ended without an A-ABORT of the peer (A-P-ABORT)."""
 
 

@@ -10,9 +10,9 @@ key. `dataset.attributes` does not have all of them, so the caller passes a `Att
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
     CHARACTER_SET,
     ISSUER_OF_PATIENT_ID,
@@ -46,8 +46,7 @@ NON_KEY_TAGS = frozenset({QUERY_LEVEL, 0x0008_0053, RETRIEVE_AE_TITLE, AVAILABIL
 # ---------------------------------------------------------------- requests
 
 
-@dataclass(frozen=True, slots=True)
-class FindIdentifier:
+class FindIdentifier(Frozen):
     """The identifier of a C-FIND request."""
 
     query: Query
@@ -61,8 +60,7 @@ class FindIdentifier:
     """The levels of the information model, down to that of the query."""
 
 
-@dataclass(frozen=True, slots=True)
-class RetrieveIdentifier:
+class RetrieveIdentifier(Frozen):
     """The identifier of a C-GET or C-MOVE request."""
 
     level: Level
@@ -261,8 +259,7 @@ SCHEDULED_STEPS = 0x0040_0100
 """Scheduled Procedure Step Sequence; each match has one item in it (PS3.4 K.6.1.1)."""
 
 
-@dataclass(frozen=True, slots=True)
-class WorklistIdentifier:
+class WorklistIdentifier(Frozen):
     """The identifier of a C-FIND request for the worklist."""
 
     keys: Record

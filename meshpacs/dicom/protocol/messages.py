@@ -8,10 +8,10 @@ A message is a command set and, for some, a data set. A command set is a list of
 
 import struct
 from collections.abc import Container, Iterator, Mapping
-from dataclasses import dataclass, fields
 from typing import Any, ClassVar
 
 from meshpacs.common.limits import MAX_COMMAND_BYTES, MAX_UID_CHARACTERS
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.encoding import padded
 from meshpacs.dicom.protocol.pdu import PdvFragment, data_pdu_header
 from meshpacs.dicom.protocol.statuses import MalformedMessage
@@ -61,8 +61,7 @@ COMMAND_FIELD, DATA_SET_TYPE = 0x0100, 0x0800
 # ---------------------------------------------------------------- the messages
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Command:
+class Command(Frozen, kw_only=True):
     """The command set of any message."""
 
     FIELD: ClassVar[int]
@@ -77,8 +76,7 @@ class Command:
     """Whether a data set follows."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Request(Command):
+class Request(Command, kw_only=True):
     """Any request but C-CANCEL."""
 
     REQUIRED = frozenset({"message_id", "sop_class"})
@@ -86,8 +84,7 @@ class Request(Command):
     sop_class: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Response(Command):
+class Response(Command, kw_only=True):
     """Any response."""
 
     REQUIRED = frozenset({"responded_id", "status"})
@@ -101,22 +98,19 @@ class Response(Command):
     """Tags of the Offending Element."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EchoRequest(Request):
+class EchoRequest(Request, kw_only=True):
     """C-ECHO-RQ (PS3.7 9.3.5.1)."""
 
     FIELD = 0x0030
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EchoResponse(Response):
+class EchoResponse(Response, kw_only=True):
     """C-ECHO-RSP (PS3.7 9.3.5.2)."""
 
     FIELD = 0x8030
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StoreRequest(Request):
+class StoreRequest(Request, kw_only=True):
     """C-STORE-RQ (PS3.7 9.3.1.1)."""
 
     FIELD = 0x0001
@@ -130,16 +124,14 @@ class StoreRequest(Request):
     """Message ID of that C-MOVE."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StoreResponse(Response):
+class StoreResponse(Response, kw_only=True):
     """C-STORE-RSP (PS3.7 9.3.1.2)."""
 
     FIELD = 0x8001
     sop_uid: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FindRequest(Request):
+class FindRequest(Request, kw_only=True):
     """C-FIND-RQ (PS3.7 9.3.2.1)."""
 
     FIELD = 0x0020
@@ -147,15 +139,13 @@ class FindRequest(Request):
     priority: int = MEDIUM
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FindResponse(Response):
+class FindResponse(Response, kw_only=True):
     """C-FIND-RSP (PS3.7 9.3.2.2)."""
 
     FIELD = 0x8020
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class GetRequest(Request):
+class GetRequest(Request, kw_only=True):
     """C-GET-RQ (PS3.7 9.3.3.1)."""
 
     FIELD = 0x0010
@@ -163,8 +153,7 @@ class GetRequest(Request):
     priority: int = MEDIUM
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class MoveRequest(Request):
+class MoveRequest(Request, kw_only=True):
     """C-MOVE-RQ (PS3.7 9.3.4.1)."""
 
     FIELD = 0x0021
@@ -174,8 +163,7 @@ class MoveRequest(Request):
     destination: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RetrieveResponse(Response):
+class RetrieveResponse(Response, kw_only=True):
     """A response with the numbers of sub-operations (PS3.7 tables 9.1-3 and 9.1-4)."""
 
     remaining: int | None = None
@@ -185,22 +173,19 @@ class RetrieveResponse(Response):
     warning: int | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class GetResponse(RetrieveResponse):
+class GetResponse(RetrieveResponse, kw_only=True):
     """C-GET-RSP (PS3.7 9.3.3.2)."""
 
     FIELD = 0x8010
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class MoveResponse(RetrieveResponse):
+class MoveResponse(RetrieveResponse, kw_only=True):
     """C-MOVE-RSP (PS3.7 9.3.4.2)."""
 
     FIELD = 0x8021
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CancelRequest(Command):
+class CancelRequest(Command, kw_only=True):
     """C-CANCEL-RQ (PS3.7 9.3.2.3): ends the operation of the request `responded_id`."""
 
     FIELD = 0x0FFF
@@ -208,8 +193,7 @@ class CancelRequest(Command):
     responded_id: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ActionRequest(Request):
+class ActionRequest(Request, kw_only=True):
     """N-ACTION-RQ (PS3.7 10.3.4.1)."""
 
     FIELD = 0x0130
@@ -219,8 +203,7 @@ class ActionRequest(Request):
     action_type: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ActionResponse(Response):
+class ActionResponse(Response, kw_only=True):
     """N-ACTION-RSP (PS3.7 10.3.4.2)."""
 
     FIELD = 0x8130
@@ -228,8 +211,7 @@ class ActionResponse(Response):
     action_type: int | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EventReportRequest(Request):
+class EventReportRequest(Request, kw_only=True):
     """N-EVENT-REPORT-RQ (PS3.7 10.3.1.1)."""
 
     FIELD = 0x0100
@@ -238,8 +220,7 @@ class EventReportRequest(Request):
     event_type: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EventReportResponse(Response):
+class EventReportResponse(Response, kw_only=True):
     """N-EVENT-REPORT-RSP (PS3.7 10.3.1.2)."""
 
     FIELD = 0x8100
@@ -247,16 +228,14 @@ class EventReportResponse(Response):
     event_type: int | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CreateRequest(Request):
+class CreateRequest(Request, kw_only=True):
     """N-CREATE-RQ (PS3.7 10.3.5.1)."""
 
     FIELD = 0x0140
     sop_uid: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CreateResponse(Response):
+class CreateResponse(Response, kw_only=True):
     """N-CREATE-RSP (PS3.7 10.3.5.2)."""
 
     FIELD = 0x8140
@@ -264,8 +243,7 @@ class CreateResponse(Response):
     error_id: int | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SetRequest(Request):
+class SetRequest(Request, kw_only=True):
     """N-SET-RQ (PS3.7 10.3.3.1)."""
 
     FIELD = 0x0120
@@ -274,8 +252,7 @@ class SetRequest(Request):
     requested_sop_uid: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SetResponse(Response):
+class SetResponse(Response, kw_only=True):
     """N-SET-RSP (PS3.7 10.3.3.2)."""
 
     FIELD = 0x8120
@@ -283,8 +260,7 @@ class SetResponse(Response):
     error_id: int | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class UnknownRequest(Request):
+class UnknownRequest(Request, kw_only=True):
     """A request that this node does not support."""
 
     FIELD = -1
@@ -292,8 +268,7 @@ class UnknownRequest(Request):
     field: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class UnknownResponse(Response):
+class UnknownResponse(Response, kw_only=True):
     """The response to an `UnknownRequest`."""
 
     FIELD = -1
@@ -310,9 +285,10 @@ COMMANDS: Mapping[int, type[Command]] = {
     )
 }  # fmt: skip
 
+_KINDS: list[type[Command]] = [*COMMANDS.values(), UnknownRequest, UnknownResponse]
 _FIELDS: Mapping[type[Command], tuple[tuple[int, str, str], ...]] = {
-    kind: tuple(sorted((*ELEMENTS[f.name], f.name) for f in fields(kind) if f.name in ELEMENTS))
-    for kind in (*COMMANDS.values(), UnknownRequest, UnknownResponse)
+    kind: tuple(sorted((*ELEMENTS[f], f) for f in kind.__struct_fields__ if f in ELEMENTS))
+    for kind in _KINDS
 }
 """Element, VR and name of the fields of each class, in the order in which they are sent."""
 
@@ -432,8 +408,7 @@ def _text(vr: str, raw: bytes, element: int) -> str:
 # ---------------------------------------------------------------- messages and fragments
 
 
-@dataclass(frozen=True, slots=True)
-class ReceivedCommand:
+class ReceivedCommand(Frozen):
     """A command set, received completely. If it `has_data`, fragments of a data set follow."""
 
     context: int
@@ -441,8 +416,7 @@ class ReceivedCommand:
     command: Command
 
 
-@dataclass(frozen=True, slots=True)
-class DataSetFragment:
+class DataSetFragment(Frozen):
     """A fragment of the data set that belongs to the last command set."""
 
     data: memoryview

@@ -10,9 +10,9 @@ everything to.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 
 from meshpacs.common.limits import MAX_PDU_BYTES
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, IMPLICIT_LITTLE, UNCOMPRESSED_SYNTAXES
 from meshpacs.dicom.protocol.pdu import (
     AssociateAccept,
@@ -29,8 +29,7 @@ from meshpacs.query.query import Rules
 IMPLEMENTATION_VERSION = "MESHPACS"
 
 
-@dataclass(frozen=True, slots=True)
-class Capability:
+class Capability(Frozen):
     """The capabilities of an acceptor for one abstract syntax."""
 
     transfer_syntaxes: tuple[str, ...] | None
@@ -54,8 +53,7 @@ def preferred_for_sending(decodable: frozenset[str], prefer: str | None) -> tupl
     return ((prefer,) if prefer else ()) + (UNCOMPRESSED_SYNTAXES if decodable else ())
 
 
-@dataclass(frozen=True, slots=True)
-class Context:
+class Context(Frozen):
     """An accepted presentation context."""
 
     id: int
@@ -67,8 +65,7 @@ class Context:
     """Whether the requestor has the SCP role."""
 
 
-@dataclass(frozen=True, slots=True)
-class Agreement:
+class Agreement(Frozen):
     """The result of a negotiation."""
 
     contexts: Mapping[int, Context]

@@ -6,11 +6,11 @@ none, because a data set is never held in memory as a whole: its parts are recei
 """
 
 import struct
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import assert_never
 
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen, Secret
 
 APPLICATION_CONTEXT = "1.2.840.10008.3.1.1.1"
 """The DICOM application context name (PS3.7 A.2.1)."""
@@ -67,8 +67,7 @@ class Result(IntEnum):
     TRANSFER_SYNTAXES_NOT_SUPPORTED = 4
 
 
-@dataclass(frozen=True, slots=True)
-class ProposedContext:
+class ProposedContext(Frozen):
     """A presentation context as the requestor proposes it (PS3.8 9.3.2.2)."""
 
     id: int
@@ -76,8 +75,7 @@ class ProposedContext:
     transfer_syntaxes: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class ContextResult:
+class ContextResult(Frozen):
     """The acceptor's answer to a proposed presentation context (PS3.8 9.3.3.2)."""
 
     id: int
@@ -87,8 +85,7 @@ class ContextResult:
     """Only significant if the context is accepted."""
 
 
-@dataclass(frozen=True, slots=True)
-class RoleSelection:
+class RoleSelection(Frozen):
     """SCP/SCU role selection for one SOP class (PS3.7 D.3.3.4): roles of the requestor."""
 
     sop_class: str
@@ -96,16 +93,14 @@ class RoleSelection:
     scp: bool
 
 
-@dataclass(frozen=True, slots=True)
-class ExtendedNegotiation:
+class ExtendedNegotiation(Frozen):
     """SOP class extended negotiation (PS3.7 D.3.3.5); each service class defines the bytes."""
 
     sop_class: str
     information: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class CommonExtendedNegotiation:
+class CommonExtendedNegotiation(Frozen):
     """SOP class common extended negotiation (PS3.7 D.3.3.6), which has no answer."""
 
     sop_class: str
@@ -113,19 +108,17 @@ class CommonExtendedNegotiation:
     related: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True, repr=False)
-class UserIdentity:
-    """A requestor's user identity (PS3.7 D.3.3.7.1). Without `repr`, so that no log shows it."""
+class UserIdentity(Frozen):
+    """A requestor's user identity (PS3.7 D.3.3.7.1)."""
 
     kind: int
     """1 user name, 2 user name and passcode, 3 Kerberos, 4 SAML, 5 JSON web token."""
     answer_wanted: bool
-    primary: bytes
-    secondary: bytes = b""
+    primary: Secret[bytes]
+    secondary: Secret[bytes] = b""
 
 
-@dataclass(frozen=True, slots=True)
-class UserInformation:
+class UserInformation(Frozen):
     """The user information item (PS3.8 9.3.2.3, PS3.7 D.3.3)."""
 
     max_length: int
@@ -144,8 +137,7 @@ class UserInformation:
     """The response to the user identity; only in an acceptance, if the requestor wants one."""
 
 
-@dataclass(frozen=True, slots=True)
-class AssociateRequest:
+class AssociateRequest(Frozen):
     """A-ASSOCIATE-RQ (PS3.8 9.3.2)."""
 
     called: str
@@ -156,8 +148,7 @@ class AssociateRequest:
     version: int = PROTOCOL_VERSION
 
 
-@dataclass(frozen=True, slots=True)
-class AssociateAccept:
+class AssociateAccept(Frozen):
     """A-ASSOCIATE-AC (PS3.8 9.3.3). The titles are those of the request, and have no meaning."""
 
     called: str
@@ -168,8 +159,7 @@ class AssociateAccept:
     version: int = PROTOCOL_VERSION
 
 
-@dataclass(frozen=True, slots=True)
-class AssociateReject:
+class AssociateReject(Frozen):
     """A-ASSOCIATE-RJ (PS3.8 9.3.4)."""
 
     result: int
@@ -179,18 +169,15 @@ class AssociateReject:
     reason: int
 
 
-@dataclass(frozen=True, slots=True)
-class ReleaseRequest:
+class ReleaseRequest(Frozen):
     """A-RELEASE-RQ (PS3.8 9.3.6)."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReleaseReply:
+class ReleaseReply(Frozen):
     """A-RELEASE-RP (PS3.8 9.3.7)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Abort:
+class Abort(Frozen):
     """A-ABORT (PS3.8 9.3.8)."""
 
     source: int
@@ -205,8 +192,7 @@ Pdu = (
 )  # fmt: skip
 
 
-@dataclass(frozen=True, slots=True)
-class PdvFragment:
+class PdvFragment(Frozen):
     """A part of a message as it was received: one PDV, or a part of one (PS3.8 9.3.5, E.2)."""
 
     context: int

@@ -6,7 +6,6 @@ instance as committed or failed. Attributes about storage media are ignored.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 
 from meshpacs.common.instances import InstanceReference
 from meshpacs.common.limits import (
@@ -14,6 +13,7 @@ from meshpacs.common.limits import (
     MAX_COMMITMENT_INSTANCES,
     MAX_UID_CHARACTERS,
 )
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.encoding import (
     DataSetLimits,
@@ -56,8 +56,7 @@ BOUNDS = DataSetLimits(
 """Limits of a data set with the most instances."""
 
 
-@dataclass(frozen=True, slots=True)
-class CommitmentRequest:
+class CommitmentRequest(Frozen):
     """The data set of an N-ACTION (PS3.4 table J.3-1)."""
 
     transaction_uid: str
@@ -65,8 +64,7 @@ class CommitmentRequest:
     """The instances, in the order of the request and without duplicates."""
 
 
-@dataclass(frozen=True, slots=True)
-class CommitmentReport:
+class CommitmentReport(Frozen):
     """The data set of an N-EVENT-REPORT (PS3.4 table J.3-2)."""
 
     transaction_uid: str

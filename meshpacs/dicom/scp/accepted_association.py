@@ -9,13 +9,13 @@ does.
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field
 
 import structlog
 import trio
 
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import MAX_IDENTIFIER_BYTES
+from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.encoding import OversizedIdentifier
 from meshpacs.dataset.uids import Service, service_of
@@ -38,8 +38,7 @@ from meshpacs.node.storage_commitment import RequestNotAccepted
 log = structlog.get_logger()
 
 
-@dataclass(slots=True)
-class Operation:
+class Operation(Mutable):
     """A C-FIND, C-GET or C-MOVE in progress.
 
     It runs in its own task, so that the association is still read and a C-CANCEL is noticed.
@@ -73,8 +72,7 @@ class Operation:
         return self._scope
 
 
-@dataclass(slots=True)
-class SentRequests:
+class SentRequests(Mutable):
     """Requests of one kind that this node sends on the association, one after another."""
 
     lock: trio.Lock = field(default_factory=trio.Lock)
@@ -100,8 +98,7 @@ class SentRequests:
         self.responded.set()
 
 
-@dataclass(slots=True)
-class AcceptedAssociation:
+class AcceptedAssociation(Mutable, dict=True):
     """One association, from its acceptance to its end."""
 
     connection: DicomConnection
@@ -137,7 +134,6 @@ class AcceptedAssociation:
     """Set when the association is no longer read."""
     last_pdu: Pdu | None = None
     """The PDU that ended the association, if the peer sent one."""
-    _assembly: MessageReader = field(init=False)
     _unread: ReceivedCommand | None = None
     """A command that `unread` has put back."""
 

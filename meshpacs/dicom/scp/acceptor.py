@@ -7,7 +7,6 @@ message is read.
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
 import structlog
@@ -15,6 +14,7 @@ import trio
 
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import Unavailable
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.encoding import OversizedIdentifier
 from meshpacs.dataset.uids import (
     LITTLE_ENDIAN_SYNTAXES,
@@ -68,8 +68,7 @@ from meshpacs.node.service import NodeService
 log = structlog.get_logger()
 
 
-@dataclass(frozen=True, slots=True)
-class ScpContext:
+class ScpContext(Frozen):
     """The state that all associations of one DICOM server share."""
 
     node_service: NodeService

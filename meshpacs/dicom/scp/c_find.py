@@ -1,10 +1,10 @@
 """C-FIND as SCP: one query to the whole mesh, each match once (PS3.4 C.4.1)."""
 
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,

@@ -12,7 +12,6 @@ Responses have the Number of Remaining Sub-operations only while pending and aft
 import unicodedata
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
 
 import structlog
 import trio
@@ -22,6 +21,7 @@ from meshpacs.common.addresses import is_ae_title
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.encoding import MalformedIdentifier, read_data_set
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, QUERY_RETRIEVE

@@ -6,7 +6,6 @@ requestor's title in the AE registry, repeatedly for up to a day.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
 from functools import partial
 from weakref import WeakValueDictionary
 
@@ -17,6 +16,7 @@ from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault, MeshError, PeerFault, Unavailable
 from meshpacs.common.instances import InstanceReference
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.dataset.uids import (
     EXPLICIT_LITTLE,
@@ -87,8 +87,7 @@ SendReport = Callable[[CommitmentReport], Awaitable[None]]
 Raises `Unavailable` or `PeerFault`."""
 
 
-@dataclass(slots=True)
-class _OpenTransaction:
+class _OpenTransaction(Mutable):
     """A transaction whose report was not acknowledged yet."""
 
     transaction: CommitmentTransaction

@@ -11,7 +11,6 @@ import struct
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, TypeVar
@@ -23,6 +22,12 @@ from meshpacs.common.disk import unreadable_source
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import MAX_WORKLIST_STEPS
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import (
+    Frozen,
+    Mutable,
+    field,
+    replace,
+)
 from meshpacs.dataset.encoding import MalformedIdentifier, read_data_set
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dicom.protocol.identifiers import (
@@ -152,16 +157,14 @@ def _search(
 # ---------------------------------------------------------------- The folder
 
 
-@dataclass(frozen=True, slots=True)
-class Unusable:
+class Unusable(Frozen):
     """A file, or an entry or value in it, that cannot be used, and why."""
 
     file: Path
     what: str
 
 
-@dataclass(frozen=True, slots=True)
-class Listing:
+class Listing(Frozen):
     """The content of a worklist."""
 
     steps: tuple[Step, ...] = ()
@@ -173,8 +176,7 @@ Stamp = tuple[int, int]
 """A file's modification time and size."""
 
 
-@dataclass(slots=True)
-class Worklist:
+class Worklist(Mutable):
     """The worklist's folder. The methods block, so call them in threads."""
 
     folder: Path

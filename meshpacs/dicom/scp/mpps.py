@@ -6,7 +6,6 @@ without which a step means nothing: many modalities leave others out, and cannot
 
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
@@ -15,6 +14,7 @@ import trio
 
 from meshpacs.common.errors import MeshError, PeerFault
 from meshpacs.common.limits import MAX_COMMITMENT_BYTES, MAX_GROUPED_STEPS
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Record, stripped_text
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID as STUDY_UID
 from meshpacs.dataset.dates import PARSERS, parse_da

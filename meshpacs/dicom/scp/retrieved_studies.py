@@ -1,9 +1,9 @@
 """Finds the studies that a C-GET or C-MOVE selects, and never those of another patient."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from meshpacs.common.errors import MeshError
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,

@@ -1,11 +1,11 @@
 """Sends studies to an AE for a user, as a C-MOVE request of an AE would."""
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 
 import trio
 
 from meshpacs.common.errors import LocalFault, Unavailable, only_fault
+from meshpacs.common.structs import Frozen
 from meshpacs.dicom.ae_registry import RemoteAe, read_ae_registry
 from meshpacs.dicom.scp.accepted_association import Operation
 from meshpacs.dicom.scp.sub_operations import deliver_to_ae
@@ -18,8 +18,7 @@ PROGRESS_S = 0.3
 """Seconds between two progress reports."""
 
 
-@dataclass(frozen=True, slots=True)
-class Destination:
+class Destination(Frozen):
     """An AE to which this node can send."""
 
     title: str

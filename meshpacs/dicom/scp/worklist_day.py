@@ -1,12 +1,12 @@
 """The examinations of one day, as the page and `meshpacs schedule list` show them."""
 
 from collections import Counter
-from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
 import trio
 
+from meshpacs.common.structs import Frozen, asdict
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, first_text, stripped_text, tag_of
 from meshpacs.dataset.dates import parse_da
 from meshpacs.dicom.scp.modality_worklist import STEP_STATUS, Worklist, with_timeout
@@ -30,8 +30,7 @@ ENDED = frozenset({"CANCELED", "CANCELLED", "COMPLETED", "DISCONTINUED", "DEPART
 """Values of Scheduled Procedure Step Status with which a RIS leaves an entry in its folder."""
 
 
-@dataclass(frozen=True, slots=True)
-class Examination:
+class Examination(Frozen):
     """A scheduled step with its performed ones, or a performed step without an entry."""
 
     step: Step
@@ -46,8 +45,7 @@ class Examination:
         return node.prefetch.priors_of(uids, scheduled.patient.number)
 
 
-@dataclass(frozen=True, slots=True)
-class Day:
+class Day(Frozen):
     examinations: list[Examination]
     """The examinations, by time. Entries without a date appear on all days."""
     counts: Counter[str]

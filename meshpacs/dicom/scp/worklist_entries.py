@@ -10,7 +10,6 @@ import re
 import secrets
 import uuid
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 
@@ -19,6 +18,7 @@ from meshpacs.common.disk import remove_file, write_secret
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_SCHEDULED_ENTRIES
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.uids import new_uid
 from meshpacs.dicom.scp.worklist_files import (
@@ -50,8 +50,7 @@ OF_STEP = {
 """The attribute of each field of `Entry`."""
 
 
-@dataclass(frozen=True, slots=True)
-class Entry:
+class Entry(Frozen):
     """A scheduled examination, as a user has typed it or as DICOM has it."""
 
     patient_name: str = ""

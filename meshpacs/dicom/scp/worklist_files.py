@@ -10,7 +10,6 @@ import re
 import unicodedata
 import uuid
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
 from functools import lru_cache
 from pathlib import Path
 from string import hexdigits
@@ -18,6 +17,7 @@ from typing import Any
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_IDENTIFIER_DEPTH, MAX_WORKLIST_FILE_BYTES
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     CHARACTER_SET,
     PATIENT_ID,
@@ -56,8 +56,7 @@ _COMPOSABLE = re.compile("[^\uf900-\ufaff\U0002f800-\U0002fa1f]+")
 _NULLS, _CONTROLS = re.compile("\0+"), re.compile(r"[\0-\x1f\x7f]+")
 
 
-@dataclass(frozen=True, slots=True)
-class Step:
+class Step(Frozen):
     """One scheduled procedure step, with its patient, service request and procedure."""
 
     file: Path

@@ -1,8 +1,8 @@
 """Tests the connection to an AE (C-ECHO)."""
 
 import time
-from dataclasses import dataclass
 
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, IMPLICIT_LITTLE, VERIFICATION
 from meshpacs.dicom.scu.requestor import (
     AeEndpoint,
@@ -14,8 +14,7 @@ from meshpacs.dicom.scu.requestor import (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class EchoAnswers:
+class EchoAnswers(Frozen):
     """How an AE has answered on one association."""
 
     took_us: tuple[int, ...]

@@ -3,11 +3,11 @@
 import math
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
 import trio
 
 from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level, Record, Value, levels_to
 from meshpacs.dataset.encoding import UTF_8, read_data_set
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, LITTLE_ENDIAN_SYNTAXES, STUDY_ROOT_FIND
@@ -36,8 +36,7 @@ CLASSES_STUDIES = 1000
 SOP_CLASSES_IN_STUDY = 0x0008_0062
 
 
-@dataclass(frozen=True, slots=True)
-class FindResult:
+class FindResult(Frozen):
     """The result of a C-FIND."""
 
     rows: tuple[Record, ...]

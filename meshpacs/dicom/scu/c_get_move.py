@@ -12,13 +12,13 @@ storage class of the standard, first uncompressed and then compressed.
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 import trio
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import MAX_PRESENTATION_CONTEXTS
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -75,8 +75,7 @@ STUDY_KEYS = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, STUDY_INSTANCE_UID})
 """Keys that select studies; others select parts of them."""
 
 
-@dataclass(frozen=True, slots=True)
-class RetrieveOrder:
+class RetrieveOrder(Frozen):
     """The request of a C-GET or C-MOVE to another archive."""
 
     level: Level
@@ -89,8 +88,7 @@ class RetrieveOrder:
         return any(tag == PATIENT_ID for tag, _ in self.keys)
 
 
-@dataclass(slots=True)
-class RetrieveResult:
+class RetrieveResult(Mutable):
     """Progress and result of a C-GET or C-MOVE."""
 
     status: int = SUCCESS

@@ -8,7 +8,6 @@ whose metadata was corrected.
 
 from collections.abc import Iterable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -17,6 +16,7 @@ import trio
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_PRESENTATION_CONTEXTS
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import (
     DECODABLE_SYNTAXES,
     UNCOMPRESSED_SYNTAXES,
@@ -67,8 +67,7 @@ class CannotSend(Exception):
     """An instance cannot be sent. Nothing of it was sent, and the association is still usable."""
 
 
-@dataclass(frozen=True, slots=True)
-class Originator:
+class Originator(Frozen):
     """The C-MOVE that an instance is sent for (PS3.7 9.1.1.1); empty if there is none."""
 
     title: str = ""

@@ -5,7 +5,6 @@ import socket
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
 
 import trio
 
@@ -17,6 +16,7 @@ from meshpacs.common.limits import (
     TLS_HANDSHAKE_TIMEOUT_S,
 )
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen, Mutable
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, VERIFICATION
 from meshpacs.dicom.association_driver import DicomConnection
 from meshpacs.dicom.protocol.messages import (
@@ -69,8 +69,7 @@ ASSOCIATION_PDU_TYPES = (2, 3, 7)
 """A-ASSOCIATE-AC, A-ASSOCIATE-RJ, A-ABORT: the possible answers to an A-ASSOCIATE-RQ."""
 
 
-@dataclass(frozen=True, slots=True)
-class AeEndpoint:
+class AeEndpoint(Frozen):
     """How another AE is called."""
 
     host: str
@@ -85,8 +84,7 @@ class AeEndpoint:
     """The transfer syntax to send if possible, by UID or name; empty: as stored."""
 
 
-@dataclass(frozen=True, slots=True)
-class AssociationProposal:
+class AssociationProposal(Frozen):
     """The contents of an A-ASSOCIATE-RQ."""
 
     called: str
@@ -104,8 +102,7 @@ class NotAnswered(Unavailable):
     """An AE accepted the connection, but gave no answer: TLS may be missing, or unexpected."""
 
 
-@dataclass(slots=True)
-class Requestor:
+class Requestor(Mutable, dict=True):
     """An association that this node has opened."""
 
     connection: DicomConnection
@@ -113,7 +110,6 @@ class Requestor:
     """The TLS version; empty without TLS."""
     message_id: int = 0
     """Message ID of the last request."""
-    _assembly: MessageReader = field(init=False)
 
     def __post_init__(self) -> None:
         """Assemble messages on the accepted presentation contexts."""

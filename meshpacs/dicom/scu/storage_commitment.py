@@ -8,7 +8,6 @@ import ssl
 from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from functools import partial
 
 import structlog
@@ -17,6 +16,7 @@ import trio
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.instances import InstanceReference
 from meshpacs.common.limits import MAX_COMMITMENT_BYTES
+from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.encoding import MalformedIdentifier
 from meshpacs.dataset.uids import (
     EXPLICIT_LITTLE,
@@ -55,8 +55,7 @@ REMEMBERED = 1024
 """Transaction UIDs whose late reports are still acknowledged."""
 
 
-@dataclass(slots=True)
-class Awaited:
+class Awaited(Mutable):
     """A request of this node whose report is awaited."""
 
     uid: str

@@ -8,7 +8,6 @@ that has sent anything useful since the last dial. Meanwhile others are asked fo
 from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
 
 import structlog
 import trio
@@ -19,6 +18,7 @@ from meshpacs.common.errors import PeerFault, Refused, Unavailable, ungrouped
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES, MAX_MANIFESTS_BYTES
+from meshpacs.common.structs import Mutable, field
 from meshpacs.compression.codecs import Undecodable
 from meshpacs.compression.compressor import ZSTD_CODECS, Codecs
 from meshpacs.mesh.fetching.bulk_server import STALL_S
@@ -51,8 +51,7 @@ Answer = Leaves | Chunk | CompressedChunk | Missing
 # ---------------------------------------------------------------- one link
 
 
-@dataclass(slots=True)
-class _ExpectedLeaves:
+class _ExpectedLeaves(Mutable):
     """Requested leaves of one content, from `index` on."""
 
     request: int
@@ -62,8 +61,7 @@ class _ExpectedLeaves:
     codecs: tuple[int, ...]
 
 
-@dataclass(slots=True)
-class _ExpectedList:
+class _ExpectedList(Mutable):
     """A requested leaf list."""
 
     request: int
@@ -216,8 +214,7 @@ FIRST_PAUSE_S = 0.5
 LONGEST_PAUSE_S = 4.0
 
 
-@dataclass(slots=True)
-class StudyTransfer:
+class StudyTransfer(Mutable):
     """The contents that a fetch requests according to the manifests, and their destination."""
 
     plan: FetchPlan

@@ -6,7 +6,6 @@ The requests are answered in their order. One task reads the next few megabytes 
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
 from itertools import islice
@@ -26,6 +25,7 @@ from meshpacs.common.limits import (
     MAX_WANTS_PER_REQUEST,
 )
 from meshpacs.common.members import Member, Role
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.compression.codecs import Codec
 from meshpacs.compression.compressor import Codecs, Compressor
 from meshpacs.mesh.fetching.manifest import StudyManifests
@@ -119,8 +119,7 @@ class LeafSource(Protocol):
         """Read as many of these chunks as fit into a batch. None: not here, or damaged."""
 
 
-@dataclass(frozen=True, slots=True)
-class PackedPage:
+class PackedPage(Frozen):
     """Some rows that match a query, packed for messages."""
 
     packed: tuple[bytes, ...]
@@ -188,8 +187,7 @@ class BulkServer:
 _Others = Mapping[type, Callable[[Any], Awaitable[Message]]]
 
 
-@dataclass(slots=True)
-class _Activity:
+class _Activity(Mutable):
     """When the last request came or the last answer was sent."""
 
     last_s: float = field(default_factory=trio.current_time)

@@ -12,7 +12,6 @@ A fetch ends in one of three ways:
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from functools import cache
 
 import structlog
@@ -25,6 +24,7 @@ from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry, leaf_count
 from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Mutable
 from meshpacs.mesh.fetching.bulk_client import Bulk, HolderSessions, StudyTransfer
 from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S, STALL_S
 from meshpacs.mesh.fetching.fetch_plan import COPY_WINDOW_BYTES, WINDOW_BYTES, FetchPlan
@@ -45,8 +45,7 @@ listed a selected instance. A holder that answers later is still used."""
 MISSING_SHOWN = 100
 
 
-@dataclass(slots=True)
-class _Goal:
+class _Goal(Mutable):
     """The instances to fetch, according to the manifests."""
 
     entries: tuple[InstanceEntry, ...]

@@ -7,7 +7,6 @@ import math
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import replace
 
 import structlog
 import trio
@@ -18,6 +17,7 @@ from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.fetch_results import FetchDone, FetchEvent, FetchProgress
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.bulk_client import Bulk, BulkClient
 from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.mesh.fetching.fetch_plan import COPY_WINDOW_BYTES

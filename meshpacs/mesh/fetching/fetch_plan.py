@@ -17,12 +17,12 @@ Leaves requested from a slow holder stay with it until the caller, which has a c
 
 from collections import Counter
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, field
 from heapq import heappop, heappush
 
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import InstanceEntry, leaf_count
 from meshpacs.common.limits import LEAF_BYTES, MAX_WANTS_PER_REQUEST
+from meshpacs.common.structs import Frozen, Mutable, field
 
 RUN_LEAVES = 4
 """Leaves of one content requested from one holder in a row. Others get the next ones."""
@@ -64,15 +64,14 @@ MAX_WRONG = 3
 """Wrong leaves and lists after which a holder is dropped. A bad disk can cause a single one."""
 
 
-@dataclass(slots=True)
-class PartialContent:
+class PartialContent(Mutable):
     """A content that is being fetched."""
 
     position: int
     root: Digest
     size_bytes: int
-    count: int = field(init=False)
-    """Number of leaves."""
+    count: int = 0
+    """Number of leaves; follows from the size."""
     prefix: int = 0
     """Number of leaves before the first missing one."""
     beyond: set[int] = field(default_factory=set)
@@ -129,8 +128,7 @@ class PartialContent:
         return index not in self.asked and index not in self.beyond
 
 
-@dataclass(slots=True)
-class _Holder:
+class _Holder(Mutable):
     node: NodeId
     queue: list[int] = field(default_factory=list)
     """A heap of positions of contents that may have leaves to request; some are out of date."""
@@ -153,8 +151,7 @@ class _Holder:
         return len(self.lists) < LISTS and sum(self.lists.values()) + size_bytes <= LIST_BYTES
 
 
-@dataclass(frozen=True, slots=True)
-class Wants:
+class Wants(Frozen):
     """A request to a holder: first the leaf lists, then ranges of leaves."""
 
     lists: tuple[Digest, ...] = ()
@@ -165,16 +162,14 @@ class Wants:
         return bool(self.lists or self.ranges)
 
 
-@dataclass(frozen=True, slots=True)
-class LeafAccepted:
+class LeafAccepted(Frozen):
     """The leaf or leaf list was right, or is not needed any more."""
 
     whole: bool = False
     """Whether the content is complete."""
 
 
-@dataclass(frozen=True, slots=True)
-class Bad:
+class Bad(Frozen):
     """The leaf or leaf list was wrong, which is the holder's fault."""
 
     node: NodeId

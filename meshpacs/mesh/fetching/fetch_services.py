@@ -1,18 +1,17 @@
 """`FetchServices`: the archive, manifests and links that all fetches of a node share."""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from dataclasses import dataclass, field
 
 from meshpacs.archive.archive import Archive
 from meshpacs.common.ids import NodeId, short
+from meshpacs.common.structs import Frozen, field
 from meshpacs.compression.compressor import Codecs
 from meshpacs.mesh.fetching.bulk_client import Bulk
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.query.query import CompletenessReport
 
 
-@dataclass(frozen=True, slots=True)
-class Located:
+class Located(Frozen):
     """The holders of a study, as a query has found them."""
 
     holders: tuple[NodeId, ...]
@@ -23,8 +22,7 @@ class Located:
     """The result of every member, if a query has found the holders."""
 
 
-@dataclass(frozen=True, slots=True)
-class FetchServices:
+class FetchServices(Frozen):
     """The parts of the node that a fetch uses."""
 
     archive: Archive

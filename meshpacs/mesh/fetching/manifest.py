@@ -6,13 +6,13 @@ manifests, by SOP Instance UID.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from hashlib import sha256
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.limits import MAX_INSTANCE_BYTES, MAX_STUDY_INSTANCES
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.membership.keys import NO_PREVIOUS
 from meshpacs.mesh.protocol.codec import Buffer, Malformed, pack, unpack
 
@@ -21,8 +21,7 @@ MANIFEST_CONTEXT = b"meshpacs/manifest/1"
 FIRST_VERSION = 1
 
 
-@dataclass(frozen=True, slots=True)
-class Manifest:
+class Manifest(Frozen):
     """One version of a node's manifest of a study."""
 
     origin: NodeId
@@ -37,8 +36,7 @@ class Manifest:
     """The instances, sorted by SOP Instance UID, each once."""
 
 
-@dataclass(frozen=True, slots=True)
-class SignedManifest:
+class SignedManifest(Frozen):
     """A manifest as it is sent and stored, byte for byte as its origin signed it."""
 
     manifest: bytes
@@ -46,8 +44,7 @@ class SignedManifest:
     signature: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class StudyManifests:
+class StudyManifests(Frozen):
     """The manifests that a node has of a study, and which of their instances it holds."""
 
     signed: tuple[bytes, ...]
@@ -158,8 +155,7 @@ def follows(newer: Manifest, older: Manifest, older_digest: Digest) -> bool:
     return newer.version > older.version
 
 
-@dataclass(frozen=True, slots=True)
-class ManifestConflict:
+class ManifestConflict(Frozen):
     """One SOP Instance UID with different contents."""
 
     sop_uid: str
@@ -167,8 +163,7 @@ class ManifestConflict:
     others: tuple[InstanceEntry, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class MergedManifest:
+class MergedManifest(Frozen):
     """The union of all manifests of a study."""
 
     entries: tuple[InstanceEntry, ...]

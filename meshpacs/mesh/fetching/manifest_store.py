@@ -15,7 +15,6 @@ erased instances stay listed, so that the erasure can be stopped, and are left o
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
 from hashlib import sha256
 from threading import Lock
 from typing import Generic, Protocol, TypeVar
@@ -23,6 +22,7 @@ from typing import Generic, Protocol, TypeVar
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import SECOND, Digest, NodeId, short
 from meshpacs.common.instances import Content, InstanceEntry
+from meshpacs.common.structs import Frozen, Mutable, replace
 from meshpacs.mesh.fetching.manifest import (
     MANIFEST_CONTEXT,
     Forked,
@@ -70,8 +70,7 @@ class ManifestArchive(Protocol):
         """Store a manifest durably, unless there is one with a higher version."""
 
 
-@dataclass(frozen=True, slots=True)
-class VerifiedManifests:
+class VerifiedManifests(Frozen):
     """A holder's manifests of a study, verified."""
 
     manifests: tuple[Manifest, ...]
@@ -386,8 +385,7 @@ def contents_of(entries: Iterable[InstanceEntry]) -> set[tuple[str, Content]]:
 # ---------------------------------------------------------------- cache
 
 
-@dataclass(slots=True)
-class _Cached(Generic[V]):
+class _Cached(Mutable, Generic[V]):
     value: V
     weight: int
     used_s: float

@@ -1,12 +1,12 @@
 """Requests the rows of one holder that match a query, over bulk links (PROTOCOL 5.7)."""
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 
 import trio
 
 from meshpacs.archive.index.search import START
 from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.fetching.bulk_server import STALL_S
 from meshpacs.mesh.protocol.answers import Rows
 from meshpacs.mesh.protocol.codec import unpack
@@ -15,8 +15,7 @@ from meshpacs.mesh.transport.link import MessageChannel
 from meshpacs.query.query import Query, Row
 
 
-@dataclass(frozen=True, slots=True)
-class ReceivedPage:
+class ReceivedPage(Frozen):
     """Some rows, in the order of their unique keys."""
 
     rows: tuple[Row, ...]

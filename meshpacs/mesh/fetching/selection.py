@@ -1,14 +1,13 @@
 """`Selection`: the instances that a fetch shall get."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from hashlib import sha256
 
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class Selection:
+class Selection(Frozen):
     """The object of a fetch: a study, or some of its series or instances (PROTOCOL 9.3)."""
 
     study_uid: str

@@ -15,7 +15,6 @@ members know.
 import hashlib
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from itertools import count
 
 from nacl import bindings
@@ -23,6 +22,7 @@ from nacl.exceptions import CryptoError
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId, short
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.membership.grants import Grant, read_admission
 from meshpacs.mesh.membership.invite import invite_psk, mesh_psk
 from meshpacs.mesh.membership.keys import (
@@ -67,8 +67,7 @@ def prologue(mesh: MeshId, opening: bytes) -> bytes:
     return b"meshpacs/link/1\0" + mesh + opening
 
 
-@dataclass(frozen=True, slots=True)
-class Claim:
+class Claim(Frozen):
     """Message 1 of a member. Present and former members can read it."""
 
     target: NodeId
@@ -85,8 +84,7 @@ class Claim:
     """The dialer's signature over `signed_claim`. Nodes of `UNSIGNED_VERSION` send none."""
 
 
-@dataclass(frozen=True, slots=True)
-class JoinClaim:
+class JoinClaim(Frozen):
     """Message 1 of a joiner, which shows its id only to a proven member."""
 
     grant: bytes
@@ -97,15 +95,13 @@ class JoinClaim:
     """The invite key's signature over ephemeral key and tag: the joiner has the invite's seed."""
 
 
-@dataclass(frozen=True, slots=True)
-class HandshakeCredentials:
+class HandshakeCredentials(Frozen):
     """Messages 2 and 3 of members, and message 3 of a joiner."""
 
     chain: StatementChain
 
 
-@dataclass(frozen=True, slots=True)
-class Proof:
+class Proof(Frozen):
     """Message 2 to a joiner: the roster items that prove that this node is a member."""
 
     chain: StatementChain

@@ -11,7 +11,6 @@ can always add theirs.
 
 import hashlib
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
 from enum import StrEnum
 
 from meshpacs.common.errors import LocalFault, PeerFault
@@ -22,6 +21,7 @@ from meshpacs.common.limits import (
     MAX_NAME_CHARACTERS,
     MAX_ROSTER_ITEM_BYTES,
 )
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.membership.keys import (
     KEY_BYTES,
     NO_MESH,
@@ -60,8 +60,7 @@ class Act(StrEnum):
     RETIRE = "retire"
 
 
-@dataclass(frozen=True, slots=True)
-class Genesis:
+class Genesis(Frozen):
     """FOUND: creates the mesh, whose id is the digest of this entry."""
 
     name: str
@@ -72,15 +71,13 @@ class Genesis:
     nonce: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Founder:
+class Founder(Frozen):
     """FOUNDER: adds a founder."""
 
     key: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Add:
+class Add(Frozen):
     """ADD: adds a member without an invite."""
 
     statement: bytes
@@ -88,47 +85,41 @@ class Add:
     role: str
 
 
-@dataclass(frozen=True, slots=True)
-class ApproveGrant:
+class ApproveGrant(Frozen):
     """INVITE: agrees to another founder's grant, where more than one founder must sign."""
 
     grant: Digest
     """SHA-256 of the grant's body."""
 
 
-@dataclass(frozen=True, slots=True)
-class Assign:
+class Assign(Frozen):
     """ROLE: changes a member's role."""
 
     node: NodeId
     role: str
 
 
-@dataclass(frozen=True, slots=True)
-class Revoke:
+class Revoke(Frozen):
     """REVOKE: removes a member permanently."""
 
     node: NodeId
 
 
-@dataclass(frozen=True, slots=True)
-class Remove:
+class Remove(Frozen):
     """REMOVE: removes a founder, with its entries after the first `length` and all its grants."""
 
     key: bytes
     length: int
 
 
-@dataclass(frozen=True, slots=True)
-class Close:
+class Close(Frozen):
     """CLOSE: withdraws an invite, and removes members who joined by it."""
 
     invite: bytes
     """The invite's public key."""
 
 
-@dataclass(frozen=True, slots=True)
-class Retire:
+class Retire(Frozen):
     """RETIRE: a member will leave, so that its copies do not count any more."""
 
     node: NodeId
@@ -159,8 +150,7 @@ def added_node(add: Add) -> NodeId:
 # ---------------------------------------------------------------- one entry
 
 
-@dataclass(frozen=True, slots=True)
-class EntryBody:
+class EntryBody(Frozen):
     """The signed part of an entry."""
 
     founder: bytes
@@ -172,8 +162,7 @@ class EntryBody:
     terms: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class FounderEntry:
+class FounderEntry(Frozen):
     """An entry whose signature was verified."""
 
     packed: bytes
@@ -270,8 +259,7 @@ def found(
 # ---------------------------------------------------------------- chains
 
 
-@dataclass(frozen=True, slots=True)
-class Fork:
+class Fork(Frozen):
     """Several entries of one founder with one number: its key is used in two places, or stolen."""
 
     founder: bytes

@@ -15,12 +15,12 @@ become equal.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
 from typing import assert_never
 
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.limits import MAX_ROSTER_DIGESTS
 from meshpacs.common.members import Member
+from meshpacs.common.structs import Mutable, replace
 from meshpacs.mesh.membership.roster import Roster, heads_digest
 from meshpacs.mesh.protocol.effects import Effect, KeepRoster, Send, SendDirect
 from meshpacs.mesh.protocol.messages import ChainHead, Digests, Heads, RosterItems, RosterNews
@@ -28,8 +28,7 @@ from meshpacs.mesh.protocol.messages import ChainHead, Digests, Heads, RosterIte
 RosterMessage = Heads | Digests | RosterNews
 
 
-@dataclass(slots=True)
-class _Neighbour:
+class _Neighbour(Mutable):
     heads: Heads | None = None
     """The last heads that the neighbour sent."""
     answers_due: int = 0
@@ -41,8 +40,7 @@ class _Neighbour:
         self.settled = self.settled or (self.heads is not None and not self.answers_due)
 
 
-@dataclass(slots=True)
-class _Contact:
+class _Contact(Mutable):
     """A member that this node has talked with outside the overlay."""
 
     digest: bytes = b""

@@ -12,11 +12,11 @@ and by which, or by several.
 
 import hashlib
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
 from meshpacs.common.limits import MAX_GRANTS_PER_FOUNDER, MAX_ROSTER_ITEM_BYTES
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.mesh.membership.keys import (
     FounderKey,
     Identity,
@@ -37,8 +37,7 @@ class BadAdmission(PeerFault):
     """An admission that is invalid or not signed correctly."""
 
 
-@dataclass(frozen=True, slots=True)
-class Grant:
+class Grant(Frozen):
     """The role that a founder gives to an invite's key."""
 
     founder: bytes
@@ -55,8 +54,7 @@ class Grant:
         return Digest(hashlib.sha256(pack(self)).digest())
 
 
-@dataclass(frozen=True, slots=True)
-class AdmissionBody:
+class AdmissionBody(Frozen):
     """The signed part of an admission."""
 
     grant: bytes
@@ -72,8 +70,7 @@ class AdmissionBody:
     """Unix seconds on the admitting node's clock."""
 
 
-@dataclass(frozen=True, slots=True)
-class Admission:
+class Admission(Frozen):
     """A verified admission. The roster checks the founder and the admitting node."""
 
     packed: bytes
@@ -146,8 +143,7 @@ NODES_OF_ONE_GRANT = 2
 """Maximum stored admissions per grant: two nodes prove that it was redeemed twice."""
 
 
-@dataclass(slots=True)
-class Admissions:
+class Admissions(Mutable):
     """The stored admissions, by grant. None is ever removed."""
 
     _nodes: dict[Digest, dict[NodeId, Admission]] = field(default_factory=dict)

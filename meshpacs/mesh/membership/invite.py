@@ -23,7 +23,6 @@ cut off from one that was mistyped.
 import hashlib
 import hmac
 import ipaddress
-from dataclasses import dataclass, replace
 
 from nacl.signing import SigningKey
 from nacl.utils import random as random_bytes
@@ -33,6 +32,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import MeshId
 from meshpacs.common.limits import MAX_ADDRESSES, MAX_INVITE_CHARACTERS
 from meshpacs.common.members import Role
+from meshpacs.common.structs import Frozen, Mutable, Secret, replace
 from meshpacs.mesh.membership.grants import REDEEM_CONTEXT, Grant, make_grant
 from meshpacs.mesh.membership.keys import FounderKey, SignedBody, fingerprint, sign
 from meshpacs.mesh.protocol.codec import pack
@@ -64,8 +64,7 @@ class BadInvite(LocalFault):
     """A text that is not a valid invite; the message says what is wrong with it."""
 
 
-@dataclass(frozen=True, slots=True, repr=False)
-class Invite:
+class Invite(Frozen):
     """The contents of an invite. Whoever has seed and secret can join: never log them."""
 
     mesh: MeshId
@@ -73,8 +72,8 @@ class Invite:
     """The founder's fingerprint."""
     role: Role
     expires_s: int
-    secret: bytes
-    seed: bytes
+    secret: Secret[bytes]
+    seed: Secret[bytes]
     grant_signature: bytes
     addresses: tuple[str, ...]
 
@@ -312,8 +311,7 @@ def _read_address(reader: "_Reader") -> str:
     return address
 
 
-@dataclass(slots=True)
-class _Reader:
+class _Reader(Mutable):
     """Reads an invite's bytes sequentially."""
 
     data: bytes

@@ -10,7 +10,6 @@ import base64
 import binascii
 import hashlib
 import hmac
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import TypeVar
 
@@ -23,6 +22,7 @@ from meshpacs.common.errors import Damaged, LocalFault, MeshError, PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
 from meshpacs.common.limits import MAX_KEY_STATEMENTS
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen, Secret
 from meshpacs.mesh.protocol.codec import pack, unpack
 
 STATEMENT_CONTEXT = b"meshpacs/keys/1"
@@ -74,8 +74,7 @@ def verify(public: bytes, context: bytes, mesh: MeshId, body: bytes, signature: 
     return True
 
 
-@dataclass(frozen=True, slots=True)
-class SignedBody:
+class SignedBody(Frozen):
     """A body, which is forwarded byte for byte, and a signature over it."""
 
     body: bytes
@@ -95,11 +94,10 @@ def fingerprint(founder: bytes) -> bytes:
 # ---------------------------------------------------------------- key statements
 
 
-@dataclass(frozen=True, slots=True)
-class KeyPair:
+class KeyPair(Frozen):
     """An X25519 key pair."""
 
-    private: bytes
+    private: Secret[bytes]
     public: bytes
 
     @classmethod
@@ -112,8 +110,7 @@ class KeyPair:
         return f"KeyPair(public={self.public.hex()})"
 
 
-@dataclass(frozen=True, slots=True)
-class KeyStatement:
+class KeyStatement(Frozen):
     """A node's public keys."""
 
     number: int
@@ -126,8 +123,7 @@ class KeyStatement:
     """SHA-256 of the previous statement's body; zeros in the first."""
 
 
-@dataclass(frozen=True, slots=True)
-class Statement:
+class Statement(Frozen):
     """A packed `KeyStatement` with its signatures."""
 
     body: bytes
@@ -141,8 +137,7 @@ StatementChain = tuple[bytes, ...]
 """All packed `Statement`s of one node, in their order."""
 
 
-@dataclass(frozen=True, slots=True)
-class Keys:
+class Keys(Frozen):
     """A node's public keys, from its verified statements."""
 
     node: NodeId
@@ -192,10 +187,9 @@ def read_chain(chain: StatementChain) -> Keys:
 # ---------------------------------------------------------------- private keys
 
 
-@dataclass(frozen=True, slots=True, repr=False)
-class _IdentityFile:
-    seed: bytes
-    link: bytes
+class _IdentityFile(Frozen):
+    seed: Secret[bytes]
+    link: Secret[bytes]
     chain: StatementChain
 
 
@@ -279,9 +273,8 @@ class Identity:
         return f"Identity({self.node.hex()[:8]})"
 
 
-@dataclass(frozen=True, slots=True, repr=False)
-class _FounderFile:
-    seed: bytes
+class _FounderFile(Frozen):
+    seed: Secret[bytes]
     public: bytes
 
 

@@ -3,8 +3,6 @@
 Of several records of one node the one with the highest rank is valid.
 """
 
-from dataclasses import dataclass
-
 from meshpacs.common.addresses import is_address, is_ae_title
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
@@ -18,6 +16,7 @@ from meshpacs.common.limits import (
     MAX_VERSION_CHARACTERS,
     MAX_WEB_ADDRESS_CHARACTERS,
 )
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.membership.keys import (
     Identity,
@@ -42,8 +41,7 @@ class BadRecord(PeerFault):
     """A node record that is invalid or not signed correctly."""
 
 
-@dataclass(frozen=True, slots=True)
-class NodeRecord:
+class NodeRecord(Frozen):
     """The signed part of a record."""
 
     node: NodeId
@@ -75,8 +73,7 @@ class NodeRecord:
     """The members that may keep copies of its studies, including itself; empty: all (10.8)."""
 
 
-@dataclass(frozen=True, slots=True)
-class KnownRecord:
+class KnownRecord(Frozen):
     """A verified record."""
 
     packed: bytes

@@ -11,13 +11,13 @@ compare the *digests* of single admissions and records, and send each other what
 
 import hashlib
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
 from functools import partial
 from typing import TypeVar
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
 from meshpacs.common.members import Member
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.membership.founder_chains import (
     Add,
     ApproveGrant,
@@ -410,8 +410,7 @@ class Roster:
             self._keys[keys.node] = keys
 
 
-@dataclass(frozen=True, slots=True)
-class _NewItem:
+class _NewItem(Frozen):
     """An item that was read, and how to add it."""
 
     packed: bytes

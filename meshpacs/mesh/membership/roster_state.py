@@ -6,11 +6,11 @@ lesser role over the greater.
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
 from typing import TypeVar
 
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.members import Member, Role
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.mesh.membership.founder_chains import (
     Add,
     ApproveGrant,
@@ -35,8 +35,7 @@ ROLES = (Role.OBSERVER, Role.RESEARCHER, Role.RELAY, Role.CUSTODIAN, Role.MEMBER
 """The roles, from the least privileged to the most."""
 
 
-@dataclass(slots=True)
-class StoredItems:
+class StoredItems(Mutable):
     """All verified items. Merging them in the order of these collections gives the same roster."""
 
     genesis: Genesis | None = None
@@ -55,8 +54,7 @@ class StoredItems:
             numbers[founder] = min(number, numbers.get(founder, number))
 
 
-@dataclass(frozen=True, slots=True)
-class RosterState:
+class RosterState(Frozen):
     """The result of an evaluation."""
 
     founders: tuple[bytes, ...] = ()

@@ -5,11 +5,11 @@ order (PROTOCOL 1.3, 4.5, 4.6).
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import SECOND, MeshId, Micros, NodeId
 from meshpacs.common.members import QUERYING_ROLES, MemberList
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.answers import ASK_CONTEXT, AskBody, MessageCrypto
 from meshpacs.mesh.protocol.deduplication import ReplayFilter
 from meshpacs.mesh.protocol.settings import Settings
@@ -67,8 +67,7 @@ class RateLimiter:
         self._due[origin] = due + interval // self._tolerance
 
 
-@dataclass(frozen=True, slots=True)
-class Decision:
+class Decision(Frozen):
     """The result of admission control for one query."""
 
     status: Status

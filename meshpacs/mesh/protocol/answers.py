@@ -10,15 +10,15 @@ The cryptography is passed in as `MessageCrypto`, so that the simulator can repl
 """
 
 import hashlib
-from dataclasses import dataclass, field
 from typing import Protocol
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, Micros, NodeId, QueryId
 from meshpacs.common.limits import LEAF_BYTES, MAX_PARTS_PER_ANSWER
+from meshpacs.common.structs import Frozen, Mutable, OmittedIfNone, field
 from meshpacs.compression.codecs import compress, decompress
 from meshpacs.mesh.protocol.codec import Malformed, pack, unpack
-from meshpacs.query.query import OMITTED_IF_NONE, Query, Row, Status
+from meshpacs.query.query import Query, Row, Status
 
 ASK_CONTEXT = b"meshpacs/ask/1"
 AGAIN_CONTEXT = b"meshpacs/again/1"
@@ -66,8 +66,7 @@ class MessageCrypto(Protocol):
         """Decrypt; None if the data was changed or sealed for another key."""
 
 
-@dataclass(frozen=True, slots=True)
-class AskBody:
+class AskBody(Frozen):
     """A query as its origin signed it; `query_id_of` derives the query's id from it."""
 
     mesh: bytes
@@ -87,12 +86,11 @@ class AskBody:
     """A new X25519 public key for each query."""
     pruned: bool = False
     """The flood leaves out pruned links, and brings back receipts (PROTOCOL 4.8, 5.8)."""
-    compressed: bool | None = field(default=None, metadata=OMITTED_IF_NONE)
+    compressed: OmittedIfNone[bool] = None
     """Whether the rows of answers may be compressed."""
 
 
-@dataclass(frozen=True, slots=True)
-class Done:
+class Done(Frozen):
     """The signed part of an answer: who answers, how, and the digest of the rows."""
 
     query_id: QueryId
@@ -107,31 +105,28 @@ class Done:
     skew_us: Micros = 0
     lost: int = 0
     """Studies that may match, and of which the responder has lost instances."""
-    unindexed: int | None = field(default=None, metadata=OMITTED_IF_NONE)
+    unindexed: OmittedIfNone[int] = None
     """Studies that the responder's text index lacks so far; None if it has searched for no text."""
 
 
-@dataclass(frozen=True, slots=True)
-class Answer:
+class Answer(Frozen):
     """A holder's whole answer before it is cut into parts."""
 
     done: bytes
     signature: bytes
     rows: bytes
     """A packed `Rows`."""
-    compression: tuple[int, int] | None = field(default=None, metadata=OMITTED_IF_NONE)
+    compression: OmittedIfNone[tuple[int, int]] = None
     """The codec of `rows`, and their uncompressed size."""
 
 
-@dataclass(frozen=True, slots=True)
-class Rows:
+class Rows(Frozen):
     """The rows of one answer."""
 
     rows: tuple[Row, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Piece:
+class Piece(Frozen):
     """The content of one `Part`, before padding and sealing."""
 
     responder: NodeId
@@ -212,8 +207,7 @@ HOLDER_STATUSES = frozenset(Status) - {Status.UNREACHABLE, Status.OUTSIDE}
 """Statuses that a holder can report of itself."""
 
 
-@dataclass(frozen=True, slots=True)
-class VerifiedAnswer:
+class VerifiedAnswer(Frozen):
     """A holder's whole answer, after its signature and digest were checked."""
 
     done: Done
@@ -221,8 +215,7 @@ class VerifiedAnswer:
     rows: tuple[Row, ...]
 
 
-@dataclass(slots=True)
-class _IncompleteAnswer:
+class _IncompleteAnswer(Mutable):
     count: int
     pieces: dict[int, bytes] = field(default_factory=dict)
 

@@ -1,10 +1,10 @@
 """Encodes and decodes messages and signed structures by their type annotations (PROTOCOL 3).
 
-A dataclass or NamedTuple is a msgpack array of its fields in order. Decoding checks every type,
+A struct or NamedTuple is a msgpack array of its fields in order. Decoding checks every type,
 length and range, and its errors name the class and the field. Encoding is deterministic, because
 encoded structures are signed and hashed: the maps of records are sorted by tag.
 
-`pack` and `unpack` are for any dataclass, `encode` and `decode` for messages, which begin with
+`pack` and `unpack` are for any struct, `encode` and `decode` for messages, which begin with
 their type. The functions that read and write one class are made once, from its annotations.
 
 Known fields nest only as deep as their types. Records can contain records, so their depth is
@@ -13,19 +13,33 @@ counted. Unknown fields at the end are ignored; msgpack limits them to a depth o
 
 import types
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, fields, is_dataclass
 from enum import Enum
 from functools import cache
-from typing import Any, NewType, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from inspect import get_annotations
+from typing import (
+    Any,
+    NewType,
+    TypeVar,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+)
 
 import msgpack
+from msgspec.structs import astuple
 
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId, QueryId
+from meshpacs.common.structs import (
+    OMITTED_IF_NONE,
+    Frozen,
+    marked_fields,
+)
 from meshpacs.dataset.attributes import Record, Value
-from meshpacs.mesh.protocol.messages import Chunk, Message
-from meshpacs.query.query import OMITTED_IF_NONE, Query, beyond_limits
+from meshpacs.mesh.protocol.messages import MESSAGES, Chunk, Message
+from meshpacs.query.query import Query, beyond_limits
 
 T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview
@@ -88,8 +102,8 @@ Reader = Callable[[Any], Any]
 Writer = Callable[[Any], Any]
 
 
-def pack(value: object) -> bytes:
-    """Encode a dataclass.
+def pack(value: Frozen) -> bytes:
+    """Encode a struct.
 
     Raises:
         LocalFault: a value cannot be encoded, such as half a surrogate pair.
@@ -102,7 +116,7 @@ def pack(value: object) -> bytes:
 
 
 def unpack(cls: type[T], data: Buffer) -> T:
-    """Decode a dataclass of this class.
+    """Decode a struct of this class.
 
     Raises:
         Malformed: a value is missing or invalid; the error names its class and field.
@@ -181,7 +195,13 @@ def _chunk_in_place(view: memoryview) -> Chunk | None:
     return Chunk(chunk.request, chunk.root, chunk.index, view[begin:])
 
 
-MESSAGES: Mapping[int, type[Message]] = {cls.TYPE: cls for cls in get_args(Message)}
+def _field_types(cls: type) -> dict[str, Any]:
+    """Return the types of a class's fields in their order. It must not inherit any."""
+    return {
+        name: get_args(kind)[0] if hasattr(kind, "__metadata__") else kind
+        for name, kind in get_annotations(cls).items()
+    }
+
 
 # ---------------------------------------------------------------- decoding
 
@@ -211,13 +231,9 @@ def _parse(data: Buffer) -> object:
 
 @cache
 def _class_reader(cls: type) -> Reader:
-    """Return the function that reads this dataclass or NamedTuple."""
-    if is_dataclass(cls):
-        kinds = {f.name: f.type for f in fields(cls)}
-        needed = sum(f.default is MISSING and f.default_factory is MISSING for f in fields(cls))
-    else:
-        kinds = get_type_hints(cls)
-        needed = len(kinds)
+    """Return the function that reads this struct or NamedTuple."""
+    kinds = _field_types(cls)
+    needed = len(kinds) - len(getattr(cls, "__struct_defaults__", ()))
     names = tuple(kinds)
     readers = tuple(_reader(kind, name) for name, kind in kinds.items())
 
@@ -272,7 +288,7 @@ def _reader(kind: Any, name: str) -> Reader:
         return _optional_reader(kind, name)
     if isinstance(kind, type) and issubclass(kind, Enum):
         return _enum_reader(kind)
-    if isinstance(kind, type) and (is_dataclass(kind) or issubclass(kind, tuple)):
+    if isinstance(kind, type) and issubclass(kind, Frozen | tuple):
         return _class_reader(kind)
     raise TypeError(f"the codec does not support {kind!r} (field {name})")
 
@@ -400,12 +416,11 @@ def _read_value(raw: object, depth: int = RECORD_DEPTH) -> object:
 
 @cache
 def _class_writer(cls: type) -> Writer:
-    """Return the function that converts this dataclass to a list that msgpack can encode."""
-    plan = tuple((f.name, _writer(f.type)) for f in fields(cls))
-    always = sum(each.metadata != OMITTED_IF_NONE for each in fields(cls))
+    """Return the function that converts this struct to a list that msgpack can encode."""
+    plan = tuple((name, _writer(kind)) for name, kind in _field_types(cls).items())
+    always = len(plan) - len(marked_fields(cls, OMITTED_IF_NONE))
     if always == len(plan) and all(write is None for _, write in plan):
-        names = tuple(name for name, _ in plan)
-        return lambda value: [getattr(value, name) for name in names]
+        return astuple
 
     def write_all(value: object) -> list[object]:
         return [
@@ -433,7 +448,7 @@ def _writer(kind: Any) -> Writer | None:
     if get_origin(kind) in UNIONS:
         some = next(filter(None, (_writer(arg) for arg in get_args(kind))), None)
         return some and (lambda value: None if value is None else some(value))
-    if isinstance(kind, type) and is_dataclass(kind):
+    if isinstance(kind, type) and issubclass(kind, Frozen):
         return _class_writer(kind)
     return None
 

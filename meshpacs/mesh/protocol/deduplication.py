@@ -2,10 +2,10 @@
 
 from collections import OrderedDict
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from meshpacs.common.ids import NodeId, QueryId
 from meshpacs.common.limits import MAX_REMEMBERED_QUERIES, REPLAY_WINDOW
+from meshpacs.common.structs import Mutable
 
 CLOCK_SLACK_S = 300
 
@@ -33,8 +33,7 @@ class SeenQueries:
             self._best.popitem(last=False)
 
 
-@dataclass(slots=True)
-class _Window:
+class _Window(Mutable):
     boot: int
     highest: int
     bits: int

@@ -4,23 +4,20 @@ The dataclasses are not frozen, although nothing changes them: creating a frozen
 long, and every message needs one.
 """
 
-from dataclasses import dataclass
-
 from meshpacs.common.ids import NodeId, QueryId
+from meshpacs.common.structs import Mutable
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.query.query import CompletenessReport, Query, Row
 
 
-@dataclass(slots=True)
-class Send:
+class Send(Mutable):
     """Send a message over the control link with this neighbour; drop it if there is none."""
 
     peer: NodeId
     message: Message
 
 
-@dataclass(slots=True)
-class SendDirect:
+class SendDirect(Mutable):
     """Send a message over a direct link, which is dialled if there is none.
 
     If no link can be made, the driver calls `engine.unreachable(peer, now)`.
@@ -30,8 +27,7 @@ class SendDirect:
     message: Message
 
 
-@dataclass(slots=True)
-class SearchLocal:
+class SearchLocal(Mutable):
     """Search this node's archive, then call `engine.local_found` or `engine.local_failed`."""
 
     query_id: QueryId
@@ -40,8 +36,7 @@ class SearchLocal:
     """The member that asks; None for a query of this node."""
 
 
-@dataclass(slots=True)
-class DeliverRows:
+class DeliverRows(Mutable):
     """Pass one holder's verified rows to the caller of a query.
 
     They are passed on even if there are none, because callers count the answers.
@@ -52,23 +47,20 @@ class DeliverRows:
     rows: tuple[Row, ...]
 
 
-@dataclass(slots=True)
-class DeliverFinal:
+class DeliverFinal(Mutable):
     """Pass the final report to the caller of a query. Only this ends a query."""
 
     query_id: QueryId
     report: CompletenessReport
 
 
-@dataclass(slots=True)
-class Dial:
+class Dial(Mutable):
     """Make a control link with this member, then call `engine.linked` or `engine.unreachable`."""
 
     peer: NodeId
 
 
-@dataclass(slots=True)
-class Disconnect:
+class Disconnect(Mutable):
     """Close the control link with this peer, without calling `engine.unlinked`."""
 
     peer: NodeId
@@ -77,16 +69,14 @@ class Disconnect:
     """Also close the peer's bulk and direct links and refuse new ones: it has left the mesh."""
 
 
-@dataclass(slots=True)
-class KeepBoot:
+class KeepBoot(Mutable):
     """Store a member's highest boot number durably (PROTOCOL 4.5)."""
 
     node: NodeId
     boot: int
 
 
-@dataclass(slots=True)
-class KeepRoster:
+class KeepRoster(Mutable):
     """Store new items of the roster durably: signed entries, admissions and node records."""
 
     entries: tuple[bytes, ...]
@@ -94,8 +84,7 @@ class KeepRoster:
     records: tuple[bytes, ...]
 
 
-@dataclass(slots=True)
-class ReportFault:
+class ReportFault(Mutable):
     """Log and count that a peer broke the protocol."""
 
     peer: NodeId

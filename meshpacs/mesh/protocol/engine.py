@@ -9,7 +9,7 @@ into a queue, and the engine empties these queues before a call returns (`_handl
 """
 
 from collections.abc import Iterator, Mapping
-from typing import Protocol, TypeVar, assert_never
+from typing import Protocol, TypeVar
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import MILLISECOND, Digest, MeshId, Micros, NodeId, QueryId
@@ -20,89 +20,23 @@ from meshpacs.mesh.protocol.deduplication import SeenQueries
 from meshpacs.mesh.protocol.effects import Disconnect, Effect, ReportFault, SearchLocal
 from meshpacs.mesh.protocol.flood import Flood, Wave
 from meshpacs.mesh.protocol.messages import (
-    AcceptCall,
     Ask,
-    AskPopular,
-    AskSpace,
-    AskTrace,
-    AskUnreleased,
-    AwaitCalls,
-    Call,
-    CallAnswer,
-    Called,
     Cancel,
-    Chunk,
     Closed,
-    CollectionState,
-    CompareNotes,
-    CompressedChunk,
-    ConfirmHeld,
-    ConnectViewer,
-    Count,
-    DeclareEmergency,
-    Deliver,
-    Delivered,
-    Delivering,
-    DifferingGroups,
     Digests,
-    EmergencyAccess,
-    ExchangeNotes,
-    FindCases,
-    FoundAccesses,
-    FoundCases,
-    FoundMetadata,
-    FoundRows,
     Got,
     Graft,
     Heads,
-    Held,
-    Hello,
-    HiddenPart,
-    Knock,
-    Leaves,
-    Manifests,
     Message,
-    Missing,
-    MissingNotes,
-    Noted,
-    NoteNames,
-    OfferAnswers,
-    OfferCopies,
-    OpenCollection,
     Part,
     Ping,
     Pong,
-    Popular,
-    Prefetch,
-    Promises,
-    Proofs,
-    ProveCopies,
-    Reachability,
-    ReadHidden,
     Recall,
     Receipts,
-    ReleaseCopies,
-    Released,
-    RenewPromises,
-    ReportRetrievals,
     RosterItems,
     RosterNews,
     RunsTwice,
-    Sorry,
-    Space,
-    StopDelivering,
-    Trace,
-    Unreleased,
     Unsupported,
-    ViewerData,
-    WantAccesses,
-    WantChunks,
-    WantCount,
-    WantLeaves,
-    WantManifests,
-    WantMetadata,
-    WantRows,
-    Welcome,
 )
 from meshpacs.mesh.protocol.neighbours import FailureDetector, Neighbour, Neighbours
 from meshpacs.mesh.protocol.overlay import Overlay
@@ -349,27 +283,8 @@ class Engine:
                 return self._receive_roster(peer, message, now, direct=direct)
             case Unsupported() | RunsTwice():
                 return []
-            case (
-                Hello() | Knock() | Welcome() | Sorry()
-                | WantManifests() | Manifests() | WantLeaves() | Leaves()
-                | WantChunks() | Chunk() | CompressedChunk() | Missing() | WantRows() | FoundRows()
-                | WantMetadata() | FoundMetadata() | WantAccesses() | FoundAccesses()
-                | DeclareEmergency() | EmergencyAccess()
-                | ConfirmHeld() | Held() | ReadHidden() | HiddenPart()
-                | Deliver() | Delivering() | Delivered() | StopDelivering() | Prefetch()
-                | AskSpace() | Space() | OfferCopies() | OfferAnswers()
-                | RenewPromises() | DifferingGroups() | Promises() | Noted()
-                | ReleaseCopies() | Released() | ProveCopies() | Proofs() | ReportRetrievals()
-                | AskPopular() | Popular() | AskTrace() | Trace() | AskUnreleased() | Unreleased()
-                | CompareNotes() | NoteNames() | ExchangeNotes() | MissingNotes()
-                | ConnectViewer() | ViewerData()
-                | WantCount() | Count() | OpenCollection() | CollectionState()
-                | FindCases() | FoundCases()
-                | AwaitCalls() | Reachability() | Call() | CallAnswer() | Called() | AcceptCall()
-            ):  # fmt: skip
-                raise PeerFault(f"{type(message).__name__} does not belong on this link.")
             case _:
-                assert_never(message)
+                raise PeerFault(f"{type(message).__name__} does not belong on this link.")
 
     def _own_query(self, peer: NodeId, token: int, wave: Wave | None) -> OwnQuery | None:
         """The open query of this node that a wave or a recall belongs to."""

@@ -16,10 +16,10 @@ Closed.
 
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 
 from meshpacs.common.ids import MILLISECOND, Micros, NodeId, QueryId
 from meshpacs.common.limits import MAX_UNREACHED_HINTS
+from meshpacs.common.structs import Mutable, field
 from meshpacs.mesh.protocol.answers import AskBody
 from meshpacs.mesh.protocol.effects import Effect, Send
 from meshpacs.mesh.protocol.messages import Ask, Cancel, Closed, Got, Part, Receipts
@@ -37,8 +37,7 @@ MOST_RECEIPTS = 1024
 """Maximum number of receipts in one message."""
 
 
-@dataclass(slots=True)
-class Wave:
+class Wave(Mutable):
     """One accepted copy of one query."""
 
     query_id: QueryId
@@ -59,8 +58,7 @@ class Wave:
     """Whether the wave belongs to a second flood, which takes all links and prunes none."""
 
 
-@dataclass(slots=True)
-class _Branches:
+class _Branches(Mutable):
     """The copies that were sent to one neighbour and have not closed."""
 
     unacknowledged: dict[int, Micros] = field(default_factory=dict)

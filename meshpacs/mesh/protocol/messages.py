@@ -4,18 +4,15 @@ A message is sent as its type in one byte and an array of its fields in this ord
 need a reply: a node that does not know such a type replies `Unsupported`. Unknown types from 128 on
 are ignored. New fields are added at the end with a default, and unknown ones at the end are
 ignored. Signed structures are `bytes` fields and are forwarded byte for byte.
-
-Nothing changes a message. Still, the four that a query needs for every link are not frozen, because
-creating a frozen object takes twice as long.
 """
 
-from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import ClassVar
+from typing import ClassVar, cast
 
-from meshpacs.common.addresses import IceServer
+from meshpacs.common.ice_server import IceServer
 from meshpacs.common.ids import Digest, Micros, NodeId, QueryId
 from meshpacs.common.limits import MAX_ROSTER_NEWS_BYTES
+from meshpacs.common.structs import Frozen, Secret
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult
 from meshpacs.query.query import Query
 
@@ -41,11 +38,15 @@ class LinkPurpose(IntEnum):
     """Messages between a browser and the clinic that shares a study with it (15)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Hello:
+class Message(Frozen, tag_field="TYPE"):
+    """Any message. The `tag` of a subclass is its type."""
+
+    TYPE: ClassVar[int]
+
+
+class Hello(Message, tag=1):
     """The first encrypted frame in each direction."""
 
-    TYPE: ClassVar[int] = 1
     purpose: int
     boot: int
     version: str
@@ -56,11 +57,9 @@ class Hello:
     """
 
 
-@dataclass(slots=True)
-class Ask:
+class Ask(Message, tag=2):
     """One copy of a query (PROTOCOL 4)."""
 
-    TYPE: ClassVar[int] = 2
     token: int
     """Identifies this copy on this link in Got, Part and Closed; chosen by the sender."""
     ttl: int
@@ -81,40 +80,32 @@ class Ask:
         return self.ttl or int(bool(self.again))
 
 
-@dataclass(frozen=True, slots=True)
-class Recall:
+class Recall(Message, tag=3):
     """Asks for the answer to a query directly; it is never evaluated twice (PROTOCOL 5.3)."""
 
-    TYPE: ClassVar[int] = 3
     token: int
     remaining_ms: int
     body: bytes
     signature: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Ping:
+class Ping(Message, tag=4):
     """Checks that the other side responds (PROTOCOL 2.5)."""
 
-    TYPE: ClassVar[int] = 4
     nonce: int
 
 
-@dataclass(slots=True)
-class Got:
+class Got(Message, tag=128):
     """Acknowledges an Ask or Recall before it is answered (PROTOCOL 2.5)."""
 
-    TYPE: ClassVar[int] = 128
     token: int
     prune: bool = False
     """The sender gets this origin's queries over another link (PROTOCOL 4.8)."""
 
 
-@dataclass(slots=True)
-class Closed:
+class Closed(Message, tag=129):
     """The last message for a token; there is exactly one for each (PROTOCOL 4.4)."""
 
-    TYPE: ClassVar[int] = 129
     token: int
     unreached: tuple[NodeId, ...] = ()
     """Members downstream of the sender that the query did not reach: a hint, not a proof."""
@@ -122,90 +113,71 @@ class Closed:
     """Sealed receipts of the sender and the members downstream of it (PROTOCOL 5.8)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Receipts:
+class Receipts(Message, tag=138):
     """Sealed receipts that are too many or too old to wait for `Closed` (PROTOCOL 5.8)."""
 
-    TYPE: ClassVar[int] = 138
     token: int
     receipts: tuple[bytes, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class AskTrace:
+class AskTrace(Message, tag=39):
     """Asks on a bulk link how a query of the sender has arrived (PROTOCOL 4.9)."""
 
-    TYPE: ClassVar[int] = 39
     query_id: QueryId
 
 
-@dataclass(frozen=True, slots=True)
-class Trace:
+class Trace(Message, tag=171):
     """Answers `AskTrace`."""
 
-    TYPE: ClassVar[int] = 171
     parents: tuple[NodeId, ...]
     """The senders of the accepted copies, in the order of arrival."""
     neighbours: tuple[NodeId, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Graft:
+class Graft(Message, tag=139):
     """Asks a neighbour to send the queries of some origins again (PROTOCOL 4.8)."""
 
-    TYPE: ClassVar[int] = 139
     origins: bytes
     """The first 4 bytes of each origin's id, concatenated."""
 
 
-@dataclass(slots=True)
-class Part:
+class Part(Message, tag=130):
     """A part of a holder's sealed answer, on the Ask's path back to the origin (PROTOCOL 5.1)."""
 
-    TYPE: ClassVar[int] = 130
     token: int
     sealed: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Pong:
+class Pong(Message, tag=131):
     """Answers a Ping, with the sender's wall clock."""
 
-    TYPE: ClassVar[int] = 131
     nonce: int
     wall_us: Micros
 
 
-@dataclass(frozen=True, slots=True)
-class Unsupported:
+class Unsupported(Message, tag=132):
     """Answers a message of an unknown type below 128."""
 
-    TYPE: ClassVar[int] = 132
     type: int
 
 
-@dataclass(frozen=True, slots=True)
-class RunsTwice:
+class RunsTwice(Message, tag=137):
     """The receiver's home runs in another process, too (PROTOCOL 2.6)."""
 
-    TYPE: ClassVar[int] = 137
     host: str
     """The IP address of the other process; empty if it is not known."""
 
 
-@dataclass(frozen=True, slots=True)
-class Cancel:
+class Cancel(Message, tag=133):
     """The origin does not need answers any more; follows the Ask's path (PROTOCOL 5.2)."""
 
-    TYPE: ClassVar[int] = 133
     query_id: QueryId
 
 
 # ---------------------------------------------------------------- roster (PROTOCOL 1.7)
 
 
-@dataclass(frozen=True, slots=True)
-class ChainHead:
+class ChainHead(Frozen):
     """The known part of one founder's chain: its number of entries, and the last one's digest."""
 
     founder: bytes
@@ -213,11 +185,9 @@ class ChainHead:
     last: Digest
 
 
-@dataclass(frozen=True, slots=True)
-class Heads:
+class Heads(Message, tag=5):
     """Summary of the known roster, sent first on every control link and after every change."""
 
-    TYPE: ClassVar[int] = 5
     chains: tuple[ChainHead, ...]
     admissions: Digest
     """SHA-256 of the sorted digests of all known admissions."""
@@ -225,11 +195,9 @@ class Heads:
     """SHA-256 of the sorted (node, number) of all known node records."""
 
 
-@dataclass(frozen=True, slots=True)
-class Digests:
+class Digests(Message, tag=6):
     """Lists the known admissions and node records after a `Heads` that differed."""
 
-    TYPE: ClassVar[int] = 6
     admissions: tuple[Digest, ...]
     records: tuple[tuple[NodeId, int], ...]
     part: int = 0
@@ -238,11 +206,9 @@ class Digests:
     `parts` and divided by 256, is `part`."""
 
 
-@dataclass(frozen=True, slots=True)
-class RosterNews:
+class RosterNews(Message, tag=134):
     """Signed entries, admissions and node records that the receiver lacks."""
 
-    TYPE: ClassVar[int] = 134
     entries: tuple[bytes, ...]
     admissions: tuple[bytes, ...]
     records: tuple[bytes, ...]
@@ -250,8 +216,7 @@ class RosterNews:
     """Whether this ends the answer to a `Heads` or `Digests`; then it may be empty."""
 
 
-@dataclass(frozen=True, slots=True)
-class RosterItems:
+class RosterItems(Frozen):
     """Packed items of the roster, in an order in which they can be merged."""
 
     entries: tuple[bytes, ...] = ()
@@ -285,11 +250,9 @@ class RosterItems:
 # ---------------------------------------------------------------- join links (PROTOCOL 1.5)
 
 
-@dataclass(frozen=True, slots=True)
-class Knock:
+class Knock(Message, tag=7):
     """A node asks to be admitted, with the grant of its invite."""
 
-    TYPE: ClassVar[int] = 7
     grant: bytes
     statement: bytes
     """The new node's key statement."""
@@ -299,49 +262,38 @@ class Knock:
     """The new node's first node record, so that its name is known from the start."""
 
 
-@dataclass(frozen=True, slots=True)
-class Welcome:
+class Welcome(Message, tag=135):
     """Tells a joiner that it is admitted."""
 
-    TYPE: ClassVar[int] = 135
-    mesh_secret: bytes = field(repr=False)
+    mesh_secret: Secret[bytes]
     admission: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Sorry:
+class Sorry(Message, tag=136):
     """Tells a joiner that it is not admitted; only a node that has an invite learns why."""
 
-    TYPE: ClassVar[int] = 136
     reason: str
 
 
 # ---------------------------------------------------------------- bulk links (PROTOCOL 9)
 
 
-@dataclass(frozen=True, slots=True)
-class Prefetch:
+class Prefetch(Message, tag=190):
     """Begins a bulk link over which priors are fetched before anybody opens them (9.7)."""
 
-    TYPE: ClassVar[int] = 190
 
-
-@dataclass(frozen=True, slots=True)
-class WantManifests:
+class WantManifests(Message, tag=16):
     """Asks for all known manifests of these studies; the holder updates its own first."""
 
-    TYPE: ClassVar[int] = 16
     request: int
     studies: tuple[str, ...]
     user: str = ""
     """The user who will read the images, if the studies are fetched."""
 
 
-@dataclass(frozen=True, slots=True)
-class Manifests:
+class Manifests(Message, tag=144):
     """Signed manifests of one study. The studies are answered in the order of the request."""
 
-    TYPE: ClassVar[int] = 144
     request: int
     study: str
     signed: tuple[bytes, ...]
@@ -354,30 +306,24 @@ class Manifests:
     manifests, sorted, lowest bit first. If empty, it has all."""
 
 
-@dataclass(frozen=True, slots=True)
-class WantLeaves:
+class WantLeaves(Message, tag=17):
     """Asks for the leaf digests of these contents, which have more than one leaf."""
 
-    TYPE: ClassVar[int] = 17
     request: int
     roots: tuple[Digest, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Leaves:
+class Leaves(Message, tag=145):
     """The leaf digests of one content, 32 bytes each; empty if the sender does not have it."""
 
-    TYPE: ClassVar[int] = 145
     request: int
     root: Digest
     leaves: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class WantChunks:
+class WantChunks(Message, tag=18):
     """Asks for leaves, in this order."""
 
-    TYPE: ClassVar[int] = 18
     request: int
     ranges: tuple[tuple[Digest, int, int], ...]
     """Root, first leaf and number of leaves."""
@@ -387,11 +333,9 @@ class WantChunks:
     """How fast the sender has received from this member; 0 if it does not know."""
 
 
-@dataclass(frozen=True, slots=True)
-class Chunk:
+class Chunk(Message, tag=146):
     """The data of one leaf, at most 1 MiB."""
 
-    TYPE: ClassVar[int] = 146
     request: int
     root: Digest
     index: int
@@ -399,45 +343,37 @@ class Chunk:
     """A view of the buffer into which the chunk was read or received, to avoid a copy."""
 
 
-@dataclass(frozen=True, slots=True)
-class CompressedChunk:
+class CompressedChunk(Message, tag=174):
     """A compressed `Chunk`. It has no size field, because the manifest has the size (9.8)."""
 
-    TYPE: ClassVar[int] = 174
     request: int
     root: Digest
     index: int
     codec: int
-    data: bytes = field(repr=False)
+    data: Secret[bytes]
 
 
-@dataclass(frozen=True, slots=True)
-class Missing:
+class Missing(Message, tag=147):
     """The holder does not have this content any more."""
 
-    TYPE: ClassVar[int] = 147
     request: int
     root: Digest
     unreadable: bool = False
     """The holder has the content, but cannot read it now: its S3 store fails."""
 
 
-@dataclass(frozen=True, slots=True)
-class WantRows:
+class WantRows(Message, tag=29):
     """Asks for a page of a list that is too long for an answer (5.7)."""
 
-    TYPE: ClassVar[int] = 29
     request: int
     query: Query
     after: tuple[str, int]
     """The `end` of the page before; for the first page "" and 0."""
 
 
-@dataclass(frozen=True, slots=True)
-class FoundRows:
+class FoundRows(Message, tag=159):
     """Rows of this page, in the order of their unique keys."""
 
-    TYPE: ClassVar[int] = 159
     request: int
     rows: bytes
     """A packed `Rows`."""
@@ -449,11 +385,9 @@ class FoundRows:
     """In the last message: whether rows of this page were left out."""
 
 
-@dataclass(frozen=True, slots=True)
-class WantMetadata:
+class WantMetadata(Message, tag=32):
     """Asks for the metadata of a series, without pixel data (9.5)."""
 
-    TYPE: ClassVar[int] = 32
     request: int
     study: str
     series: str
@@ -461,23 +395,19 @@ class WantMetadata:
     """The user who will read the metadata."""
 
 
-@dataclass(frozen=True, slots=True)
-class FoundMetadata:
+class FoundMetadata(Message, tag=164):
     """A piece of the metadata of this series."""
 
-    TYPE: ClassVar[int] = 164
     request: int
-    data: bytes = field(repr=False)
+    data: Secret[bytes]
     """The metadata, compressed as `archive/metadata.py` stores it."""
     more: bool
     """Whether further pieces follow."""
 
 
-@dataclass(frozen=True, slots=True)
-class WantAccesses:
+class WantAccesses(Message, tag=33):
     """Asks who has opened studies at the receiver (9.6)."""
 
-    TYPE: ClassVar[int] = 33
     request: int
     studies: tuple[str, ...]
     patient: str = ""
@@ -486,63 +416,51 @@ class WantAccesses:
     """The user who asks."""
 
 
-@dataclass(frozen=True, slots=True)
-class FoundAccesses:
+class FoundAccesses(Message, tag=165):
     """Entries of the receiver's audit log, if it shares them with the sender."""
 
-    TYPE: ClassVar[int] = 165
     request: int
     shared: bool
-    entries: bytes = field(default=b"", repr=False)
+    entries: Secret[bytes] = b""
     """A JSON list, in the order of time."""
     truncated: bool = False
     """Whether older entries were left out."""
 
 
-@dataclass(frozen=True, slots=True)
-class DeclareEmergency:
+class DeclareEmergency(Message, tag=34):
     """Asks to open the studies of a restricted patient (11.8)."""
 
-    TYPE: ClassVar[int] = 34
     query: Query
     """Finds the patient's studies."""
-    reason: str = field(repr=False)
+    reason: Secret[str]
     user: str
     """The user who has stated the reason."""
 
 
-@dataclass(frozen=True, slots=True)
-class EmergencyAccess:
+class EmergencyAccess(Message, tag=166):
     """The restricted studies that the sender of `DeclareEmergency` may access for a day."""
 
-    TYPE: ClassVar[int] = 166
     studies: tuple[str, ...]
     unclear: bool = False
     """Whether nothing was opened because too many patients match."""
 
 
-@dataclass(frozen=True, slots=True)
-class ConfirmHeld:
+class ConfirmHeld(Message, tag=36):
     """Asks the owner of a restricted study which of these contents it has (11.8)."""
 
-    TYPE: ClassVar[int] = 36
     study_uid: str
     roots: tuple[Digest, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Held:
+class Held(Message, tag=168):
     """The contents of `ConfirmHeld` that the owner has read and verified."""
 
-    TYPE: ClassVar[int] = 168
     roots: tuple[Digest, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class ReadHidden:
+class ReadHidden(Message, tag=37):
     """The owner of a restricted study asks for a part of a copy that is withheld (11.8)."""
 
-    TYPE: ClassVar[int] = 37
     study: Digest
     """The study's digest as in notes: after a restore the owner may not know the UID."""
     root: bytes = b""
@@ -550,46 +468,35 @@ class ReadHidden:
     offset: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class HiddenPart:
+class HiddenPart(Message, tag=169):
     """The answer to `ReadHidden`. It is empty after the end, and if nothing is hidden."""
 
-    TYPE: ClassVar[int] = 169
     study_uid: str
-    data: bytes = field(repr=False)
+    data: Secret[bytes]
 
 
-@dataclass(frozen=True, slots=True)
-class AskUnreleased:
+class AskUnreleased(Message, tag=44):
     """Asks a member that is to leave how many migrated studies it has not released (9.9)."""
 
-    TYPE: ClassVar[int] = 44
 
-
-@dataclass(frozen=True, slots=True)
-class Unreleased:
+class Unreleased(Message, tag=176):
     """The number of unreleased studies. Their UIDs stay inside the sender's clinic."""
 
-    TYPE: ClassVar[int] = 176
     studies: int
 
 
 # ---------------------------------------------------------------- delivery links (PROTOCOL 12)
 
 
-@dataclass(frozen=True, slots=True)
-class Deliver:
+class Deliver(Message, tag=19):
     """Orders to send instances to an AE; the first message on the link."""
 
-    TYPE: ClassVar[int] = 19
     order: DeliveryOrder
 
 
-@dataclass(frozen=True, slots=True)
-class Delivering:
+class Delivering(Message, tag=148):
     """Progress of a `Deliver`. It is repeated unchanged to show that the sender is alive."""
 
-    TYPE: ClassVar[int] = 148
     total: int
     """Number of instances to send: 0 until it is known, then fixed."""
     completed: int
@@ -598,26 +505,20 @@ class Delivering:
     """SOP Instance UIDs that failed since the last of these messages."""
 
 
-@dataclass(frozen=True, slots=True)
-class Delivered:
+class Delivered(Message, tag=149):
     """The result of a `Deliver`."""
 
-    TYPE: ClassVar[int] = 149
     ending: DeliveryResult
 
 
-@dataclass(frozen=True, slots=True)
-class StopDelivering:
+class StopDelivering(Message, tag=150):
     """Ends the order after the current instance; `Delivered` follows."""
-
-    TYPE: ClassVar[int] = 150
 
 
 # ---------------------------------------------------------------- copies links (PROTOCOL 10)
 
 
-@dataclass(frozen=True, slots=True)
-class LeasedStudy:
+class LeasedStudy(Frozen):
     """One version of a study, as it is replicated and leased."""
 
     study_uid: str
@@ -629,18 +530,13 @@ class LeasedStudy:
     bytes: int
 
 
-@dataclass(frozen=True, slots=True)
-class AskSpace:
+class AskSpace(Message, tag=20):
     """Asks how much space there is for copies; sent every hour, also to see who is online."""
 
-    TYPE: ClassVar[int] = 20
 
-
-@dataclass(frozen=True, slots=True)
-class Space:
+class Space(Message, tag=151):
     """The disk space that the sender offers for other members' studies."""
 
-    TYPE: ClassVar[int] = 151
     offered_bytes: int
     used_bytes: int
     failing: bool = False
@@ -659,48 +555,38 @@ class OfferAnswer(IntEnum):
     """The member takes no copies, or none from the sender."""
 
 
-@dataclass(frozen=True, slots=True)
-class OfferCopies:
+class OfferCopies(Message, tag=21):
     """Offers studies to be copied. The same offer can be repeated."""
 
-    TYPE: ClassVar[int] = 21
     studies: tuple[tuple[LeasedStudy, tuple[NodeId, ...]], ...]
     """Each study with the members that hold it."""
 
 
-@dataclass(frozen=True, slots=True)
-class OfferAnswers:
+class OfferAnswers(Message, tag=152):
     """An answer to each offered study."""
 
-    TYPE: ClassVar[int] = 152
     answers: tuple[OfferAnswer, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class RenewPromises:
+class RenewPromises(Message, tag=22):
     """Renews the leases of all copies that the receiver coordinates, even if there are none."""
 
-    TYPE: ClassVar[int] = 22
     until_s: int
     digests: tuple[bytes, ...]
     """One for each group of studies (10.3)."""
 
 
-@dataclass(frozen=True, slots=True)
-class DifferingGroups:
+class DifferingGroups(Message, tag=153):
     """The groups whose leases are recorded differently."""
 
-    TYPE: ClassVar[int] = 153
     groups: tuple[int, ...]
     surplus: tuple[str, ...] = ()
     """Studies whose leases need no renewal any more, because their demand has fallen."""
 
 
-@dataclass(frozen=True, slots=True)
-class Promises:
+class Promises(Message, tag=23):
     """Leases of the sender's copies of these studies."""
 
-    TYPE: ClassVar[int] = 23
     until_s: int
     studies: tuple[tuple[LeasedStudy, tuple[NodeId, ...]], ...]
     """Each study with the members that hold it."""
@@ -709,56 +595,44 @@ class Promises:
     """If not 0, these are all leases in that group."""
 
 
-@dataclass(frozen=True, slots=True)
-class Noted:
+class Noted(Message, tag=154):
     """Acknowledges that the previous message has been stored durably."""
 
-    TYPE: ClassVar[int] = 154
     holders: tuple[tuple[NodeId, ...], ...] = ()
     """After `Promises`: who holds each study. Empty if the sender has no record of it."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReleaseCopies:
+class ReleaseCopies(Message, tag=24):
     """Asks which of these copies may be removed."""
 
-    TYPE: ClassVar[int] = 24
     studies: tuple[LeasedStudy, ...]
     cached: bool = False
     """The copies are cached: they have no leases, and nothing that these versions lack."""
 
 
-@dataclass(frozen=True, slots=True)
-class Released:
+class Released(Message, tag=155):
     """The copies that may be removed."""
 
-    TYPE: ClassVar[int] = 155
     studies: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class ProveCopies:
+class ProveCopies(Message, tag=25):
     """Asks for keyed hashes of parts of contents, to see that they are still there (10.5)."""
 
-    TYPE: ClassVar[int] = 25
     key: bytes
     parts: tuple[tuple[Digest, int], ...]
     """Root of a content, and the number of the leaf."""
 
 
-@dataclass(frozen=True, slots=True)
-class Proofs:
+class Proofs(Message, tag=156):
     """`HMAC(key, leaf)` for each part; empty if it cannot be read."""
 
-    TYPE: ClassVar[int] = 156
     proofs: tuple[bytes, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class ReportRetrievals:
+class ReportRetrievals(Message, tag=26):
     """Uses of studies: at the sender, or by clinics that do not report their own."""
 
-    TYPE: ClassVar[int] = 26
     retrievals: tuple[tuple[str, NodeId, int], ...]
     """Study Instance UID, clinic, and the day since 1970."""
     cached: tuple[tuple[str, int], ...] = ()
@@ -781,8 +655,7 @@ class CopyReason(IntEnum):
     """The study has more copies than it needs."""
 
 
-@dataclass(frozen=True, slots=True)
-class PopularStudy:
+class PopularStudy(Frozen):
     """The demand for a study and its copies, as its coordinator knows them."""
 
     study_uid: str
@@ -798,86 +671,67 @@ class PopularStudy:
     reason: CopyReason
 
 
-@dataclass(frozen=True, slots=True)
-class AskPopular:
+class AskPopular(Message, tag=38):
     """Asks on a bulk link for the most used studies that the receiver coordinates (10.10)."""
 
-    TYPE: ClassVar[int] = 38
     study_uid: str = ""
     """If not empty, asks only for this study."""
 
 
-@dataclass(frozen=True, slots=True)
-class Popular:
+class Popular(Message, tag=170):
     """The most used studies, by descending demand."""
 
-    TYPE: ClassVar[int] = 170
     studies: tuple[PopularStudy, ...]
 
 
 # ---------------------------------------------------------------- notes about studies (PROTOCOL 11)
 
 
-@dataclass(frozen=True, slots=True)
-class CompareNotes:
+class CompareNotes(Message, tag=27):
     """Compares the notes about studies that both sides have."""
 
-    TYPE: ClassVar[int] = 27
     digests: tuple[bytes, ...]
     """One digest for each group of notes; their number is a power of 2."""
 
 
-@dataclass(frozen=True, slots=True)
-class NoteNames:
+class NoteNames(Message, tag=157):
     """The notes in groups that differ."""
 
-    TYPE: ClassVar[int] = 157
     groups: tuple[tuple[int, bytes], ...]
     """Number of the group, and the joined names of its notes."""
 
 
-@dataclass(frozen=True, slots=True)
-class ExchangeNotes:
+class ExchangeNotes(Message, tag=28):
     """Notes that the receiver lacks, and the names of those that the sender lacks."""
 
-    TYPE: ClassVar[int] = 28
     notes: tuple[bytes, ...]
     wanted: tuple[bytes, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class MissingNotes:
+class MissingNotes(Message, tag=158):
     """The notes that `ExchangeNotes` has asked for."""
 
-    TYPE: ClassVar[int] = 158
     notes: tuple[bytes, ...]
 
 
 # ---------------------------------------------------------------- relays (PROTOCOL 14)
 
 
-@dataclass(frozen=True, slots=True)
-class AwaitCalls:
+class AwaitCalls(Message, tag=30):
     """Asks a relay to pass calls on over this link, and to try the sender's own addresses."""
 
-    TYPE: ClassVar[int] = 30
 
-
-@dataclass(frozen=True, slots=True)
-class Reachability:
+class Reachability(Message, tag=160):
     """Answers `AwaitCalls`: how the relay sees the sender."""
 
-    TYPE: ClassVar[int] = 160
     reached: str
     """Where the relay could dial the sender: at an address of its node record, or at the host from
     which the link came, with the port of such an address. Empty: nowhere."""
 
 
-@dataclass(frozen=True, slots=True)
-class Call:
+class Call(Message, tag=31):
     """Asks a relay to call a member that cannot be dialled, so that it connects."""
 
-    TYPE: ClassVar[int] = 31
     target: NodeId
     token: bytes
     """Chosen by the caller. The target sends it back in `AcceptCall`."""
@@ -895,68 +749,54 @@ class CallResult(IntEnum):
     UNANSWERED = 3
 
 
-@dataclass(frozen=True, slots=True)
-class CallAnswer:
+class CallAnswer(Message, tag=161):
     """Answers a `Call`. It is omitted if the target has dialled the caller itself."""
 
-    TYPE: ClassVar[int] = 161
     result: int
 
 
-@dataclass(frozen=True, slots=True)
-class Called:
+class Called(Message, tag=162):
     """Tells a member that waits for calls who wants to reach it."""
 
-    TYPE: ClassVar[int] = 162
     caller: NodeId
     token: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class AcceptCall:
+class AcceptCall(Message, tag=163):
     """The first message to the caller or the relay. Everything after it belongs to the caller."""
 
-    TYPE: ClassVar[int] = 163
     token: bytes
 
 
 # ---------------------------------------------------------------- browsers (PROTOCOL 15)
 
 
-@dataclass(frozen=True, slots=True)
-class ConnectViewer:
+class ConnectViewer(Message, tag=35):
     """The first message of a meeting place: a browser wants to open a link of the receiver."""
 
-    TYPE: ClassVar[int] = 35
     address: str
     """The browser's network address."""
     ice: tuple[IceServer, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class ViewerData:
+class ViewerData(Message, tag=167):
     """A message from the browser or to it, encrypted for the other side."""
 
-    TYPE: ClassVar[int] = 167
     data: bytes
 
 
 # ---------------------------------------------------------------- collections (PROTOCOL 16)
 
 
-@dataclass(frozen=True, slots=True)
-class WantCount:
+class WantCount(Message, tag=40):
     """Asks how many patients match; the only request on its link."""
 
-    TYPE: ClassVar[int] = 40
     text: str
 
 
-@dataclass(frozen=True, slots=True)
-class Count:
+class Count(Message, tag=172):
     """A number with noise, rounded to 10. 0: fewer than 10."""
 
-    TYPE: ClassVar[int] = 172
     patients: int = 0
     left: int = 0
     """The number of counts that the asker has left in this month."""
@@ -965,11 +805,9 @@ class Count:
     refusal: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class OpenCollection:
+class OpenCollection(Message, tag=41):
     """The first message of a link that serves one collection, and nothing else."""
 
-    TYPE: ClassVar[int] = 41
     definition: bytes
     applied: bytes = b""
     """The digest of the receiver's release whose withdrawals the sender has carried out."""
@@ -995,24 +833,20 @@ class CollectionStatus(IntEnum):
     """The member does not know the applied release: it has been restored from a backup."""
 
 
-@dataclass(frozen=True, slots=True)
-class CollectionState:
+class CollectionState(Message, tag=173):
     """Answers `OpenCollection`."""
 
-    TYPE: ClassVar[int] = 173
     status: CollectionStatus
     reason: str = ""
     release: bytes = b""
     """The current release, for a reader that has not applied it."""
-    key: bytes = field(default=b"", repr=False)
+    key: Secret[bytes] = b""
     """The project's key, for another source of the project."""
 
 
-@dataclass(frozen=True, slots=True)
-class FindCases:
+class FindCases(Message, tag=43):
     """Asks a clinic for its cases, on a link on which a community is open."""
 
-    TYPE: ClassVar[int] = 43
     text: str = ""
     like: bytes = b""
     """The descriptor of an image; cases are ranked by their similarity to it."""
@@ -1023,8 +857,7 @@ class FindCases:
     user: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class CaseRow:
+class CaseRow(Frozen):
     """A teaching case."""
 
     study_uid: str
@@ -1040,33 +873,19 @@ class CaseRow:
     """The key image's descriptor; only if this single case was asked for."""
 
 
-@dataclass(frozen=True, slots=True)
-class FoundCases:
+class FoundCases(Message, tag=175):
     """Answers `FindCases`, the highest rank first."""
 
-    TYPE: ClassVar[int] = 175
     cases: tuple[CaseRow, ...]
     more: bool = False
     not_compared: int = 0
     """Matches without a descriptor of the asker's kind."""
 
 
-Message = (
-    Hello | Ask | Recall | Ping | Got | Closed | Part | Pong | Unsupported | RunsTwice | Cancel
-    | Receipts | Graft | Heads | Digests | RosterNews | Knock | Welcome | Sorry
-    | WantManifests | Manifests | WantLeaves | Leaves | WantChunks | Chunk | Missing
-    | CompressedChunk
-    | WantRows | FoundRows | WantMetadata | FoundMetadata | WantAccesses | FoundAccesses
-    | DeclareEmergency | EmergencyAccess | ConfirmHeld | Held | ReadHidden | HiddenPart
-    | Deliver | Delivering | Delivered | StopDelivering | Prefetch
-    | AskSpace | Space | OfferCopies | OfferAnswers | RenewPromises | DifferingGroups | Promises
-    | Noted | ReleaseCopies | Released | ProveCopies | Proofs | ReportRetrievals
-    | AskPopular | Popular | AskTrace | Trace | AskUnreleased | Unreleased
-    | CompareNotes | NoteNames | ExchangeNotes | MissingNotes
-    | ConnectViewer | ViewerData | WantCount | Count | OpenCollection | CollectionState
-    | FindCases | FoundCases
-    | AwaitCalls | Reachability | Call | CallAnswer | Called | AcceptCall
-)  # fmt: skip
+for _kind in Message.__subclasses__():
+    _kind.TYPE = cast("int", _kind.__struct_config__.tag)
+
+MESSAGES = {kind.TYPE: kind for kind in Message.__subclasses__()}
 
 FIRST_IGNORABLE_TYPE = 128
 """Receivers ignore unknown types from this number on."""

@@ -1,8 +1,7 @@
 """Connected members: round trips, keepalives, and which members are silent (PROTOCOL 2.5)."""
 
-from dataclasses import dataclass
-
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.structs import Mutable
 from meshpacs.mesh.protocol.effects import Disconnect, Effect, Send
 from meshpacs.mesh.protocol.messages import Ping, Pong
 from meshpacs.mesh.protocol.settings import Settings
@@ -57,8 +56,7 @@ class FailureDetector:
         return self._heard.get(node)
 
 
-@dataclass(slots=True)
-class Neighbour:
+class Neighbour(Mutable):
     """A member with a control link to this node."""
 
     node: NodeId

@@ -12,13 +12,17 @@ did, the query is flooded again over all links, which then carry the rows too.
 import hashlib
 from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
 from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.ids import MILLISECOND, SECOND, MeshId, Micros, NodeId, QueryId
 from meshpacs.common.limits import MAX_OWN_QUERIES, MAX_QUERY_BYTES, MAX_RECALLS, MAX_TTL
 from meshpacs.common.members import MemberList
+from meshpacs.common.structs import (
+    Mutable,
+    field,
+    replace,
+)
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.protocol.admission_control import NOT_FORWARDED, RateLimiter, query_interval_us
 from meshpacs.mesh.protocol.answers import (
@@ -78,8 +82,7 @@ def ask_body_of(body: bytes) -> AskBody:
     return unpack(AskBody, body)
 
 
-@dataclass(slots=True)
-class OwnQuery:
+class OwnQuery(Mutable):
     """One open query of this node."""
 
     query_id: QueryId

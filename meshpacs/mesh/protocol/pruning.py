@@ -12,9 +12,9 @@ sender skips the link for this origin's later queries. Invariants:
 """
 
 from collections.abc import Collection
-from dataclasses import dataclass, field
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Mutable, field
 from meshpacs.mesh.protocol.answers import AskBody
 from meshpacs.mesh.protocol.effects import Effect, Send
 from meshpacs.mesh.protocol.messages import Graft
@@ -27,8 +27,7 @@ PREFIX_BYTES = 4
 """Length of an origin's id prefix in `Graft`. A collision only costs some duplicates."""
 
 
-@dataclass(slots=True)
-class _Tree:
+class _Tree(Mutable):
     """This node's place in the tree of one origin."""
 
     parent: NodeId | None = None

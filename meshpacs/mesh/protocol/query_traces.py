@@ -4,14 +4,13 @@ No node sees more than its own step of a path, and no decision depends on the re
 """
 
 from collections import OrderedDict
-from dataclasses import dataclass, field
 
 from meshpacs.common.ids import Micros, NodeId, QueryId
 from meshpacs.common.limits import MAX_TRAILS
+from meshpacs.common.structs import Frozen, Mutable, field
 
 
-@dataclass(frozen=True, slots=True)
-class Pass:
+class Pass(Frozen):
     """One accepted copy in a query trace."""
 
     parent: NodeId | None
@@ -29,8 +28,7 @@ class Pass:
     """Neighbours that were left out, because they get this origin's queries elsewhere."""
 
 
-@dataclass(slots=True)
-class Trail:
+class Trail(Mutable):
     """All accepted copies of one query."""
 
     query_id: QueryId

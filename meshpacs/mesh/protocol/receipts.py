@@ -4,10 +4,10 @@ All have one size, so the nodes that forward them cannot tell who has found some
 """
 
 import struct
-from dataclasses import dataclass
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Micros, NodeId, QueryId
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.answers import MessageCrypto
 from meshpacs.query.query import Status
 
@@ -25,8 +25,7 @@ RECEIPT_BYTES = _FIELDS.size + 64 + 48
 """Size of a sealed receipt, including the signature and the sealed box."""
 
 
-@dataclass(frozen=True, slots=True)
-class Receipt:
+class Receipt(Frozen):
     """The fields of `Done`, with a flag for whether there are rows instead of their digest."""
 
     responder: NodeId

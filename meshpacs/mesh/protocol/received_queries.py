@@ -15,7 +15,6 @@ origin itself, or its second flood. All others get a receipt.
 """
 
 from collections import OrderedDict
-from dataclasses import dataclass, field
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import MILLISECOND, Micros, NodeId, QueryId
@@ -26,6 +25,7 @@ from meshpacs.common.limits import (
     MAX_TTL,
 )
 from meshpacs.common.members import MemberList
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.mesh.protocol.admission_control import AdmissionControl, Decision
 from meshpacs.mesh.protocol.answers import AGAIN_CONTEXT, AskBody, MessageCrypto, seal_answer
 from meshpacs.mesh.protocol.deduplication import SeenQueries
@@ -40,8 +40,7 @@ from meshpacs.mesh.protocol.timers import Timers, WallClock
 from meshpacs.query.query import Row, Status, unguarded
 
 
-@dataclass(frozen=True, slots=True)
-class Receiver:
+class Receiver(Frozen):
     """A peer that waits for this node's answer: the parent of a wave, or an origin's Recall."""
 
     peer: NodeId
@@ -53,8 +52,7 @@ class Receiver:
     gets_rows: bool = True
 
 
-@dataclass(frozen=True, slots=True)
-class SealedAnswer:
+class SealedAnswer(Frozen):
     """An answer in the forms that its receivers get."""
 
     parts: tuple[bytes, ...]
@@ -67,8 +65,7 @@ class SealedAnswer:
         return sum(map(len, self.parts)) + sum(map(len, self.receipts))
 
 
-@dataclass(slots=True)
-class Evaluation:
+class Evaluation(Mutable):
     """A query for which the archive is searched."""
 
     body: AskBody

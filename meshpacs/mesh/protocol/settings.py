@@ -1,12 +1,10 @@
 """Times and sizes that the engine uses."""
 
-from dataclasses import dataclass
-
 from meshpacs.common.ids import MILLISECOND, SECOND, Micros, NodeId
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class Settings:
+class Settings(Frozen):
     """The engine's times and sizes. Names that end in `_us` are times in microseconds."""
 
     budget_us: Micros = 10 * SECOND

@@ -1,10 +1,10 @@
 """Keeps deadlines by key, finds the next one, and converts the engine's time to wall-clock time."""
 
 import heapq
-from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from meshpacs.common.ids import Micros
+from meshpacs.common.structs import Mutable
 
 K = TypeVar("K")
 
@@ -91,8 +91,7 @@ class NextDeadline:
         return self._next
 
 
-@dataclass(slots=True)
-class WallClock:
+class WallClock(Mutable):
     """Converts the engine's monotonic time to Unix time; the driver sets the offset."""
 
     offset_us: Micros = 0

@@ -4,10 +4,10 @@ It records the holders' leases, lists the studies that lack copies, and agrees t
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_UNKNOWN_STUDIES_PER_MEMBER
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.mesh.replication.lease_rows import (
     LEASE_S,
@@ -18,8 +18,7 @@ from meshpacs.mesh.replication.lease_rows import (
 from meshpacs.mesh.replication.lease_schema import EXCLUDED
 
 
-@dataclass(frozen=True, slots=True)
-class OwedStudy:
+class OwedStudy(Frozen):
     """A study of which copies must be made."""
 
     study: LeasedStudy

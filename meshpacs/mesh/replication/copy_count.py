@@ -9,10 +9,10 @@ the square root of the demand: this minimises the expected size of a search (Coh
 import math
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_RETRIEVALS_PER_DAY
+from meshpacs.common.structs import Frozen
 
 DAY_S = 86_400
 
@@ -48,8 +48,7 @@ class DailyLimit:
         return taken
 
 
-@dataclass(frozen=True, slots=True)
-class CopyPolicy:
+class CopyPolicy(Frozen):
     """Minimum and maximum number of clinics that hold a study, its owner included."""
 
     least: int = 2

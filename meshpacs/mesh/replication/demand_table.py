@@ -6,11 +6,11 @@ falls. The tables are those of the `LeaseTable`.
 
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from heapq import nlargest
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_COPIES_PER_MESSAGE
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.replication.copy_count import (
     KEPT_DAYS,
     CopyPolicy,
@@ -29,8 +29,7 @@ Use = tuple[str, NodeId, int]
 _LATEST = "SELECT study_uid, max(day) FROM retrievals WHERE {} GROUP BY study_uid, clinic"
 
 
-@dataclass(frozen=True, slots=True)
-class StudyDemand:
+class StudyDemand(Frozen):
     """How much a study is used."""
 
     study_uid: str

@@ -1,9 +1,9 @@
 """`DiskPlan`: which studies a member gets on a portable disk (PROTOCOL 13.1)."""
 
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.replication.lease_table import OwedStudy
 from meshpacs.mesh.replication.placement import Candidate, choose_holder
 

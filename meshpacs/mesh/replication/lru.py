@@ -6,14 +6,14 @@ copies never count there, so two caches cannot rely on each other.
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+
+from meshpacs.common.structs import Frozen
 
 IN_USE_S = 60
 """Seconds after its last use in which a copy stays: a user may still be reading it."""
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class CachedCopy:
+class CachedCopy(Frozen, order=True):
     """A study in the cache, ordered by its last use."""
 
     used_s: int

@@ -7,12 +7,12 @@ offer can be repeated. The tables are in the database of the `LeaseTable`.
 import sqlite3
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Any
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_ACCEPTED_PER_MEMBER
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.protocol.messages import LeasedStudy, OfferAnswer
 from meshpacs.mesh.replication.lease_schema import owned_by
 from meshpacs.mesh.replication.lease_table import LeaseTable, OwedStudy, StudyHolders
@@ -92,8 +92,7 @@ _ACCEPTED = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class AcceptedStudy:
+class AcceptedStudy(Frozen):
     """A study that this node has accepted and not copied yet."""
 
     study: LeasedStudy

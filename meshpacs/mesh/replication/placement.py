@@ -9,10 +9,10 @@ Hours count because a copy at a random member is often off when its owner is.
 
 import hashlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from heapq import nlargest
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Frozen
 
 NEARLY_BEST = 0.95
 """Share of the best coverage that is good enough."""
@@ -26,8 +26,7 @@ PARTNERS = 8
 only two copies of a study (copysets: Cidon et al. 2013)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Candidate:
+class Candidate(Frozen):
     """A member that can take copies."""
 
     node: NodeId

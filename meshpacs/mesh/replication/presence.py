@@ -10,9 +10,9 @@ week; bit 0 is Monday, 00:00 UTC.
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Mutable
 
 WEEK = 168
 
@@ -89,8 +89,7 @@ class OwnHours:
         return hours
 
 
-@dataclass(slots=True)
-class Attendance:
+class Attendance(Mutable):
     """One member's presence, as this node knows it."""
 
     hours: int = ALWAYS

@@ -1,9 +1,9 @@
 """Which priors are prefetched, and in which order. Nodes and the simulator run these rules."""
 
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
 from typing import TypeVar
 
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.words import split_words
 
 T = TypeVar("T")
@@ -44,8 +44,7 @@ def regions_in(text: str) -> frozenset[str]:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class Prior:
+class Prior(Frozen):
     """Another study that is certainly the patient's."""
 
     study_uid: str

@@ -3,10 +3,10 @@
 import math
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
 from functools import cache
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.replication.weekly_hours import (
     DAY_MINUTES,
     EVERY_DAY,
@@ -31,8 +31,7 @@ _SPEED = re.compile(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class SpeedLimit:
+class SpeedLimit(Frozen):
     """A limit for some hours of some days. Hours over midnight belong to the day they begin on."""
 
     days: frozenset[int]

@@ -7,11 +7,11 @@ crash between two steps only delays them. The node and the simulator share this 
 
 import math
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 from itertools import chain
 
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.signed_notes.note_sync import NoteTable
 from meshpacs.mesh.signed_notes.study_notes import (
     HOUR_S,
@@ -99,8 +99,7 @@ def delete_s(table: NoteTable, erasures: Collection[SignedNote], now_s: int) -> 
     return max((max(chain(map(table.learnt_s, needed), signed_s)) + STOPPABLE_S, *kept_s))
 
 
-@dataclass(frozen=True, slots=True)
-class DueReceipt:
+class DueReceipt(Frozen):
     """A receipt that a node has to sign."""
 
     erasure: SignedNote

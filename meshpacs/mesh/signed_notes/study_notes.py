@@ -15,7 +15,6 @@ import hashlib
 import hmac
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from nacl.exceptions import CryptoError
@@ -23,6 +22,7 @@ from nacl.secret import SecretBox
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.membership.keys import SignedBody, verify
 from meshpacs.mesh.protocol.codec import pack, unpack
 
@@ -106,8 +106,7 @@ AUTOMATIC = (*RECEIPTS, Act.RECORDED)
 """The acts that nodes sign without a user. They change nothing in other nodes' archives."""
 
 
-@dataclass(frozen=True, slots=True)
-class StudyNote:
+class StudyNote(Frozen):
     """One note. It is signed in `NOTE_CONTEXT`."""
 
     by: bytes
@@ -124,8 +123,7 @@ class StudyNote:
     """For a correction or restriction: see `seal`."""
 
 
-@dataclass(frozen=True, slots=True)
-class SignedNote:
+class SignedNote(Frozen):
     """A note whose signature was verified."""
 
     packed: bytes
@@ -134,8 +132,7 @@ class SignedNote:
     by_founder: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Erasure:
+class Erasure(Frozen):
     """The withdrawn part of one origin's manifests of a study."""
 
     version: int = 0

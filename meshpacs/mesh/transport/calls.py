@@ -10,7 +10,6 @@ study that is wanted, the caller asks it to find some, and waits for them (PROTO
 import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, replace
 from functools import partial
 from typing import Protocol
 
@@ -23,6 +22,7 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
 from meshpacs.common.members import Member
+from meshpacs.common.structs import Mutable, replace
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.protocol.messages import AcceptCall, Call, CallAnswer, CallResult, LinkPurpose
 from meshpacs.mesh.transport.dialer import Dialer, RelayBusy, Ways, first_link
@@ -76,8 +76,7 @@ class Holders(Protocol):
         """Ask a member to check its reachability; return whether the request has reached it."""
 
 
-@dataclass(slots=True)
-class _Wait:
+class _Wait(Mutable):
     """The wait for a holder's relays, which all dials of that holder share."""
 
     until_s: float

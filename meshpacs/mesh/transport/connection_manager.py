@@ -6,7 +6,6 @@ wait. The engine learns of links and messages in the order in which they came.
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 import structlog
@@ -22,6 +21,11 @@ from meshpacs.common.limits import (
     MAX_UNREACHED_HINTS,
 )
 from meshpacs.common.members import Member
+from meshpacs.common.structs import (
+    Mutable,
+    field,
+    replace,
+)
 from meshpacs.compression.speed import FASTEST_BYTES_S, Speed
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
@@ -70,8 +74,7 @@ class Driver(Protocol):
         """Call the engine."""
 
 
-@dataclass(slots=True)
-class ManagedLink:
+class ManagedLink(Mutable):
     """A link and its state here."""
 
     link: Link

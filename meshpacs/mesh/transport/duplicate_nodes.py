@@ -8,7 +8,6 @@ link.
 import ipaddress
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Protocol
 
 import structlog
@@ -17,6 +16,7 @@ import trio
 from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Micros, NodeId, short
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Ping, Pong, RunsTwice
 
 log = structlog.get_logger()
@@ -40,8 +40,7 @@ class PeerLink(Protocol):
         """Put a message into the outbox."""
 
 
-@dataclass(frozen=True, slots=True)
-class Duplicate:
+class Duplicate(Frozen):
     """A home that runs twice."""
 
     seen_us: Micros

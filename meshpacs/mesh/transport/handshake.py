@@ -5,7 +5,6 @@ not learn the reason. `authentication.py` has the payloads and the checks.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 import trio
 from nacl.utils import random as random_bytes
@@ -18,6 +17,7 @@ from meshpacs.common.limits import (
     MAX_HANDSHAKE_BYTES,
     MAX_VERSION_CHARACTERS,
 )
+from meshpacs.common.structs import Mutable
 from meshpacs.mesh.membership.authentication import (
     INVITE_KEY_BYTES,
     JOIN_CONTEXT,
@@ -48,8 +48,7 @@ HELLO_BYTES = 1024
 READ_BYTES = 4096
 
 
-@dataclass(slots=True)
-class _HandshakeStream:
+class _HandshakeStream(Mutable):
     """Handshake messages, each after a u16 length."""
 
     stream: trio.abc.Stream

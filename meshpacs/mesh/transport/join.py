@@ -7,10 +7,10 @@ joiner                     member
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
+from meshpacs.common.structs import Frozen, Secret
 from meshpacs.mesh.membership.authentication import HandshakeRefused
 from meshpacs.mesh.membership.grants import Grant, admit, verify_redemption
 from meshpacs.mesh.membership.invite import Invite
@@ -24,16 +24,11 @@ NEWS_MESSAGES = 1_000
 """Maximum `RosterNews` that a joiner reads: 250 MB, more than the largest roster has."""
 
 
-@dataclass(frozen=True, slots=True)
-class JoinResult:
-    """The data that a new member must store. Never log the mesh's secret."""
+class JoinResult(Frozen):
+    """The data that a new member must store."""
 
-    secret: bytes
+    secret: Secret[bytes]
     roster: Roster
-
-    def __repr__(self) -> str:
-        """Omit the mesh's secret, so that it never reaches a log."""
-        return f"Joined({short(self.roster.mesh)})"
 
 
 async def request_to_join(

@@ -8,7 +8,6 @@ and `receive`.
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 import structlog
@@ -22,6 +21,12 @@ from meshpacs.common.limits import (
     MAX_OUTBOX_BYTES,
     MAX_OUTBOX_MESSAGES,
     RESERVED_OUTBOX_MESSAGES,
+)
+from meshpacs.common.structs import (
+    Frozen,
+    Mutable,
+    field,
+    replace,
 )
 from meshpacs.compression.speed import Speed
 from meshpacs.mesh.protocol.codec import Payload, UnknownType, decode, encode, encode_in_place
@@ -69,16 +74,14 @@ class MessageChannel(Protocol):
         """
 
 
-@dataclass(slots=True)
-class Count:
+class Count(Mutable):
     """Messages of one type, and the bytes of their frames before encryption."""
 
     messages: int = 0
     bytes: int = 0
 
 
-@dataclass(slots=True)
-class LinkMeter:
+class LinkMeter(Mutable):
     """Traffic counters of one link."""
 
     by_type_in: dict[int, Count] = field(default_factory=dict)
@@ -394,8 +397,7 @@ class ControlLink(Protocol):
         """When both `Hello` had been exchanged, in trio's clock."""
 
 
-@dataclass(frozen=True, slots=True)
-class Precedence:
+class Precedence(Frozen):
     """Chooses one of two control links. Both sides choose the same one without a message."""
 
     node: NodeId

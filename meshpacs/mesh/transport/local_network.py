@@ -10,7 +10,6 @@ import socket
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from math import inf
 
 import structlog
@@ -18,6 +17,7 @@ import trio
 
 from meshpacs.common.addresses import write_address
 from meshpacs.common.ids import MeshId, NodeId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.transport import mdns
 
 log = structlog.get_logger()

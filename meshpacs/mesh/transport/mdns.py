@@ -5,8 +5,9 @@ The usual library, zeroconf, would add 4.6 MB to the installation for this.
 
 import struct
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
 from ipaddress import IPv4Address
+
+from meshpacs.common.structs import Frozen, Mutable, field
 
 Name = tuple[bytes, ...]
 """The labels of a name, in lower case."""
@@ -31,8 +32,7 @@ _HEADER = struct.Struct(">6H")
 _RECORD = struct.Struct(">HHIH")
 
 
-@dataclass(frozen=True, slots=True)
-class Service:
+class Service(Frozen):
     """One node's announcement."""
 
     label: bytes
@@ -51,8 +51,7 @@ class Service:
         return self.label, b"local"
 
 
-@dataclass(slots=True)
-class Message:
+class Message(Mutable):
     questions: list[Name] = field(default_factory=list)
     """Those of a query."""
     services: list[Service] = field(default_factory=list)

@@ -5,20 +5,18 @@ all links of all nodes.
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
-from typing import get_args
 
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.limits import MAX_MEMBERS
-from meshpacs.mesh.protocol.messages import LinkPurpose, Message
+from meshpacs.common.structs import Frozen, Mutable, replace
+from meshpacs.mesh.protocol.messages import MESSAGES, LinkPurpose
 from meshpacs.mesh.transport.frames import LENGTH_BYTES
 from meshpacs.mesh.transport.link import Link
 
-NAMES: dict[int, str] = {kind.TYPE: kind.__name__ for kind in get_args(Message)}
+NAMES: dict[int, str] = {kind.TYPE: kind.__name__ for kind in MESSAGES.values()}
 
 
-@dataclass(frozen=True, slots=True)
-class CounterView:
+class CounterView(Frozen):
     """Messages of one type on all links of one purpose, since this node started."""
 
     purpose: str
@@ -40,8 +38,7 @@ def is_logged(count: int) -> bool:
     return count & (count - 1) == 0
 
 
-@dataclass(slots=True)
-class Traffic:
+class Traffic(Mutable):
     """Messages of one type on links of one purpose, and the bytes of their frames."""
 
     messages_in: int = 0
@@ -94,8 +91,7 @@ def _add(total: dict[Kind, Traffic], link: Link) -> None:
         traffic.bytes_out += count.bytes + LENGTH_BYTES * count.messages
 
 
-@dataclass(slots=True)
-class Meter:
+class Meter(Mutable):
     """Traffic counters and last error of one peer, over all its links."""
 
     bytes_in: int = 0

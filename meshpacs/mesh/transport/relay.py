@@ -7,7 +7,6 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
 
 import structlog
 import trio
@@ -16,6 +15,12 @@ from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.members import Member
+from meshpacs.common.structs import (
+    Frozen,
+    Mutable,
+    field,
+    replace,
+)
 from meshpacs.mesh.protocol.messages import (
     AcceptCall,
     AwaitCalls,
@@ -61,8 +66,7 @@ PIECE_BYTES = 256 * 1024
 DAY_S = 86_400
 
 
-@dataclass(eq=False, slots=True)
-class ExpectedCall:
+class ExpectedCall(Mutable, eq=False):
     """A call that a member should accept."""
 
     target: NodeId
@@ -82,8 +86,7 @@ class ExpectedCall:
         return stream
 
 
-@dataclass(frozen=True, slots=True)
-class RelayLimits:
+class RelayLimits(Frozen):
     """The limits of a node's service as a relay."""
 
     connections: int

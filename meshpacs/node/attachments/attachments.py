@@ -6,13 +6,13 @@ study. The study itself is not fetched.
 
 import unicodedata
 from collections.abc import Container
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dataset.dicom_json import dicom_json
 from meshpacs.json_xml.json_reader import Json
@@ -49,8 +49,7 @@ PDF_START_BYTES = 1024
 """Readers accept a PDF file whose header begins within this many bytes."""
 
 
-@dataclass(frozen=True, slots=True)
-class AttachedView:
+class AttachedView(Frozen):
     """One stored attachment."""
 
     study_uid: str

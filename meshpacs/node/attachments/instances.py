@@ -1,9 +1,9 @@
 """Wraps a PDF document (PS3.3 A.45.1) or a photo (PS3.3 A.32.4) as a DICOM file."""
 
-from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.encoding import (
     ITEM,
     SEQUENCE_END,
@@ -32,8 +32,7 @@ STUDY = (
 """`PATIENT` and `STUDY` attributes are in every instance, if necessary without a value."""
 
 
-@dataclass(frozen=True, slots=True)
-class Attachment:
+class Attachment(Frozen):
     """The title of a document or photo, and its place in a study."""
 
     title: str

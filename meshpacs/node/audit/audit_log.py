@@ -29,6 +29,7 @@ from meshpacs.common.disk import make_folder, sync_file, sync_folder, write_all
 from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Mutable
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
@@ -80,7 +81,7 @@ KEPT_US = 3 * 366 * DAY_US
 """How long entries must be kept (EU 2025/327, Article 9). Older files may be removed."""
 
 
-class _Place(msgspec.Struct):
+class _Place(Mutable):
     """A line's position in the hash chain."""
 
     number: int = 0

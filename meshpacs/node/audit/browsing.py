@@ -4,10 +4,10 @@ import csv
 import io
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from meshpacs.common.ids import Micros
+from meshpacs.common.structs import Frozen
 from meshpacs.node.audit.views import AccessView
 
 Position = tuple[str, int]
@@ -27,8 +27,7 @@ _INNER_FORMULA = re.compile(r"(?<=[,;\t\r\n])(?=[=+\-@])")
 """Where a formula begins for a spreadsheet that splits lines at another delimiter."""
 
 
-@dataclass(frozen=True, slots=True)
-class AuditFilter:
+class AuditFilter(Frozen):
     """Selects entries. Empty values select all."""
 
     patient_id: str = ""

@@ -2,7 +2,6 @@
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from dataclasses import replace
 
 import msgspec
 import trio
@@ -12,6 +11,7 @@ from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import SECOND, NodeId, short
 from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_WANTS_PER_REQUEST
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.bulk_server import MAX_PACKED_ROWS_BYTES
 from meshpacs.mesh.protocol.messages import FoundAccesses, WantAccesses
 from meshpacs.mesh.signed_notes.study_notes import END_OF_TIME_S

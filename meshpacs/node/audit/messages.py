@@ -1,7 +1,6 @@
 """The DICOM audit messages (PS3.15 A.5) of the audit log, as JSON; xml_messages.py has XML."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import Enum
 from typing import Any
@@ -9,6 +8,7 @@ from typing import Any
 from meshpacs.common.acting_user import ActingUser
 from meshpacs.common.ids import Micros
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen
 from meshpacs.node.audit.views import AccessView
 
 STUDY, PATIENT, OTHER = "110180", "2", "12"
@@ -44,8 +44,7 @@ class Event(Enum):
     """Another clinic has asked who has opened a study, or the audit log was exported."""
 
 
-@dataclass(frozen=True, slots=True)
-class Entry:
+class Entry(Frozen):
     """The content of one audit message."""
 
     event: Event

@@ -22,6 +22,7 @@ from meshpacs.common.disk import write_secret
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Mutable
 from meshpacs.common.workers import Worker
 from meshpacs.node.audit.messages import access_view
 from meshpacs.node.audit.xml_messages import xml_message
@@ -53,7 +54,7 @@ PRIORITY = 10 * 8 + 5
 """Facility 10, severity 5: security, normal but significant (PS3.15 A.6)."""
 
 
-class _Position(msgspec.Struct):
+class _Position(Mutable):
     """How far the audit log was sent."""
 
     file: str = ""

@@ -1,13 +1,12 @@
 """Results of `audit`."""
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class AccessView:
+class AccessView(Frozen):
     """One entry of the audit log."""
 
     at_us: Micros
@@ -39,8 +38,7 @@ class AccessState(StrEnum):
     SILENT = "no answer"
 
 
-@dataclass(frozen=True, slots=True)
-class AccessClinicView:
+class AccessClinicView(Frozen):
     """The outcome of the request to another clinic."""
 
     node: NodeId
@@ -50,8 +48,7 @@ class AccessClinicView:
     """Whether it has older entries that it did not send."""
 
 
-@dataclass(frozen=True, slots=True)
-class AuditEntriesView:
+class AuditEntriesView(Frozen):
     """Entries of audit logs."""
 
     accesses: tuple[AccessView, ...]
@@ -59,8 +56,7 @@ class AuditEntriesView:
     """The other clinics that were asked."""
 
 
-@dataclass(frozen=True, slots=True)
-class AccessCheckView:
+class AccessCheckView(Frozen):
     """Whether the audit log is intact."""
 
     entries: int

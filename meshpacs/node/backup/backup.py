@@ -11,13 +11,10 @@ import sqlite3
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
 from typing import BinaryIO
-
-import msgspec
 
 from meshpacs.archive.erased_instances import FETCHED, OWN
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
@@ -43,6 +40,7 @@ from meshpacs.common.home_layout import InBackup, home_file
 from meshpacs.common.mounts import absent_mount
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.node.backup.catalog import NOTES, Decisions, open_catalog
 from meshpacs.node.backup.folder import (
@@ -81,8 +79,7 @@ Show = Callable[[int, int], None]
 """A progress callback, which gets the number of finished images and the total."""
 
 
-@dataclass(frozen=True, slots=True)
-class BackupDone:
+class BackupDone(Frozen):
     """A complete backup."""
 
     record: BackupRecord
@@ -385,9 +382,7 @@ class _Backup:
                 {key: path.as_posix() for key, path in paths.items()}, record.counted_s,
             )  # fmt: skip
             retained = target.add_file(review.write)
-        record = msgspec.structs.replace(
-            record, retained=retained, missing_images=len(review.missing)
-        )
+        record = replace(record, retained=retained, missing_images=len(review.missing))
         target.write_record(record)
         self._note_key(record)
         target.remove_old_files(record)

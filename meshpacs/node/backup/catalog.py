@@ -8,7 +8,6 @@ keeps their index rows, because the images alone do not say who owns them.
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property
 from pathlib import Path
@@ -17,6 +16,12 @@ from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.writers.restoring import SavedCorrection, SavedInstance
 from meshpacs.common.ids import SECOND, Digest, NodeId
+from meshpacs.common.structs import (
+    Frozen,
+    Mutable,
+    field,
+    replace,
+)
 from meshpacs.mesh.fetching.manifest import read_body, read_signed
 from meshpacs.mesh.signed_notes.note_sync import NoteTable
 from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, StudyNotes, notes_key, study_digest
@@ -51,8 +56,7 @@ class ImageState(StrEnum):
     """An erasure, or another clinic's restriction, covers it, and the archive does not have it."""
 
 
-@dataclass(frozen=True, slots=True)
-class SavedImage:
+class SavedImage(Frozen):
     """One image of a backup."""
 
     instance: SavedInstance
@@ -71,8 +75,7 @@ class SavedImage:
         return self.instance.name.root, self.instance.name.transfer_syntax
 
 
-@dataclass(slots=True)
-class SavedStudy:
+class SavedStudy(Mutable):
     """The images and manifests of one study in a backup."""
 
     uid: str
@@ -88,8 +91,7 @@ class SavedStudy:
                 self.manifests[origin] = version, signed
 
 
-@dataclass(frozen=True, slots=True)
-class Decisions:
+class Decisions(Frozen):
     """The signed notes, as they concern one node's backup."""
 
     notes: StudyNotes

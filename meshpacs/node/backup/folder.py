@@ -48,6 +48,7 @@ from meshpacs.common.errors import Damaged, LocalFault, Refused, Unavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import LeafDigests
 from meshpacs.common.limits import MAX_FILE_META_BYTES
+from meshpacs.common.structs import Frozen, field
 from meshpacs.dataset.part10 import read_file_meta
 
 FORMAT = 1
@@ -72,7 +73,7 @@ Images = dict[str, tuple[BlobName, int | None]]
 lost the image, and the backup may still have it."""
 
 
-class BackupRecord(msgspec.Struct, frozen=True, omit_defaults=True):
+class BackupRecord(Frozen, omit_defaults=True):
     """The contents of `backup.json`."""
 
     node: str
@@ -82,7 +83,7 @@ class BackupRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     version: str = __version__
     made_us: int = 0
     """When the backup was made; 0 if none has been completed yet."""
-    files: dict[str, str] = {}
+    files: dict[str, str] = field(default_factory=dict)
     """The digest of each file by its path in the home."""
     studies: int = 0
     images: int = 0

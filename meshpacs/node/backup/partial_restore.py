@@ -8,7 +8,6 @@ owner or Patient ID, by which a restriction would miss them.
 import sqlite3
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from meshpacs.common.disk import disk_fault, make_folder, remove_file, replace_f
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Mutable, field
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import AuditLog
@@ -43,8 +43,7 @@ from meshpacs.node.signed_notes.exchange import NoteExchange
 log = structlog.get_logger()
 
 
-@dataclass(slots=True)
-class RestoredImages:
+class RestoredImages(Mutable):
     """The result of a restore. All counts but `studies` are of images."""
 
     made_us: Micros = 0
@@ -65,8 +64,7 @@ class RestoredImages:
     damaged_studies: list[str] = field(default_factory=list)
 
 
-@dataclass(slots=True)
-class StudyRestore:
+class StudyRestore(Mutable):
     """Puts studies of a backup into an open archive. For worker threads."""
 
     backup: BackupFolder

@@ -13,10 +13,7 @@ import sqlite3
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
-from dataclasses import dataclass, field, replace
 from pathlib import Path
-
-import msgspec
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import Header, scan
@@ -25,6 +22,12 @@ from meshpacs.common.disk import open_private
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND
 from meshpacs.common.limits import MAX_FILE_META_BYTES
+from meshpacs.common.structs import (
+    Frozen,
+    Mutable,
+    field,
+    replace,
+)
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, ErasureState
 from meshpacs.node.backup.catalog import (
@@ -67,13 +70,10 @@ def with_time(record: BackupRecord, previous: BackupRecord) -> BackupRecord:
         passed_s = max(0, uptime_s - previous.uptime_s)
     elif not 0 <= passed_s <= PLAUSIBLE_S:
         passed_s = uptime_s if boot and previous.boot else 0
-    return msgspec.structs.replace(
-        record, boot=boot, uptime_s=uptime_s, counted_s=previous.counted_s + passed_s
-    )
+    return replace(record, boot=boot, uptime_s=uptime_s, counted_s=previous.counted_s + passed_s)
 
 
-@dataclass(frozen=True, slots=True)
-class MissingImage:
+class MissingImage(Frozen):
     """An image that the backup has and the archive lacks."""
 
     study_uid: str
@@ -81,8 +81,7 @@ class MissingImage:
     """Whether the image came from another member."""
 
 
-@dataclass(slots=True)
-class Review:
+class Review(Mutable):
     """The pruning decisions of one backup run, which `write` makes.
 
     Invariant: an image is never removed merely because the archive lacks it. `write` only collects

@@ -4,7 +4,6 @@ import json
 import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, replace
 from itertools import chain
 from pathlib import Path
 from sqlite3 import Connection
@@ -27,6 +26,7 @@ from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.home_layout import IfDamaged, home_file
 from meshpacs.common.limits import MIB
 from meshpacs.common.mounts import absent_mount
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.node.backup.backup import Show, note_made
 from meshpacs.node.backup.catalog import open_catalog
 from meshpacs.node.backup.folder import (
@@ -60,8 +60,7 @@ UNFINISHED_MESH_FILE = "restoring-mesh.json"
 RETAINED = "the list of deleted and hidden images"
 
 
-@dataclass(frozen=True, slots=True)
-class Restored:
+class Restored(Frozen):
     """The contents of a backup, and its damaged parts."""
 
     record: BackupRecord

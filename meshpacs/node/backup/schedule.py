@@ -6,7 +6,6 @@ that is off at night catches up after its start, and nothing but `backups.json` 
 
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from datetime import time as time_of_day
 from pathlib import Path
@@ -18,6 +17,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen
 from meshpacs.common.workers import Worker, fault_of
 from meshpacs.node.backup.backup import BackupDone, back_up, backups_made
 from meshpacs.node.backup.folder import BackupFolder
@@ -34,8 +34,7 @@ RETRY_S = 3600.0
 """Seconds until a failed backup is tried again."""
 
 
-@dataclass(frozen=True, slots=True)
-class Failure:
+class Failure(Frozen):
     """Why the last attempt has left no complete backup."""
 
     folder: str

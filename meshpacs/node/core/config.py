@@ -4,7 +4,6 @@ The file, its checks, the forms of the page and docs/settings.md all read that d
 """
 
 import re
-from dataclasses import dataclass
 from math import inf
 from pathlib import Path
 from typing import Annotated, Literal
@@ -22,6 +21,7 @@ from meshpacs.common.limits import (
     PREFETCH_PRIORS,
 )
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen
 
 MESH_LISTEN = "127.0.0.1:7117"
 """This host only, until it is configured. IANA has not assigned port 7117."""
@@ -60,8 +60,7 @@ Kind = Literal["listen", "address", "members", "bandwidth"]
 """Checks that several settings share; see `config_checks.py`."""
 
 
-@dataclass(frozen=True, slots=True)
-class Setting:
+class Setting(Frozen):
     """The description of one key, for `config.toml`, error messages and docs/settings.md."""
 
     key: str
@@ -86,8 +85,7 @@ class Setting:
         return self.key.rpartition(".")[2]
 
 
-@dataclass(frozen=True, slots=True)
-class Config:
+class Config(Frozen):
     """The values of a configuration. Each field declares its `Setting`."""
 
     # fmt: off

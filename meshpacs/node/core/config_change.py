@@ -4,12 +4,12 @@ import re
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from meshpacs.common.disk import disk_faults, locked, write_durably
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen
 from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs.node.core.config import DEFAULTS, SETTINGS, Config, Value, see_example, shown_value
 from meshpacs.node.core.config_file import (
@@ -111,8 +111,7 @@ def _with_values(text: str, values: Mapping[str, Value], file: str) -> str:
     return text
 
 
-@dataclass(frozen=True, slots=True)
-class _Statement:
+class _Statement(Frozen):
     """A key with its value, or a table's header."""
 
     start: int

@@ -5,7 +5,6 @@ import re
 import textwrap
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, get_args, get_type_hints
 
@@ -14,6 +13,7 @@ import msgspec
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import Micros
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.node.core.config import (
     COPIES_LEAST,
@@ -30,8 +30,7 @@ TABLES = {setting.table for setting in SETTINGS.values()} - {""}
 FIELDS = {setting.key: field for field, setting in SETTINGS.items()}
 
 
-@dataclass(frozen=True, slots=True)
-class ConfigView:
+class ConfigView(Frozen):
     """The configuration that the node uses."""
 
     file: Path

@@ -2,7 +2,6 @@
 
 import unicodedata
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 
 import trio
 
@@ -11,6 +10,7 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_ALLOWED_HOLDERS
 from meshpacs.common.members import Role
+from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import Workers
 from meshpacs.mesh.engine_driver import Clock, EngineDriver
 from meshpacs.mesh.membership.roster import Roster
@@ -24,8 +24,7 @@ from meshpacs.node.core.member_requests import MemberRequests
 from meshpacs.node.core.study_events import StudyEvents
 
 
-@dataclass(slots=True)
-class NodeContext:
+class NodeContext(Mutable):
     """The parts of one running node. `open_node` creates it."""
 
     home: Home

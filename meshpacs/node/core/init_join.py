@@ -7,7 +7,6 @@ import re
 import secrets
 import shutil
 import time
-from dataclasses import dataclass, field, replace
 from typing import Any
 
 import trio
@@ -20,6 +19,12 @@ from meshpacs.common.ids import MeshId, NodeId, short
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import joined
+from meshpacs.common.structs import (
+    Frozen,
+    Mutable,
+    Secret,
+    replace,
+)
 from meshpacs.mesh.membership import founder_chains
 from meshpacs.mesh.membership.invite import Invite, read_invite
 from meshpacs.mesh.membership.keys import FounderKey, Identity
@@ -57,14 +62,13 @@ ELSEWHERE = (
 )
 
 
-@dataclass(slots=True)
-class StoredIdentity:
+class StoredIdentity(Mutable):
     """Keys and roster of a node, read from its home."""
 
     identity: Identity
     founder: FounderKey | None
     """The founder's key, if any. `node/membership/founders.py` can add it while the node runs."""
-    secret: bytes = field(repr=False)
+    secret: Secret[bytes]
     """The secret that all members share."""
     mesh: MeshId
     roster: Roster
@@ -184,15 +188,14 @@ def _with_issuer(home: Home, config: Config, node: NodeId) -> Config:
 # ---------------------------------------------------------------- founding
 
 
-@dataclass(frozen=True, slots=True)
-class FoundedMesh:
+class FoundedMesh(Frozen):
     """A new node in a new mesh."""
 
     node: NodeId
     name: str
     mesh: MeshId
     mesh_name: str
-    recovery_key: str = field(repr=False)
+    recovery_key: Secret[str]
     """The founder's private key for paper. It is shown once and not stored."""
     issuer: str = ""
     """The Issuer of Patient ID that was written into config.toml."""
@@ -242,8 +245,7 @@ def _write_home(
 # ---------------------------------------------------------------- joining
 
 
-@dataclass(frozen=True, slots=True)
-class JoinedMesh:
+class JoinedMesh(Frozen):
     """A new node in an existing mesh."""
 
     node: NodeId

@@ -9,11 +9,11 @@ import sys
 import warnings
 from collections.abc import Iterable, Mapping, MutableMapping
 from contextlib import suppress
-from dataclasses import fields, is_dataclass
 from typing import Any, TextIO, cast
 
 import structlog
 
+from meshpacs.common.structs import SECRET, field_values, marked_fields
 from meshpacs.node.core.config import LogFormat, LogLevel
 from meshpacs.node.core.home import typable
 from meshpacs.node.core.recent_events import keep_recent
@@ -72,8 +72,9 @@ def _blanked(key: object, value: object, depth: int) -> object:
         return BLANK
     if isinstance(value, Mapping):
         return {k: _blanked(k, v, depth - 1) for k, v in value.items()}
-    if is_dataclass(value) and not isinstance(value, type):
-        return {f.name: _blanked(f.name, getattr(value, f.name), depth - 1) for f in fields(value)}
+    if (fields := field_values(value)) is not None:
+        cls: type = type(value)
+        return _blanked("", fields | dict.fromkeys(marked_fields(cls, SECRET), BLANK), depth)
     if isinstance(value, Iterable) and not isinstance(value, type):
         return [_blanked("", item, depth - 1) for item in value]
     return value

@@ -4,7 +4,6 @@ import ipaddress
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
 import trio
 
@@ -16,6 +15,7 @@ from meshpacs.common.addresses import (
     write_address,
 )
 from meshpacs.common.limits import MAX_ADDRESSES
+from meshpacs.common.structs import Frozen
 from meshpacs.common.workers import RETRY_S, Worker
 
 PROBES = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
@@ -26,8 +26,7 @@ ADDRESS_CHECK_S = 15.0
 """Poll interval in seconds for this host's addresses."""
 
 
-@dataclass(frozen=True, slots=True)
-class ListenerView:
+class ListenerView(Frozen):
     """One listener, and a text that says from where it can be reached."""
 
     purpose: str

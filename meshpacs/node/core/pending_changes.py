@@ -8,17 +8,16 @@ import time
 from collections.abc import Collection
 from pathlib import Path
 
-import msgspec
-
 from meshpacs.common.acting_user import ActingUser, acting_user
 from meshpacs.common.disk import disk_faults, locked, remove_file
 from meshpacs.common.ids import Micros
 from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.structs import Frozen
 
 FILE = "pending-changes.json"
 
 
-class PendingChange(msgspec.Struct, frozen=True):
+class PendingChange(Frozen):
     """A change that is not in the audit log yet."""
 
     at_us: Micros
@@ -28,7 +27,7 @@ class PendingChange(msgspec.Struct, frozen=True):
     """The credential that the change has removed, if any."""
 
 
-class _Document(msgspec.Struct, frozen=True):
+class _Document(Frozen):
     changes: tuple[PendingChange, ...] = ()
 
 

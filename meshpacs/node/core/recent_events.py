@@ -6,12 +6,12 @@ They come from the log, which has no patient data. Those that `log.level` hides 
 import time
 from collections import deque
 from collections.abc import Mapping, MutableMapping
-from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.ids import Micros
+from meshpacs.common.structs import Frozen
 
 SHOWN = frozenset(
     {
@@ -34,8 +34,7 @@ NOT_KEPT = frozenset({"event", "level", "timestamp", "study", "mend"})
 MOST_CHARACTERS = 300
 
 
-@dataclass(frozen=True, slots=True)
-class RecentEvent:
+class RecentEvent(Frozen):
     number: int
     name: str
     at_us: Micros

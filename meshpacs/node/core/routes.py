@@ -16,7 +16,6 @@ is the route's definition:
 import inspect
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
 from functools import cached_property
 from inspect import Parameter
 from pathlib import Path
@@ -25,6 +24,7 @@ from typing import Any, Protocol
 import msgspec
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Mutable
 from meshpacs.node.core.view_json import Json
 
 Handler = Callable[..., Awaitable[object]]
@@ -33,7 +33,7 @@ Upload = Callable[[Any, Any], AbstractAsyncContextManager[object]]
 """Gets the node and the HTTP request, and holds the file that is the request's body."""
 
 
-class Body(msgspec.Struct, forbid_unknown_fields=True):
+class Body(Mutable, forbid_unknown_fields=True):
     """The keys of a request."""
 
 
@@ -43,8 +43,7 @@ class SendEvents(Protocol):
     async def __call__(self, *events: Json) -> None: ...
 
 
-@dataclass
-class Route:
+class Route(Mutable, dict=True):
     """One route, with the parameters that define it."""
 
     method: str

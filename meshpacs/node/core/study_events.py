@@ -8,17 +8,16 @@ durable way to follow new studies.
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen, field
 
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class RemovedStudy:
+class RemovedStudy(Frozen):
     """A study whose instances have left this archive."""
 
     uid: str
@@ -43,8 +42,7 @@ class Listeners(Generic[T]):
             await listener(event)
 
 
-@dataclass(frozen=True, slots=True)
-class StudyEvents:
+class StudyEvents(Frozen):
     """The events of one node. Studies are named by their Study Instance UID."""
 
     used: Listeners[str] = field(default_factory=Listeners)

@@ -6,13 +6,13 @@ duration. Ids are hexadecimal, enumerations are written as their values. A membe
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import fields, is_dataclass
 from enum import Enum
 from pathlib import Path
 from typing import Any
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.problems import Health
+from meshpacs.common.structs import field_values
 
 Json = dict[str, Any]
 
@@ -38,8 +38,9 @@ def to_json(value: object) -> Any:
         case tuple() | list():
             return [to_json(item) for item in value]
         case _:
-            assert is_dataclass(value)
-            return {field.name: to_json(getattr(value, field.name)) for field in fields(value)}
+            fields = field_values(value)
+            assert fields is not None
+            return {name: to_json(item) for name, item in fields.items()}
 
 
 def member_json(node: NodeId, names: Mapping[NodeId, str]) -> Json:

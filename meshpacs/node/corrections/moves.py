@@ -10,15 +10,14 @@ from functools import partial
 from hashlib import sha256
 from uuid import UUID
 
-import msgspec
 import trio
-from msgspec.structs import replace
 
 from meshpacs.archive.writers.instance_writer import AnnouncedInstance
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.node.audit.audit_log import AuditLog
@@ -38,7 +37,7 @@ from meshpacs.transcoding.moved_instance import moved, study_values
 REASON = "wrong-patient"
 
 
-class _Move(msgspec.Struct, frozen=True):
+class _Move(Frozen):
     source: str
     target: str
     at_us: Micros
@@ -53,7 +52,7 @@ class _Move(msgspec.Struct, frozen=True):
         return f"2.25.{UUID(bytes=digest[:16], version=4).int}"
 
 
-class _Document(msgspec.Struct, frozen=True):
+class _Document(Frozen):
     moves: tuple[_Move, ...] = ()
 
 

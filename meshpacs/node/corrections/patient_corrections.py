@@ -4,7 +4,6 @@
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 
@@ -16,6 +15,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import logged
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
@@ -69,8 +69,7 @@ DESCRIPTION, SEX = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class StudyPart:
+class StudyPart(Frozen):
     """Some series and instances of a study; without any, all of it."""
 
     series: tuple[str, ...] = ()

@@ -1,12 +1,10 @@
 """Results of `conflicts` and `correct`."""
 
-from dataclasses import dataclass
-
 from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class ConflictView:
+class ConflictView(Frozen):
     """Two contents with one SOP Instance UID. The first is active, the second inactive."""
 
     study_uid: str
@@ -23,8 +21,7 @@ class ConflictView:
     """The sender of the second content, as text."""
 
 
-@dataclass(frozen=True, slots=True)
-class DifferenceView:
+class DifferenceView(Frozen):
     """An attribute that differs between two versions of an image."""
 
     keyword: str
@@ -32,8 +29,7 @@ class DifferenceView:
     other: str
 
 
-@dataclass(frozen=True, slots=True)
-class VersionsView:
+class VersionsView(Frozen):
     """A study with duplicate instances whose contents differ."""
 
     study_uid: str
@@ -50,8 +46,7 @@ class VersionsView:
     origin: str
 
 
-@dataclass(frozen=True, slots=True)
-class CorrectedStudyView:
+class CorrectedStudyView(Frozen):
     """How a patient's correction changes a study."""
 
     study_uid: str
@@ -64,8 +59,7 @@ class CorrectedStudyView:
     """`used` is the value after the correction, `other` the one before."""
 
 
-@dataclass(frozen=True, slots=True)
-class UncorrectableView:
+class UncorrectableView(Frozen):
     """A study that only other clinics can correct."""
 
     study_uid: str
@@ -73,8 +67,7 @@ class UncorrectableView:
     """The study's owners."""
 
 
-@dataclass(frozen=True, slots=True)
-class PatientCorrectionView:
+class PatientCorrectionView(Frozen):
     """Studies whose patient was corrected, or would be."""
 
     studies: tuple[CorrectedStudyView, ...]
@@ -84,8 +77,7 @@ class PatientCorrectionView:
     corrected: bool
 
 
-@dataclass(frozen=True, slots=True)
-class MoveView:
+class MoveView(Frozen):
     """Images that were moved to another study or back, or would be."""
 
     images: int

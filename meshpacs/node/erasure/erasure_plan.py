@@ -1,12 +1,12 @@
 """`ErasurePlan`: the instances and patients that an erasure covers, and what other owners keep."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,
@@ -29,8 +29,7 @@ from meshpacs.query.query import Query
 PERSON = PATIENT_ID, PATIENT_NAME, tag_of("PatientBirthDate")
 
 
-@dataclass(frozen=True, slots=True)
-class ErasurePlan:
+class ErasurePlan(Frozen):
     study_uid: str
     names: dict[NodeId, tuple[bytes, ...]]
     """The origins for which this clinic decides, with the `part_name`s; none: the whole study."""

@@ -5,7 +5,6 @@ may each count on the other's copy.
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 import structlog
 
@@ -15,6 +14,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest_store import contents_of

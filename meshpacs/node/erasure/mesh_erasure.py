@@ -2,7 +2,6 @@
 
 from calendar import timegm
 from collections.abc import Collection
-from dataclasses import replace
 from datetime import date
 from functools import cache, partial
 
@@ -11,6 +10,7 @@ import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.signed_notes.erasure_steps import ERASE_OFFSET_S, delete_s
@@ -31,14 +31,10 @@ from meshpacs.node.erasure.apply_erasures import ErasedCopies
 from meshpacs.node.erasure.erasure_plan import ErasurePlan, patients_of, plan_erasure
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.patient_traces import PatientTraces
+from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
-from meshpacs.node.erasure.views import (
-    EraseReason,
-    EraseView,
-    ErasureView,
-    ExpiredErasure,
-)
+from meshpacs.node.erasure.views import EraseView, ErasureView, ExpiredErasure
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange

@@ -5,12 +5,12 @@ entry for today or later is an appointment, and stays unless it is that of the e
 a performed step that is in progress today.
 """
 
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 
 import trio
 
+from meshpacs.common.structs import Frozen
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.erasure_plan import ErasurePlan
 from meshpacs.node.erasure.views import TracesView
@@ -24,8 +24,7 @@ from meshpacs.node.worklist.mpps_status import PerformedStep
 from meshpacs.node.worklist.mpps_store import PerformedSteps
 
 
-@dataclass(frozen=True, slots=True)
-class Traces:
+class Traces(Frozen):
     """The records beside the images that an erasure removes."""
 
     view: TracesView

@@ -7,7 +7,8 @@ from meshpacs.node.erasure.leave_mesh import CopiesRemoval
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import StudyDeletion
 from meshpacs.node.erasure.mesh_erasure import Erasures
-from meshpacs.node.erasure.views import DeleteView, EraseReason, EraseView, HoldReason
+from meshpacs.node.erasure.reasons import EraseReason, HoldReason
+from meshpacs.node.erasure.views import DeleteView, EraseView
 from meshpacs.node.ownership.owners import Ownership
 
 ROUTES = Routes()

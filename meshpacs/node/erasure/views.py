@@ -1,15 +1,13 @@
 """Results of `delete`, `expired`, `erase` and `hold`, and the reasons for erasures and holds."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
-from enum import StrEnum
 
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.node.study_state.views import ReceiptView
 
 
-@dataclass(frozen=True, slots=True)
-class DeleteView:
+class DeleteView(Frozen):
     """A study that was deleted from this archive, or would be."""
 
     study_uid: str
@@ -30,8 +28,7 @@ class DeleteView:
     """Clinics that shall hold it after the deletion; 0 if another clinic coordinates it."""
 
 
-@dataclass(frozen=True, slots=True)
-class ExpiredView:
+class ExpiredView(Frozen):
     """A study that need not be kept any more."""
 
     study_uid: str
@@ -39,8 +36,7 @@ class ExpiredView:
     """The last day on which it had to be kept, as YYYY-MM-DD."""
 
 
-@dataclass(frozen=True, slots=True)
-class ExpiredErasure:
+class ExpiredErasure(Frozen):
     """The result of erasing expired studies, by their UIDs."""
 
     erased: tuple[str, ...]
@@ -50,27 +46,7 @@ class ExpiredErasure:
     """The reason for each study that stays."""
 
 
-class EraseReason(StrEnum):
-    """Why a study is erased. Other members see it, therefore it is no free text."""
-
-    WRONG_PATIENT = "wrong-patient"
-    FAULTY = "faulty"
-    REQUESTED = "requested"
-    """The patient has requested it."""
-    EXPIRED = "expired"
-    """Its retention period has ended."""
-    TEST = "test"
-    OTHER = "other"
-
-
-class HoldReason(StrEnum):
-    RETENTION = "retention"
-    LEGAL = "legal"
-    OTHER = "other"
-
-
-@dataclass(frozen=True, slots=True)
-class ErasureView:
+class ErasureView(Frozen):
     """The erasure of a study at all members."""
 
     id: str
@@ -95,8 +71,7 @@ class ErasureView:
     """For a restriction: the owner, which keeps its copy."""
 
 
-@dataclass(frozen=True, slots=True)
-class ErasedPatient:
+class ErasedPatient(Frozen):
     """A patient whose instances an erasure concerns."""
 
     patient_id: str
@@ -106,8 +81,7 @@ class ErasedPatient:
     """The Series Instance UIDs."""
 
 
-@dataclass(frozen=True, slots=True)
-class TracesView:
+class TracesView(Frozen):
     """Other records at this clinic that name the patients of an erased study."""
 
     decisions_removed: int = 0
@@ -119,8 +93,7 @@ class TracesView:
     entries_kept: tuple[str, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class EraseView:
+class EraseView(Frozen):
     """A study that was erased, or would be."""
 
     study_uid: str
@@ -149,8 +122,7 @@ class EraseView:
     names: Mapping[NodeId, str] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
-class HoldView:
+class HoldView(Frozen):
     """A legal hold: nobody may erase the study, or remove it to free space."""
 
     study_uid: str
@@ -164,8 +136,7 @@ class HoldView:
     """Whether instances of it are erased: they stay hidden, and are not deleted."""
 
 
-@dataclass(slots=True)
-class CopiesRemovalView:
+class CopiesRemovalView(Mutable):
     """The removal of other clinics' studies at a clinic that leaves, also while it runs."""
 
     studies: int

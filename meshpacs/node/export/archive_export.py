@@ -8,7 +8,6 @@ import shutil
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Protocol
@@ -22,6 +21,7 @@ from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, first_text, tag_of
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext

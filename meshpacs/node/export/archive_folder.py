@@ -17,7 +17,6 @@ import uuid
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
@@ -37,6 +36,7 @@ from meshpacs.common.disk import (
 )
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.limits import MAX_PART_INSTANCES
+from meshpacs.common.structs import Frozen
 from meshpacs.node.audit.browsing import csv_text
 from meshpacs.node.export.dicomdir import Record, write_dicomdir
 from meshpacs.node.export.views import Omission, OmissionKind
@@ -96,8 +96,7 @@ class WrittenFile(NamedTuple):
     sha256: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class WrittenStudy:
+class WrittenStudy(Frozen):
     state: bytes
     """A digest of its instances and its correction."""
     files: list[WrittenFile]

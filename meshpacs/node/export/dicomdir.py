@@ -2,9 +2,9 @@
 
 import struct
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
 
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.encoding import ITEM, element_header, write_element
 from meshpacs.dataset.part10 import MEDIA_DIRECTORY, make_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
@@ -66,8 +66,7 @@ LINKS_BYTES = 34
 """The three elements at the beginning of a record, by which it points to others."""
 
 
-@dataclass(slots=True)
-class Record:
+class Record(Mutable):
     """One directory record, and those of the level below it."""
 
     content: bytes

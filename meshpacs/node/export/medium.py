@@ -12,7 +12,6 @@ give the same bytes, so that an interrupted download can continue.
 import uuid
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -22,6 +21,7 @@ import trio
 from meshpacs.common.errors import LocalFault, MeshError, Refused
 from meshpacs.common.instances import InstanceEntry, study_root
 from meshpacs.common.limits import MAX_EXPORT_CONVERTED_BYTES, MAX_EXPORT_PICTURES
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import (
     ENCAPSULATED_PDF,
@@ -51,8 +51,7 @@ READ = frozenset(
 WriteIndex = Callable[[Sequence[ExportedStudy]], str]
 
 
-@dataclass(frozen=True, slots=True)
-class SelectedStudy:
+class SelectedStudy(Frozen):
     """A study that has passed the gate, with the instances to export."""
 
     study: OpenStudy

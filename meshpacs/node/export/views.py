@@ -1,11 +1,11 @@
 """The contents of an export, for its `index.html` and as the result of the command."""
 
-from dataclasses import dataclass, field
 from enum import StrEnum
 
+from meshpacs.common.structs import Frozen, Mutable, field
 
-@dataclass(slots=True)
-class ExportedSeries:
+
+class ExportedSeries(Mutable):
     modality: str
     description: str
     instances: int
@@ -16,8 +16,7 @@ class ExportedSeries:
     """`pictures` and `documents` are paths in the export."""
 
 
-@dataclass(slots=True)
-class ExportedStudy:
+class ExportedStudy(Mutable):
     """A study, or one patient's part of a study with several patients."""
 
     study_uid: str
@@ -32,8 +31,7 @@ class ExportedStudy:
     series: list[ExportedSeries] = field(default_factory=list)
 
 
-@dataclass(frozen=True, slots=True)
-class ExportView:
+class ExportView(Frozen):
     studies: tuple[str, ...]
     instances: int
     pictures: int
@@ -62,8 +60,7 @@ class OmissionKind(StrEnum):
         return self not in (OmissionKind.ERASED, OmissionKind.INACTIVE)
 
 
-@dataclass(frozen=True, slots=True)
-class Omission:
+class Omission(Frozen):
     """Instances of one study that an export of the archive lacks."""
 
     study_uid: str
@@ -73,8 +70,7 @@ class Omission:
     reason: str
 
 
-@dataclass(slots=True)
-class ArchiveExportView:
+class ArchiveExportView(Mutable):
     """One run of an export of the archive, also while it runs."""
 
     exported_to: str

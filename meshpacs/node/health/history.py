@@ -5,18 +5,17 @@ It sends no messages, and no decision depends on it. A crash loses the last ten 
 
 from collections import Counter, deque
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import UTC, date, datetime, timedelta
 from math import inf
 from typing import TypeVar
 
-import msgspec
 import structlog
 import trio
 
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.recent_events import SHOWN, recent_events
@@ -54,13 +53,13 @@ STOP_S = 0.3
 """Seconds that a stop waits for the last write."""
 
 
-class _History(msgspec.Struct):
+class _History(Mutable):
     """The history file. Days are in recording order, so that a wrong clock removes few."""
 
-    members: dict[str, dict[str, DayView]] = {}
+    members: dict[str, dict[str, DayView]] = field(default_factory=dict)
     """By day and node id."""
-    storage: dict[str, StorageView] = {}
-    events: list[EventView] = []
+    storage: dict[str, StorageView] = field(default_factory=dict)
+    events: list[EventView] = field(default_factory=list)
 
 
 class MeshHistory:

@@ -1,14 +1,13 @@
 """Results of `peers --watch` and `trails --test`."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.structs import Frozen
 from meshpacs.query.query import Status
 
 
-@dataclass(frozen=True, slots=True)
-class DayView:
+class DayView(Frozen):
     """The minutes of one day in which this node has seen a member's state."""
 
     online: int = 0
@@ -18,8 +17,7 @@ class DayView:
     """Minutes in which it was off as usual, or as announced."""
 
 
-@dataclass(frozen=True, slots=True)
-class MemberHistoryView:
+class MemberHistoryView(Frozen):
     """One member's availability, and this node's traffic with it."""
 
     node: NodeId
@@ -31,8 +29,7 @@ class MemberHistoryView:
     bytes_out_per_s: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class StorageView:
+class StorageView(Frozen):
     """Copies and space at the end of a day."""
 
     studies: int
@@ -47,8 +44,7 @@ class StorageView:
     free_bytes: int
 
 
-@dataclass(frozen=True, slots=True)
-class EventView:
+class EventView(Frozen):
     """An event of the log."""
 
     at_us: Micros
@@ -58,8 +54,7 @@ class EventView:
     """The user, API client or AE that has caused it."""
 
 
-@dataclass(frozen=True, slots=True)
-class HistoryView:
+class HistoryView(Frozen):
     """The last 30 days, the oldest first."""
 
     days: tuple[str, ...]
@@ -72,8 +67,7 @@ class HistoryView:
     """The events, the newest first."""
 
 
-@dataclass(frozen=True, slots=True)
-class HopView:
+class HopView(Frozen):
     """How a test query has reached one member."""
 
     node: NodeId
@@ -86,8 +80,7 @@ class HopView:
     neighbours: tuple[NodeId, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class QueryPathView:
+class QueryPathView(Frozen):
     """The path of a test query through the whole mesh."""
 
     took_us: Micros

@@ -3,7 +3,6 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
 
 import trio
 
@@ -15,6 +14,7 @@ from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.members import Member, Role
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.query_traces import Trail
@@ -50,8 +50,7 @@ SHOWN_LOSSES = 10
 """Maximum studies with lost instances that `status` names."""
 
 
-@dataclass(frozen=True, slots=True)
-class PeerTimes:
+class PeerTimes(Frozen):
     """The engine's times for one member."""
 
     last_heard_us: Micros

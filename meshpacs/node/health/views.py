@@ -1,6 +1,5 @@
 """Results of `status`, `health`, `peers` and `trails`."""
 
-from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
 
@@ -8,6 +7,7 @@ from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.common.ids import Digest, MeshId, Micros, NodeId, QueryId
 from meshpacs.common.members import Role
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen, field
 from meshpacs.mesh.transport.metrics import CounterView as CounterView  # noqa: PLC0414
 from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.core.own_addresses import ListenerView
@@ -15,8 +15,7 @@ from meshpacs.node.membership.views import ReachView
 from meshpacs.node.storage_commitment import CommitmentsView
 
 
-@dataclass(frozen=True, slots=True)
-class HealthView:
+class HealthView(Frozen):
     """The report of `meshpacs health`."""
 
     level: Health
@@ -43,8 +42,7 @@ class PeerState(StrEnum):
     """Its invite was used twice, so it is neither queried nor answered."""
 
 
-@dataclass(frozen=True, slots=True)
-class PeerView:
+class PeerView(Frozen):
     """Another member, as seen by this node."""
 
     node: NodeId
@@ -80,8 +78,7 @@ class PeerView:
     """Names of the members through which it is called, because nobody can dial it."""
 
 
-@dataclass(frozen=True, slots=True)
-class QueryCopyView:
+class QueryCopyView(Frozen):
     """One copy of a query that this node accepted."""
 
     parent: NodeId | None
@@ -96,8 +93,7 @@ class QueryCopyView:
     """Neighbours that it was not forwarded to, because they get it elsewhere."""
 
 
-@dataclass(frozen=True, slots=True)
-class QueryTraceView:
+class QueryTraceView(Frozen):
     """A query trace: the path of one query through this node, without its content."""
 
     query_id: QueryId
@@ -111,8 +107,7 @@ class QueryTraceView:
     """Members whose copies were dropped as duplicates."""
 
 
-@dataclass(frozen=True, slots=True)
-class TextIndexView:
+class TextIndexView(Frozen):
     """State of the text index."""
 
     on: bool = False
@@ -122,8 +117,7 @@ class TextIndexView:
     """Instances that are left out, because their metadata could not be read."""
 
 
-@dataclass(frozen=True, slots=True)
-class ArchiveView:
+class ArchiveView(Frozen):
     """Content of this node's archive, and state of its disk."""
 
     patients: int
@@ -146,8 +140,7 @@ class ArchiveView:
     """The state of the text index; None if it cannot be read."""
 
 
-@dataclass(frozen=True, slots=True)
-class RosterView:
+class RosterView(Frozen):
     """State of the mesh's roster."""
 
     members: int
@@ -160,8 +153,7 @@ class RosterView:
     """Contradicting entries of one founder with the same number, one sentence each."""
 
 
-@dataclass(frozen=True, slots=True)
-class StatusView:
+class StatusView(Frozen):
     """Everything that `meshpacs status` shows."""
 
     level: Health

@@ -1,14 +1,13 @@
 """`RecentCallers`: the AEs that have called lately, so that an administrator can approve them."""
 
 import time
-from dataclasses import dataclass, replace
 
 from meshpacs.common.ids import Micros
 from meshpacs.common.limits import MAX_RECENT_CALLERS
+from meshpacs.common.structs import Frozen, replace
 
 
-@dataclass(frozen=True, slots=True)
-class RecentCaller:
+class RecentCaller(Frozen):
     """The last association that an AE has asked for."""
 
     title: str

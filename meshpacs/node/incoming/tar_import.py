@@ -5,7 +5,6 @@ A node that runs as a service cannot read a user's folders or USB stick, so the 
 
 import zipfile
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 from typing import Self
@@ -15,6 +14,7 @@ from meshpacs.archive.file_import.media_reader import Media, MediaFile, Unreadab
 from meshpacs.archive.file_import.other_archives import ArchiveFiles
 from meshpacs.archive.file_import.views import ImportOutcome
 from meshpacs.common.errors import Refused
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.part10 import read_file_meta
 
 BATCH_BYTES = 32 * 1024 * 1024
@@ -47,8 +47,7 @@ class ZipOutput:
         return data
 
 
-@dataclass(frozen=True, slots=True)
-class Package:
+class Package(Frozen):
     """A zip file without compression. Its members are called 0, 1 and so on."""
 
     names: Sequence[str]

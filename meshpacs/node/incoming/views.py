@@ -1,9 +1,9 @@
 """The result of storing one instance."""
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from meshpacs.common.errors import MeshError
+from meshpacs.common.structs import Frozen
 
 
 class NotStoredReason(StrEnum):
@@ -25,8 +25,7 @@ class InstanceNotStored(MeshError):
         self.why = why
 
 
-@dataclass(frozen=True, slots=True)
-class InstanceStored:
+class InstanceStored(Frozen):
     """A received instance was stored durably."""
 
     outcome: str

@@ -4,8 +4,6 @@ Each change of the roster goes to the engine in the same step. Other nodes hear 
 founder's entries only once they are durable.
 """
 
-from dataclasses import replace
-
 import structlog
 import trio
 
@@ -16,6 +14,7 @@ from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.limits import MAX_ADDRESSES
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import replace
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.membership.founder_chains import Close, Founder, Retire, Revoke, write_entry
 from meshpacs.mesh.membership.invite import make_invite, read_invite, write_invite

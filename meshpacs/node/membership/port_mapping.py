@@ -9,7 +9,6 @@ import socket
 import struct
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -18,6 +17,7 @@ import trio
 
 from meshpacs.common.addresses import is_private, parse_address, write_address
 from meshpacs.common.errors import Unavailable
+from meshpacs.common.structs import Frozen
 
 log = structlog.get_logger()
 
@@ -62,8 +62,7 @@ class _NoAnswer(Unavailable):
     """No router has answered in this protocol."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Mapping:
+class _Mapping(Frozen):
     """A port of the router that leads to this node."""
 
     address: str

@@ -6,7 +6,6 @@ Then two relays keep a link with this node, and its node record names them (PROT
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 
 import structlog
 import trio
@@ -16,6 +15,7 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_ADDRESS_CHARACTERS
 from meshpacs.common.members import Member, Role
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.protocol.messages import (
@@ -41,8 +41,7 @@ RELAYS = 2
 """Relays of a node, so that one can fail."""
 
 
-@dataclass(frozen=True, slots=True)
-class RelayTimes:
+class RelayTimes(Frozen):
     """Times in seconds, which tests shorten."""
 
     start_s: float = 3.0
@@ -64,8 +63,7 @@ class RelayTimes:
     comes. Also the shortest interval between two checks that members ask for."""
 
 
-@dataclass(eq=False, slots=True)
-class _RelayLink:
+class _RelayLink(Mutable, eq=False):
     """A link on which this node waits for calls."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)

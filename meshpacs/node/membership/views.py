@@ -1,13 +1,11 @@
 """Results of the commands about members."""
 
-from dataclasses import dataclass
-
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.members import Role
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class ReachView:
+class ReachView(Frozen):
     """How other members connect to this node (docs/protocol.md 14)."""
 
     dialled: bool | None = None
@@ -24,8 +22,7 @@ class ReachView:
     """Bytes that this node has relayed since its start."""
 
 
-@dataclass(frozen=True, slots=True)
-class InviteView:
+class InviteView(Frozen):
     """An invite for one clinic."""
 
     text: str
@@ -35,8 +32,7 @@ class InviteView:
     addresses: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class FounderView:
+class FounderView(Frozen):
     """A founder's key, which decides who is a member."""
 
     id: str
@@ -45,8 +41,7 @@ class FounderView:
     """Whether this node has it."""
 
 
-@dataclass(frozen=True, slots=True)
-class FounderRequestView:
+class FounderRequestView(Frozen):
     """A new founder's key, which a founder has yet to accept."""
 
     request: str
@@ -54,16 +49,14 @@ class FounderRequestView:
     recovery_key: str
 
 
-@dataclass(frozen=True, slots=True)
-class MemberView:
+class MemberView(Frozen):
     """A member that a request has named."""
 
     node: NodeId
     name: str
 
 
-@dataclass(frozen=True, slots=True)
-class AwayView:
+class AwayView(Frozen):
     """An absence that this node has announced."""
 
     until_us: Micros
@@ -72,8 +65,7 @@ class AwayView:
     """Members that were connected, and tell the others."""
 
 
-@dataclass(frozen=True, slots=True)
-class DepartureView:
+class DepartureView(Frozen):
     """A member that is to leave the mesh, and the studies that would be lost with it."""
 
     node: NodeId

@@ -12,10 +12,10 @@ complete if these queries find no study that the first answer lacks.
 
 import string
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
 from datetime import date
 
 from meshpacs.common.errors import Unavailable
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     SERIES_INSTANCE_UID,
@@ -53,8 +53,7 @@ FIRST_CHARACTERS = frozenset(string.ascii_letters + string.digits + string.punct
 Find = Callable[[Level, Keys], Awaitable[Answer]]
 
 
-@dataclass(frozen=True, slots=True)
-class ListedStudy:
+class ListedStudy(Frozen):
     """A study at the source."""
 
     uid: str
@@ -215,8 +214,7 @@ class StudyLister:
         return not (await self._ask({**keys, PATIENT_ID: f"{prefix}zqzq0*"})).refusal
 
 
-@dataclass(slots=True)
-class Contents:
+class Contents(Mutable):
     """The instances of a study at the source."""
 
     series_of: dict[str, str] = field(default_factory=dict)

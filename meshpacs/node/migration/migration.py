@@ -3,10 +3,9 @@
 from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import asynccontextmanager
 from copy import copy
-from dataclasses import replace
 from functools import partial
+from typing import Any
 
-import msgspec
 import trio
 
 from meshpacs.archive.writers.instance_writer import Admit
@@ -15,6 +14,7 @@ from meshpacs.common.ids import SECOND
 from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import replace
 from meshpacs.common.workers import STOP_S, Worker, fault_of, logged
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -173,7 +173,7 @@ class Migration:
 
     # ------------------------------------------------------------ commands
 
-    async def start(self, source: str = "", *, verify: bool = False, **changes: object) -> None:
+    async def start(self, source: str = "", *, verify: bool = False, **changes: Any) -> None:
         """Copy or verify a source; by default the last one. Its settings stay unless changed.
 
         Raises:
@@ -187,7 +187,7 @@ class Migration:
             if not source:
                 raise LocalFault("No migration was started.", "Name an AE or a DICOMweb address.")
             progress = copy(before) if source == before.settings.source else Progress()
-            settings = msgspec.structs.replace(progress.settings, source=source, **changes)
+            settings = replace(progress.settings, source=source, **changes)
             settings.check()
             if self._is_active and source != before.settings.source:
                 raise LocalFault(
@@ -228,7 +228,7 @@ class Migration:
                 raise LocalFault("No migration was started.")
             progress.stopped = progress.stopped or progress.copying
             progress.copying = progress.verifying = False
-            progress.settings = msgspec.structs.replace(progress.settings, user="", secret="")
+            progress.settings = replace(progress.settings, user="", secret="")
             await self._replace(progress)
             self._audit.note(Event.CHANGED, detail="migration stopped")
 

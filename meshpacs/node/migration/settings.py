@@ -5,11 +5,10 @@ import time
 from functools import lru_cache
 from urllib.parse import urlsplit
 
-import msgspec
-
 from meshpacs.common.addresses import is_ae_title
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_MIGRATION_PARALLEL
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.replication.speed_limits import SpeedLimit, read_limits, speed_at
 from meshpacs.mesh.replication.weekly_hours import (
     DAY_MINUTES,
@@ -28,7 +27,7 @@ STEP_MINUTES = 15
 WEEK_S = 7 * DAY_MINUTES * 60
 
 
-class Settings(msgspec.Struct, frozen=True):
+class Settings(Frozen):
     """The settings of a migration, as the administrator has chosen them."""
 
     source: str = ""

@@ -5,9 +5,9 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
 from typing import Protocol
 
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import Level
 from meshpacs.node.incoming.receiver import InstanceReceiver
 from meshpacs.node.migration.settings import Settings
@@ -17,8 +17,7 @@ Keys = Mapping[int, str]
 separates UIDs."""
 
 
-@dataclass(frozen=True, slots=True)
-class Answer:
+class Answer(Frozen):
     """The matches of a query."""
 
     rows: tuple[Keys, ...]
@@ -28,8 +27,7 @@ class Answer:
     """The failure with which the source has ended the answer, perhaps for too many matches."""
 
 
-@dataclass(frozen=True, slots=True)
-class Part:
+class Part(Frozen):
     """A study, one of its series, or instances of that."""
 
     study: str

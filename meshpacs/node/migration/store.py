@@ -6,7 +6,6 @@ All of it can be found again by listing the source, so a damaged file is begun a
 import sqlite3
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, NamedTuple, Self
@@ -14,6 +13,7 @@ from typing import Any, NamedTuple, Self
 import trio
 
 from meshpacs.common.phrases import from_stored, to_stored
+from meshpacs.common.structs import Frozen
 from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
 from meshpacs.node.migration.listing import ListedStudy
 from meshpacs.node.migration.views import FailedStudy, Finding
@@ -72,8 +72,7 @@ class State(StrEnum):
     LEFT_OUT = "left_out"
 
 
-@dataclass(frozen=True, slots=True)
-class Result:
+class Result(Frozen):
     """The outcome of copying a study."""
 
     state: State

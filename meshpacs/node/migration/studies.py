@@ -1,7 +1,6 @@
 """`StudyCopier`: copies one study from the source, or compares it with this archive."""
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
 from functools import partial
 
 import trio
@@ -12,6 +11,7 @@ from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Damaged, MeshError, Reason, Refused, Unavailable, ungrouped
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.phrases import counted, joined, phrase
+from meshpacs.common.structs import Frozen, Mutable, replace
 from meshpacs.mesh.signed_notes.study_notes import ERASURES, part_name, parts_of
 from meshpacs.mesh.transport.pacer import SMALL_BYTES, TokenBucket
 from meshpacs.node.core.context import NodeContext
@@ -41,8 +41,7 @@ CUT_OFF = "The source cuts the list of its instances off, and does not count the
 MAY_BE_ERASED = "Images of it were erased here, and it is not known which of the source's they are."
 
 
-@dataclass(frozen=True, slots=True)
-class Local:
+class Local(Frozen):
     """A study in this archive."""
 
     entries: dict[str, InstanceEntry]
@@ -148,8 +147,7 @@ class _PacedReceiver(InstanceReceiver):
         await super().write(data)
 
 
-@dataclass(slots=True)
-class _Sink:
+class _Sink(Mutable):
     context: NodeContext
     arrivals: Arrivals
     bucket: TokenBucket

@@ -1,9 +1,9 @@
 """The state of a migration, as commands and the page show it."""
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from meshpacs.common.ids import Micros
+from meshpacs.common.structs import Frozen
 
 
 class Phase(StrEnum):
@@ -43,8 +43,7 @@ class Finding(StrEnum):
     UNCERTAIN = "not_compared"
 
 
-@dataclass(frozen=True, slots=True)
-class FailedStudy:
+class FailedStudy(Frozen):
     """A study that was not copied completely."""
 
     study_uid: str
@@ -52,8 +51,7 @@ class FailedStudy:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class VerificationView:
+class VerificationView(Frozen):
     """The last comparison of both archives."""
 
     began_us: Micros
@@ -67,8 +65,7 @@ class VerificationView:
     """Whether it has ended, and the listed studies differ in nothing but erasures."""
 
 
-@dataclass(frozen=True, slots=True)
-class MigrationView:
+class MigrationView(Frozen):
     """A migration. Counts are of studies, unless their name says otherwise."""
 
     phase: Phase

@@ -7,12 +7,12 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TypeVar
 
-import msgspec
 import structlog
 import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.common.errors import MeshError, Unavailable, ungrouped
+from meshpacs.common.structs import Mutable
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.transport.pacer import TokenBucket
 from meshpacs.node.core.context import NodeContext
@@ -46,7 +46,7 @@ PAUSES = 20
 """The minimum pause between two listings, as a multiple of the last one's duration."""
 
 
-class Progress(msgspec.Struct):
+class Progress(Mutable):
     """The pending work and the findings of a migration, kept in `migration.json`."""
 
     settings: Settings = Settings()

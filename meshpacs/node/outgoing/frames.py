@@ -4,12 +4,11 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 
-import msgspec
-
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
+from meshpacs.common.structs import replace
 from meshpacs.dataset.byte_stream import Read, memory_reader
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
 from meshpacs.transcoding.frames import Frame, FrameIndex, Piece
@@ -88,7 +87,7 @@ class InstanceFrames:
         index = self._index
         source = self._entry.transfer_syntax if index.is_compressed else EXPLICIT_LITTLE
         return await self._transcoder.rendered(
-            msgspec.structs.replace(rendering, source=source),
+            replace(rendering, source=source),
             lambda: index.excerpt(self._read, rendering.frames),
         )
 

@@ -22,7 +22,6 @@ from contextlib import (
     contextmanager,
 )
 from contextvars import ContextVar
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -37,6 +36,7 @@ from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_NAME_CHARACTERS
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import Read
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -47,13 +47,11 @@ from meshpacs.transcoding.worker_pool import Transcoder
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class LocalUser:
+class LocalUser(Frozen):
     """The acting user of this clinic, who may be an API client or an AE."""
 
 
-@dataclass(frozen=True, slots=True)
-class OtherMember:
+class OtherMember(Frozen):
     """A user of another clinic."""
 
     node: NodeId
@@ -64,20 +62,17 @@ class OtherMember:
     """No user has asked for the study yet, so emergency access does not apply."""
 
 
-@dataclass(frozen=True, slots=True)
-class CopyHolder:
+class CopyHolder(Frozen):
     """A member that gets a copy, over the network or on a portable disk."""
 
     node: NodeId
 
 
-@dataclass(frozen=True, slots=True)
-class LinkVisitor:
+class LinkVisitor(Frozen):
     """Somebody outside the mesh who has opened a link."""
 
 
-@dataclass(frozen=True, slots=True)
-class CollectionReader:
+class CollectionReader(Frozen):
     """Somebody who gets a pseudonymised copy, for research or teaching."""
 
     node: NodeId | None = None

@@ -6,7 +6,6 @@ Members of zip files can be read only once, so they are unpacked into a temporar
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
@@ -20,14 +19,14 @@ from meshpacs.common.disk import unreadable_source
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.instances import InstanceEntry, content_root
 from meshpacs.common.limits import LEAF_BYTES, MAX_FILE_META_BYTES
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.part10 import FileMeta, read_file_meta
 from meshpacs.node.outgoing.data_set import DataSet, data_set_of, in_memory, needs_padding
 from meshpacs.transcoding.worker_pool import Transcoder
 
 
-@dataclass(frozen=True, slots=True)
-class UnsentFile:
+class UnsentFile(Frozen):
     """A file that is not sent."""
 
     name: str
@@ -36,8 +35,7 @@ class UnsentFile:
     """Whether it is an instance with an error, not some other file."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Location:
+class _Location(Frozen):
     path: Path
     offset: int
     """Where the data set begins."""

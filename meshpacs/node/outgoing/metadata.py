@@ -1,7 +1,6 @@
 """Finds the metadata of a study at all clinics, without fetching the images."""
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from math import inf
@@ -14,6 +13,7 @@ from meshpacs.common.errors import PeerFault, Refused
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.metadata_client import request_metadata
@@ -28,8 +28,7 @@ Ask = Callable[[Query], Awaitable[tuple[Mapping[NodeId, tuple[Row, ...]], Comple
 """Queries all members; returns the rows of each, and the report."""
 
 
-@dataclass(frozen=True, slots=True)
-class StudyMetadata:
+class StudyMetadata(Frozen):
     """The metadata of the selected images of a study."""
 
     own: tuple[SeriesMetadata, ...]

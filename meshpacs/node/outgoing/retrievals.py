@@ -3,13 +3,13 @@
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 import trio
 
 from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch_manager import FetchHandle, FetchManager
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event

@@ -4,7 +4,6 @@ A founder offers them, and the successor accepts. `StudyNotes.line_of` says what
 """
 
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
 from enum import StrEnum
 
 from meshpacs.common.errors import LocalFault
@@ -12,6 +11,7 @@ from meshpacs.common.ids import SECOND, Digest, Micros, NodeId, short
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, SignedNote
 from meshpacs.node.audit.audit_log import AuditLog
@@ -34,8 +34,7 @@ class HandoverState(StrEnum):
     """It was stopped, or another handover of the same studies came first."""
 
 
-@dataclass(frozen=True, slots=True)
-class HandoverView:
+class HandoverView(Frozen):
     """One handover."""
 
     node: NodeId

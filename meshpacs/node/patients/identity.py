@@ -3,7 +3,6 @@
 import re
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
 from typing import Protocol
@@ -17,6 +16,11 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_KNOWN_PATIENTS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import (
+    Mutable,
+    field,
+    replace,
+)
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,
@@ -90,8 +94,7 @@ def parse_patient_id(text: str, default_issuer: str = "") -> PatientId:
     return PatientId(patient_id.strip(), issuer or default_issuer)
 
 
-@dataclass(slots=True)
-class _PatientSearch:
+class _PatientSearch(Mutable):
     """A search for the patient of a study, for whose result several requests may wait."""
 
     ended: trio.Event = field(default_factory=trio.Event)

@@ -2,21 +2,19 @@
 
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
-from dataclasses import replace
 from pathlib import Path
-
-import msgspec
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.limits import MAX_IDS_OF_PERSON, MAX_PATIENT_LINKS
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.node.patients.person import Known, Person, are_same, is_meant, patient_in
 from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.query.merge import Match
 
 
-class _Document(msgspec.Struct, frozen=True):
+class _Document(Frozen):
     links: tuple[PatientLink, ...] = ()
     rejected: tuple[PatientLink, ...] = ()
 

@@ -14,9 +14,9 @@ possibly of this person.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
 
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -106,8 +106,7 @@ def _may_be_same(one: Known, other: StudyPatient) -> bool:
     return bool(one.number) and one.number == other.number
 
 
-@dataclass(frozen=True, slots=True)
-class Person:
+class Person(Frozen):
     """The patient of a study, to find this person's other studies."""
 
     study: Match

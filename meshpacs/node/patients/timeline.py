@@ -2,13 +2,13 @@
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
 
 import trio
 
 from meshpacs.common.errors import fault_within
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_VALUE_CHARACTERS, MAX_VALUES_PER_KEY
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -27,8 +27,7 @@ from meshpacs.query.query import Query, Status
 from meshpacs.query.typed_search import name_key
 
 
-@dataclass(frozen=True, slots=True)
-class Timeline:
+class Timeline(Frozen):
     """The studies of one person, the newest first."""
 
     person: Person

@@ -1,14 +1,13 @@
 """Patients, and the links between their Patient IDs."""
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from meshpacs.common.ids import Micros
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class StudyPatient:
+class StudyPatient(Frozen):
     """A patient as a study describes them."""
 
     number: str
@@ -35,8 +34,7 @@ class Relation(StrEnum):
     OTHER = "other"
 
 
-@dataclass(frozen=True, slots=True)
-class PatientLink:
+class PatientLink(Frozen):
     """A decision of staff about two patients: a link, or the rejection of a match."""
 
     first: PatientId
@@ -48,8 +46,7 @@ class PatientLink:
     """The two people, since two can share one Patient ID. Links of 0.2.0 lack them."""
 
 
-@dataclass(frozen=True, slots=True)
-class PatientView:
+class PatientView(Frozen):
     """A Patient ID and its patient."""
 
     number: str
@@ -65,24 +62,21 @@ class PatientView:
         return PatientId(self.number, self.issuer)
 
 
-@dataclass(frozen=True, slots=True)
-class LinkView:
+class LinkView(Frozen):
     """Two Patient IDs that were linked, or would be."""
 
     patients: tuple[PatientView, PatientView]
     linked: bool
 
 
-@dataclass(frozen=True, slots=True)
-class MatchView:
+class MatchView(Frozen):
     """The patients of two studies, and whether they are one person."""
 
     patients: tuple[StudyPatient, StudyPatient]
     relation: Relation
 
 
-@dataclass(frozen=True, slots=True)
-class PriorView:
+class PriorView(Frozen):
     """A study in a patient's timeline."""
 
     study_uid: str

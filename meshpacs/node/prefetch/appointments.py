@@ -2,11 +2,11 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import dataclass, field
 from math import inf
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, stripped_text, tag_of
 from meshpacs.mesh.replication.priors import Prior, choose_priors, regions_in
 from meshpacs.node.patients.identity import Patients
@@ -21,8 +21,7 @@ BODY_PART = tag_of("BodyPartExamined")
 DESCRIBING = (tag_of("StudyDescription"), tag_of("RequestedProcedureDescription"), BODY_PART)
 
 
-@dataclass(frozen=True, slots=True)
-class Appointment:
+class Appointment(Frozen):
     """An examination that is scheduled, or whose first image has arrived."""
 
     study: Match
@@ -44,8 +43,7 @@ class Appointment:
         )
 
 
-@dataclass(slots=True)
-class Plan:
+class Plan(Mutable):
     """The priors of one appointment, as last found."""
 
     appointment: Appointment

@@ -8,11 +8,9 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from dataclasses import replace
 from datetime import UTC, datetime
 from math import inf
 
-import msgspec
 import structlog
 import trio
 
@@ -22,6 +20,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.limits import GIB, MAX_PREFETCH_ARRIVALS
+from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.common.workers import Bug, Worker, logged
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.selection import Selection
@@ -63,16 +62,16 @@ Scheduled = Callable[[], Awaitable[Sequence[Appointment]]]
 """Reads the entries of the worklist that are still to be done."""
 
 
-class _Stored(msgspec.Struct):
+class _Stored(Mutable):
     """The contents of `prefetch.json`. Studies are named by their UID."""
 
-    arrived: dict[str, int] = {}
+    arrived: dict[str, int] = field(default_factory=dict)
     """Unix time of the first image of each of today's studies. It counts for a day."""
-    kept: set[str] = set()
+    kept: set[str] = field(default_factory=set)
     """The selected priors, which the cache must not drop."""
-    sizes: dict[str, int] = {}
+    sizes: dict[str, int] = field(default_factory=dict)
     """The size in bytes of each prior whose prefetch has begun."""
-    deleted: set[str] = set()
+    deleted: set[str] = field(default_factory=set)
     """Priors that a user has deleted here. They are not fetched again."""
 
 

@@ -1,10 +1,9 @@
 """The priors of an examination, as `schedule list` and the page show them."""
 
-from dataclasses import dataclass
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class PriorsView:
+class PriorsView(Frozen):
     """The state of an examination's selected priors."""
 
     studies: tuple[str, ...] = ()

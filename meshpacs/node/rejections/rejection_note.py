@@ -1,8 +1,8 @@
 """Reads a rejection note: a Key Object Selection with one of four titles (PS3.16 CID 7010)."""
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
 from meshpacs.query.delivery import is_uid
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
@@ -28,8 +28,7 @@ REFERENCES = (
 """Where a note names the rejected instances. It should have each in both places."""
 
 
-@dataclass(frozen=True, slots=True)
-class RejectionNote:
+class RejectionNote(Frozen):
     reason: str
     instances: tuple[str, ...]
     """SOP Instance UIDs, sorted."""

@@ -8,10 +8,8 @@ file `rejections.json` has the notes and what was decided about them.
 from collections.abc import Callable, Collection
 from functools import partial
 
-import msgspec
 import structlog
 import trio
-from msgspec.structs import replace
 
 from meshpacs.archive.key_objects import KeyObject
 from meshpacs.common.acting_user import ActingUser
@@ -21,6 +19,7 @@ from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.limits import MAX_REJECTION_NOTE_BYTES
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import Worker
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -38,7 +37,7 @@ RETRY_S = 60.0
 """Seconds until waiting notes are judged again although their studies have not changed."""
 
 
-class _Rejection(msgspec.Struct, frozen=True):
+class _Rejection(Frozen):
     note_uid: str
     study_uid: str
     reason: str
@@ -54,7 +53,7 @@ class _Rejection(msgspec.Struct, frozen=True):
     why: str = ""
 
 
-class _Document(msgspec.Struct, frozen=True):
+class _Document(Frozen):
     rejections: tuple[_Rejection, ...] = ()
 
 

@@ -1,9 +1,9 @@
 """Results of `rejections`."""
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from meshpacs.common.ids import Micros
+from meshpacs.common.structs import Frozen
 
 
 class RejectionState(StrEnum):
@@ -16,8 +16,7 @@ class RejectionState(StrEnum):
     WITHDRAWN = "withdrawn"
 
 
-@dataclass(frozen=True, slots=True)
-class RejectionView:
+class RejectionView(Frozen):
     """A rejection note that this clinic has received."""
 
     note_uid: str

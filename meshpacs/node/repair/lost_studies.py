@@ -6,7 +6,6 @@ After a handover they have those of its predecessors.
 
 from collections.abc import Container
 from contextlib import aclosing
-from dataclasses import dataclass
 from functools import partial
 from math import inf
 
@@ -14,6 +13,7 @@ import trio
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import StudyState
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.transport.link import Link
@@ -29,8 +29,7 @@ CHECKED_S = 0.1
 """Poll interval in seconds for the end of the archive's check after the start."""
 
 
-@dataclass(frozen=True, slots=True)
-class OwnStudiesView:
+class OwnStudiesView(Frozen):
     """This clinic's studies of which only other members still have some images."""
 
     studies: tuple[str, ...]

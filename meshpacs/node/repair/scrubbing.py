@@ -8,13 +8,13 @@ from functools import partial
 
 import structlog
 import trio
-from msgspec.structs import replace
 
 from meshpacs.archive.scrub_cursor import RereadProgress
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Damaged, MeshError
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import replace
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.fetching.fetch_manager import FetchManager

@@ -4,7 +4,6 @@ The archive numbers its transactions, so no change is missed, even across restar
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
 from functools import partial
 
 import structlog
@@ -13,6 +12,7 @@ import trio
 from meshpacs.archive.index.reader import ChangePosition, Loss
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import study_root
+from meshpacs.common.structs import Frozen, Mutable, replace
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import Changed, StudyChanges
@@ -37,15 +37,13 @@ INCOMPLETE = "incomplete"
 POSITION = "archive_position"
 
 
-@dataclass(slots=True)
-class _ChangingStudy:
+class _ChangingStudy(Mutable):
     first_s: float
     last_s: float
     position: ChangePosition
 
 
-@dataclass(frozen=True, slots=True)
-class _StudyNow:
+class _StudyNow(Frozen):
     """A study's state in the archive."""
 
     study: LeasedStudy

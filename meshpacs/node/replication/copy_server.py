@@ -4,7 +4,6 @@ The first message decides whether a link carries contents, as a bulk link does, 
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 
 import structlog
 import trio
@@ -13,6 +12,7 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_COPY_BYTES
 from meshpacs.common.members import Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.bulk_server import BulkServer
 from meshpacs.mesh.protocol.messages import (
     AskSpace,

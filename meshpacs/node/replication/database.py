@@ -5,7 +5,6 @@ A damaged file is renamed, and the tables are filled again from the archive.
 
 import sqlite3
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +12,7 @@ import msgspec
 import trio
 
 from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.replication.demand_table import DemandTable
 from meshpacs.mesh.replication.lease_table import LeaseTable
 from meshpacs.mesh.replication.offer_table import OfferTable
@@ -79,8 +79,7 @@ ON_THE_WAY_S = 30 * 86_400
 """Seconds after which a portable disk counts as lost, and its studies go onto other disks."""
 
 
-@dataclass(frozen=True, slots=True)
-class OwnCopy:
+class OwnCopy(Frozen):
     """This node's copy of a study."""
 
     root: Digest

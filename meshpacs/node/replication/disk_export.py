@@ -6,7 +6,6 @@ those that the receiver no longer needs are removed.
 
 import shutil
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 import structlog
@@ -19,6 +18,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry, leaf_count, study_root
 from meshpacs.common.limits import MIB
 from meshpacs.common.members import CURRENT_SINCE, version_number
+from meshpacs.common.structs import Mutable
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.protocol.messages import Space
 from meshpacs.mesh.replication.disk_plan import DiskPlan
@@ -49,8 +49,7 @@ PLANNED = 500
 """Studies planned in one transaction, which blocks the store for 0.2 s on a busy host."""
 
 
-@dataclass(slots=True)
-class _Plan:
+class _Plan(Mutable):
     chosen: list[tuple[str, NodeId, int]]
     """UID, owner and size of each study, in the order in which they are written."""
     kept: set[str]

@@ -11,7 +11,6 @@ import hashlib
 import hmac
 import os
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Self, TypeVar
 
@@ -22,6 +21,7 @@ from meshpacs.common.disk import FULL, READ_ONLY, remove_file
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.limits import KIB
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.membership.keys import Identity, Keys
 from meshpacs.mesh.protocol.codec import Malformed, pack, unpack
@@ -46,8 +46,7 @@ SECRET_BYTES = 32
 SALT_BYTES = 16
 
 
-@dataclass(frozen=True, slots=True)
-class DiskKey:
+class DiskKey(Frozen):
     """The part of the key file that the writer signs."""
 
     writer: NodeId
@@ -56,16 +55,14 @@ class DiskKey:
     """Names and keys of all files are derived from it."""
 
 
-@dataclass(frozen=True, slots=True)
-class SignedDiskKey:
+class SignedDiskKey(Frozen):
     """A packed `DiskKey` and the writer's signature."""
 
     body: bytes
     signature: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class KeyFile:
+class KeyFile(Frozen):
     """The key file after its first line."""
 
     salt: bytes
@@ -86,8 +83,7 @@ class OtherReceiver(LocalFault):
         self.receiver = receiver
 
 
-@dataclass(frozen=True, slots=True)
-class StoredStudy:
+class StoredStudy(Frozen):
     """A study on the disk that is not read yet."""
 
     path: Path
@@ -95,8 +91,7 @@ class StoredStudy:
     size_bytes: int
 
 
-@dataclass(frozen=True, slots=True)
-class CopyFolder:
+class CopyFolder(Frozen):
     path: Path
     writer: NodeId
     receiver: NodeId

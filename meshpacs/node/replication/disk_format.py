@@ -10,7 +10,6 @@ import errno
 import hmac
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import accumulate, count
 from pathlib import Path
 from struct import iter_unpack
@@ -25,6 +24,7 @@ from meshpacs.common.errors import Damaged
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import leaf_count
 from meshpacs.common.limits import GIB, LEAF_BYTES, MAX_MANIFESTS_BYTES
+from meshpacs.common.structs import Frozen
 from meshpacs.compression.codecs import Buffer, Undecodable, compress, decompress
 from meshpacs.mesh.protocol.codec import Malformed, pack, unpack
 
@@ -43,8 +43,7 @@ MAX_HEAD_BYTES = 2 * MAX_MANIFESTS_BYTES
 FIRST_PART = ".0"
 
 
-@dataclass(frozen=True, slots=True)
-class StoredContent:
+class StoredContent(Frozen):
     """A content, and the digests of its chunks if there are several."""
 
     root: Digest
@@ -57,8 +56,7 @@ class StoredContent:
         return self.size_bytes + leaf_count(self.size_bytes) * TAG_BYTES
 
 
-@dataclass(frozen=True, slots=True)
-class StudyHead:
+class StudyHead(Frozen):
     """The beginning of a study's file."""
 
     study_uid: str

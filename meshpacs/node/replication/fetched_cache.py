@@ -6,7 +6,6 @@ of its instances (PROTOCOL 10.11). `mesh/replication/lru.py` chooses which ones 
 
 import sqlite3
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from math import ceil, inf
 
@@ -17,6 +16,7 @@ from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import Content, InstanceEntry, study_root
 from meshpacs.common.limits import GIB
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.manifest_store import contents_of
 from meshpacs.mesh.protocol.messages import LeasedStudy, ReleaseCopies, Released
@@ -53,8 +53,7 @@ _CACHED = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class _Study:
+class _Study(Frozen):
     """A cached copy's state in the archive."""
 
     copy: CachedCopy

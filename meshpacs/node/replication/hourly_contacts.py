@@ -8,7 +8,6 @@ work, which finds such copies, runs before each round of contacts.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from dataclasses import asdict, dataclass, field
 from math import inf
 
 import structlog
@@ -17,6 +16,7 @@ import trio
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.members import Member
+from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
 from meshpacs.mesh.protocol.messages import AskSpace, Space
 from meshpacs.mesh.replication.exchange import renew_leases
@@ -29,6 +29,7 @@ from meshpacs.mesh.replication.presence import (
     unpack_hours,
 )
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.view_json import to_json
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.intervals import CopyTimes
@@ -57,8 +58,7 @@ CONTACT_S = 3600.0
 """Time limit of a contact, so that one slow member cannot block the renewal of all leases."""
 
 
-@dataclass(slots=True)
-class _Memory:
+class _Memory(Mutable):
     """The state that is kept in the store."""
 
     shares: list[float] = field(default_factory=list)
@@ -202,7 +202,9 @@ class CopyContacts:
         """Read what earlier contacts have found. Call it before the workers run."""
         known = await self._store.do(lambda _: self._store.fact("contacts", {}))
         # A newer version may have stored more keys.
-        self._memory = _Memory(**{key: known[key] for key in _Memory.__slots__ if key in known})
+        self._memory = _Memory(
+            **{key: known[key] for key in _Memory.__struct_fields__ if key in known}
+        )
 
     async def _keep_up(self) -> float:
         """Contact the members now and every hour, and new ones in between. Returns the pause."""
@@ -326,7 +328,7 @@ class CopyContacts:
             for node, member in self.attendance.items()
             if member.absent_hours
         }
-        memory = asdict(self._memory)
+        memory = to_json(self._memory)  # a copy, since a thread writes it
         await self._store.do(lambda _: self._store.keep_fact("contacts", memory))
 
     async def recount(self) -> None:

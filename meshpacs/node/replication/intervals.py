@@ -1,10 +1,9 @@
 """`CopyTimes`: the intervals of replication. Tests of whole nodes use shorter ones."""
 
-from dataclasses import dataclass
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class CopyTimes:
+class CopyTimes(Frozen):
     """The intervals of replication, in seconds."""
 
     look_s: float = 2.0

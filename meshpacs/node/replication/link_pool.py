@@ -2,13 +2,17 @@
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import (
+    Mutable,
+    field,
+    replace,
+)
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import (
     Chunk,
@@ -37,8 +41,7 @@ Dial = Callable[[NodeId], AbstractAsyncContextManager[Link]]
 Answer = TypeVar("Answer", bound=Message)
 
 
-@dataclass(slots=True)
-class _OpenLink:
+class _OpenLink(Mutable):
     """A link for transfers, which numbers the requests of all its users in one sequence.
 
     So answers that a former user has not waited for are recognised and dropped.

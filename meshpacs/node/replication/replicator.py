@@ -6,7 +6,6 @@ It runs the other modules of this folder while `copies.least` is not 0. The deci
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Unavailable, ungrouped
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import study_root
 from meshpacs.common.problems import Problem
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.fetching.bulk_server import BulkServer
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
@@ -76,8 +76,7 @@ RESTART_S = 60.0
 """Seconds until the parts start again after the disk has failed."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Parts:
+class _Parts(Frozen):
     """The parts that exist while replication is on."""
 
     store: CopyStore

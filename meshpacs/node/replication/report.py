@@ -3,10 +3,10 @@
 import sqlite3
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from itertools import compress
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.structs import Frozen, field
 from meshpacs.mesh.protocol.messages import Space
 from meshpacs.mesh.replication.lease_schema import EXCLUDED, RESTRICTED, owned_by
 from meshpacs.mesh.replication.lease_table import LEASE_S
@@ -33,8 +33,7 @@ _COPIES = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class _ByMember:
+class _ByMember(Frozen):
     """Numbers of studies, as in `CopyMemberView`."""
 
     holds: Counter[NodeId] = field(default_factory=Counter)

@@ -1,20 +1,19 @@
 """`StudyRules`: the decisions of other features that replication follows."""
 
 from collections.abc import Awaitable, Callable, Collection
-from dataclasses import dataclass
 
 import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.structs import Frozen
 
 
 async def _unverified(_member: NodeId, _study_uid: str, _roots: Collection[Digest]) -> None:
     await trio.lowlevel.checkpoint()
 
 
-@dataclass(frozen=True, slots=True)
-class StudyRules:
+class StudyRules(Frozen):
     """Functions for worker threads. Studies are named by their UID."""
 
     owns: Callable[[str], bool]

@@ -1,14 +1,13 @@
 """Results of `copies`."""
 
-from dataclasses import dataclass
 from pathlib import Path
 
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.replication.copy_count import HALF_LIFE_DAYS
 
 
-@dataclass(frozen=True, slots=True)
-class CopyMemberView:
+class CopyMemberView(Frozen):
     """The copies that this node and another member hold for each other."""
 
     node: NodeId
@@ -43,8 +42,7 @@ class CopyMemberView:
     """Whether this node's last dial to it has failed. `online` can be an hour old."""
 
 
-@dataclass(frozen=True, slots=True)
-class CacheView:
+class CacheView(Frozen):
     """The studies that users here have fetched, and that have no lease."""
 
     studies: int = 0
@@ -55,8 +53,7 @@ class CacheView:
     """Studies since replication was started."""
 
 
-@dataclass(frozen=True, slots=True)
-class CopiesView:
+class CopiesView(Frozen):
     """Copies of studies at several clinics, as this node knows them."""
 
     on: bool
@@ -103,8 +100,7 @@ class CopiesView:
     cache: CacheView = CacheView()
 
 
-@dataclass(frozen=True, slots=True)
-class PopularStudyView:
+class PopularStudyView(Frozen):
     """The demand for a study, and its copies."""
 
     study_uid: str
@@ -123,8 +119,7 @@ class PopularStudyView:
     """A `CopyReason`, in lower case."""
 
 
-@dataclass(frozen=True, slots=True)
-class PopularView:
+class PopularView(Frozen):
     """The most used studies, first the one with the highest demand."""
 
     studies: tuple[PopularStudyView, ...]
@@ -135,8 +130,7 @@ class PopularView:
     half_life_days: int = HALF_LIFE_DAYS
 
 
-@dataclass(frozen=True, slots=True)
-class DiskProgress:
+class DiskProgress(Frozen):
     """Progress of writing copies onto a portable disk, or of taking them from one."""
 
     studies: int
@@ -145,8 +139,7 @@ class DiskProgress:
     bytes_total: int
 
 
-@dataclass(frozen=True, slots=True)
-class DiskExportView:
+class DiskExportView(Frozen):
     """The result of an export onto a portable disk."""
 
     folder: Path
@@ -173,8 +166,7 @@ class DiskExportView:
     """Studies that this archive's disk could not deliver."""
 
 
-@dataclass(frozen=True, slots=True)
-class DiskImportView:
+class DiskImportView(Frozen):
     """The result of an import from a portable disk."""
 
     folder: Path

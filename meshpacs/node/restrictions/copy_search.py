@@ -5,13 +5,13 @@ manifests of the holders also name the other owners of a study.
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 
 import trio
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, stripped_text
 from meshpacs.mesh.fetching.bulk_client import BulkClient
 from meshpacs.mesh.fetching.manifest import StudyManifests
@@ -31,8 +31,7 @@ MANIFESTS_S = 10.0
 """Seconds that holders have to send their manifests."""
 
 
-@dataclass(slots=True)
-class FoundCopies:
+class FoundCopies(Mutable):
     """The result of a search."""
 
     studies: set[tuple[str, PatientId, NodeId]] = field(default_factory=set)

@@ -6,17 +6,16 @@ does not pass the studies on, and removes them after a day.
 
 import time
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
 from functools import partial
 
 import structlog
-from msgspec.structs import replace
 
 from meshpacs.common.acting_user import ActingUser, acting_user
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
@@ -68,8 +67,7 @@ NAMING = frozenset({PATIENT_ID, PATIENT_NAME, ACCESSION, STUDY_INSTANCE_UID})
 PERSON = NAMING | {ISSUER_OF_PATIENT_ID, BIRTH_DATE}
 
 
-@dataclass(frozen=True, slots=True)
-class EmergencyView:
+class EmergencyView(Frozen):
     """The result of a request for emergency access."""
 
     studies: int

@@ -6,10 +6,10 @@ Other members only keep these notes, and return them after a restore. The key is
 import hashlib
 
 import msgspec
-from msgspec import structs
 
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote, seal, unseal
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.restrictions.table import Restricted, RestrictedPatient
@@ -58,7 +58,7 @@ class PatientNotes:
             if entry not in ended:
                 patients.setdefault(entry.patient, entry)
         lifted = dict.fromkeys((*now.lifted, *(entry.patient for entry in ended)))
-        return structs.replace(
+        return replace(
             now,
             patients=tuple(patients.values()),
             lifted=tuple(each for each in lifted if each not in patients),

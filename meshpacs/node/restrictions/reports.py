@@ -1,13 +1,13 @@
 """`RestrictionReports`: says what a restriction covers, and which clinics still show a study."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import replace
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.mesh_erasure import Erasures

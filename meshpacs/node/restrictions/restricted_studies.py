@@ -9,7 +9,6 @@ A study that this clinic owns is restricted if
 """
 
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field, replace
 from threading import Lock
 
 import msgspec
@@ -17,6 +16,12 @@ import msgspec
 from meshpacs.archive.index.patient_studies import PatientStudy
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import (
+    Frozen,
+    Mutable,
+    field,
+    replace,
+)
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import is_default_issuer
@@ -29,8 +34,7 @@ RELEASED = "released"
 """The reason of an `end` note after which the former Patient IDs of a study do not count."""
 
 
-@dataclass(frozen=True, slots=True)
-class NotedStudy:
+class NotedStudy(Frozen):
     """A note that restricts a study, and the patient whom it names."""
 
     study_uid: str
@@ -38,8 +42,7 @@ class NotedStudy:
     patient: PatientId
 
 
-@dataclass(slots=True)
-class Coverage:
+class Coverage(Mutable):
     """The IDs and studies that the restrictions cover now. Readers must not change it."""
 
     ids: dict[str, list[tuple[PatientId, PatientId]]] = field(default_factory=dict)

@@ -5,20 +5,19 @@ signed notes about the studies, by which others hide and remove their copies.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import replace
 from functools import partial
 from math import inf
 
 import msgspec
 import structlog
 import trio
-from msgspec import structs
 
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.problems import Problem
+from meshpacs.common.structs import replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.signed_notes.study_notes import ALL_VERSIONS, Act, Erasure, ErasureState
@@ -271,7 +270,7 @@ class Restrictions:
         numbers = coverage.numbers(patient)
 
         def remove(now: Restricted) -> Restricted:
-            return structs.replace(
+            return replace(
                 now,
                 patients=tuple(each for each in now.patients if each.patient != patient),
                 lifted=(*now.lifted, patient),
@@ -333,7 +332,7 @@ class Restrictions:
             for each in entries:
                 patients.setdefault(each.patient, each)
             lifted = tuple(each for each in now.lifted if each not in patients)
-            return structs.replace(now, patients=tuple(patients.values()), lifted=lifted)
+            return replace(now, patients=tuple(patients.values()), lifted=lifted)
 
         await self.change(add)
 
@@ -500,7 +499,7 @@ class Restrictions:
             searched = tuple(
                 sorted({*self._table.now.searched}.difference(self._unheard).union(done))
             )
-            await self.change(lambda now: structs.replace(now, searched=searched))
+            await self.change(lambda now: replace(now, searched=searched))
             for number in done:
                 del self._unheard[number]
         self._searched_s |= dict.fromkeys(found.unheard, began_s)

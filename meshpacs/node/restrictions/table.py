@@ -3,16 +3,15 @@
 from collections.abc import Callable
 from pathlib import Path
 
-import msgspec
-
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Micros
 from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.limits import MAX_RESTRICTED_PATIENTS
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen
 
 
-class RestrictedPatient(msgspec.Struct, frozen=True):
+class RestrictedPatient(Frozen):
     """A patient whose studies stay inside this clinic."""
 
     patient: PatientId
@@ -21,7 +20,7 @@ class RestrictedPatient(msgspec.Struct, frozen=True):
     at_us: Micros
 
 
-class OpenedPatient(msgspec.Struct, frozen=True):
+class OpenedPatient(Frozen):
     """A restricted patient whose studies another clinic can have in an emergency."""
 
     patient: PatientId
@@ -31,14 +30,14 @@ class OpenedPatient(msgspec.Struct, frozen=True):
     until_s: int
 
 
-class BorrowedStudy(msgspec.Struct, frozen=True):
+class BorrowedStudy(Frozen):
     """A restricted study of another clinic that this one can have in an emergency."""
 
     study_uid: str
     until_s: int
 
 
-class Restricted(msgspec.Struct, frozen=True):
+class Restricted(Frozen):
     patients: tuple[RestrictedPatient, ...] = ()
     opened: tuple[OpenedPatient, ...] = ()
     borrowed: tuple[BorrowedStudy, ...] = ()

@@ -1,12 +1,10 @@
 """The state of a restriction. Field names are keys of the admin API's JSON."""
 
-from dataclasses import dataclass
-
 from meshpacs.common.ids import Micros
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class MovedStudy:
+class MovedStudy(Frozen):
     """A study that stays restricted, although its present Patient ID is not."""
 
     study_uid: str
@@ -14,8 +12,7 @@ class MovedStudy:
     """The present Patient ID."""
 
 
-@dataclass(frozen=True, slots=True)
-class RestrictionView:
+class RestrictionView(Frozen):
     """A restricted patient, and the state of the copies at other clinics."""
 
     number: str

@@ -1,10 +1,9 @@
 """The results of `meshpacs s3`."""
 
-from dataclasses import dataclass
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class S3View:
+class S3View(Frozen):
     """Where the images are."""
 
     bucket: str

@@ -2,11 +2,11 @@
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import replace
 
 import trio
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.mesh.fetching.fetch_services import Located
 from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers, no_holdings

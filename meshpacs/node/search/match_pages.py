@@ -7,7 +7,6 @@ sorted, the pages are not.
 
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
-from dataclasses import replace
 from functools import partial
 
 import structlog
@@ -16,6 +15,7 @@ from meshpacs.archive.index.search import START, Position
 from meshpacs.common.errors import MeshError, PeerFault
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_LISTED_ROWS
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.row_pages import RowPages
 from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers, no_holdings
 from meshpacs.mesh.transport.link import MessageChannel

@@ -7,11 +7,11 @@ typed text leaves too few of them, the members are asked again from there.
 
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, replace
 
 import trio
 
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers, no_holdings
 from meshpacs.node.search.finder import Finder
@@ -44,8 +44,7 @@ Answer = tuple[Rows, Sequence[MemberAnswer]]
 """The rows for one query, and the result of each member that was asked."""
 
 
-@dataclass(frozen=True, slots=True)
-class FoundStudies:
+class FoundStudies(Frozen):
     """The studies of a page that have been found so far."""
 
     matches: tuple[Match, ...]

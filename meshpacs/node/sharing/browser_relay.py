@@ -11,8 +11,8 @@ from typing import Protocol
 import structlog
 import trio
 
-from meshpacs.common.addresses import IceServer
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ice_server import IceServer
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_ADDRESS_CHARACTERS
 from meshpacs.common.members import Role

@@ -5,25 +5,23 @@ A browser can then verify them, knowing only the beginning of one clinic's NodeI
 
 import zlib
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 
 from meshpacs.common.ids import MeshId, NodeId, short
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.membership.keys import StatementChain
 from meshpacs.mesh.protocol.codec import pack
 from meshpacs.node.core.context import NodeContext
 
 
-@dataclass(frozen=True, slots=True)
-class _Signer:
+class _Signer(Frozen):
     name: str
     chain: StatementChain
     manifest: bytes
     """The signed manifest."""
 
 
-@dataclass(frozen=True, slots=True)
-class _SignedStudy:
+class _SignedStudy(Frozen):
     mesh: MeshId
     signers: tuple[_Signer, ...]
 

@@ -5,13 +5,13 @@ A damaged file is renamed. Other members then send the notes again.
 
 import sqlite3
 from collections.abc import Callable, Collection
-from dataclasses import replace
 from pathlib import Path
 
 import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest, Micros, NodeId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.signed_notes.note_sync import SCHEMA, NoteTable, ReadNote
 from meshpacs.mesh.signed_notes.study_notes import (

@@ -1,10 +1,10 @@
 """`Holdings`: which instances of a study the members have, as they say when they are asked."""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import Content, InstanceEntry
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.fetching.fetch_services import Located
 from meshpacs.mesh.fetching.manifest_store import contents_of
 from meshpacs.mesh.pending_query import AskHolders
@@ -14,8 +14,7 @@ AT_ONCE = 128
 """Studies whose instances are asked for in one call, which has a time limit."""
 
 
-@dataclass(frozen=True, slots=True)
-class Holdings:
+class Holdings(Frozen):
     """The answers about one study."""
 
     held: Mapping[NodeId, tuple[InstanceEntry, ...]]

@@ -1,9 +1,9 @@
 """Lost studies, for `health`, `status`, commands and searches: lost is not "does not exist"."""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from dataclasses import replace
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,

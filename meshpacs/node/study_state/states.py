@@ -5,13 +5,13 @@ members' answers what they have now, and leases what a member had when it last a
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from dataclasses import replace
 from functools import partial
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.signed_notes.study_notes import (

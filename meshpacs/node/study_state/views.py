@@ -1,9 +1,9 @@
 """The state of one study. Field names are keys of the admin API's JSON."""
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.structs import Frozen
 
 
 class CopyState(StrEnum):
@@ -37,8 +37,7 @@ class CopyState(StrEnum):
     """The member should have instances, and has answered without them."""
 
 
-@dataclass(frozen=True, slots=True)
-class CopyView:
+class CopyView(Frozen):
     """One member's copy of a study."""
 
     node: NodeId
@@ -53,8 +52,7 @@ class CopyView:
     """Up to 100 SOP Instance UIDs that it lacks, if it has answered."""
 
 
-@dataclass(frozen=True, slots=True)
-class OwnerView:
+class OwnerView(Frozen):
     """A clinic that owns instances of a study."""
 
     node: NodeId
@@ -62,8 +60,7 @@ class OwnerView:
     instances: int
 
 
-@dataclass(frozen=True, slots=True)
-class Leases:
+class Leases(Frozen):
     """The records of replication about a study."""
 
     origin: NodeId
@@ -75,8 +72,7 @@ class Leases:
     plan: str
 
 
-@dataclass(frozen=True, slots=True)
-class Demand:
+class Demand(Frozen):
     """How much a study is used, as its coordinator says."""
 
     demand: float
@@ -84,8 +80,7 @@ class Demand:
     wanted: int
 
 
-@dataclass(frozen=True, slots=True)
-class StudyStateView:
+class StudyStateView(Frozen):
     """A study's owners and holders, and the decisions about it. Clinics are given by name."""
 
     study_uid: str
@@ -141,8 +136,7 @@ class ReceiptState(StrEnum):
     """Its version does not know erasures: a copy there must be deleted by hand."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReceiptView:
+class ReceiptView(Frozen):
     """One member's receipt for an erasure."""
 
     node: NodeId

@@ -5,19 +5,18 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
 
 from meshpacs.common.disk import disk_faults, locked, make_folder, remove_file, sync_folder
+from meshpacs.common.structs import Frozen
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.node.patients.views import StudyPatient
 
 
-@dataclass(frozen=True, slots=True)
-class EntryFile:
+class EntryFile(Frozen):
     """The patient and the order of a worklist entry."""
 
     file: Path

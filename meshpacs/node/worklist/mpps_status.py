@@ -8,7 +8,6 @@ import json
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
 from hashlib import sha256
@@ -17,6 +16,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from meshpacs.common.structs import Frozen
 from meshpacs.node.patients.person import are_same_at_one_issuer
 from meshpacs.node.patients.views import StudyPatient
 
@@ -52,8 +52,7 @@ class State(StrEnum):
         return self in (State.COMPLETED, State.DISCONTINUED)
 
 
-@dataclass(frozen=True, slots=True)
-class Order:
+class Order(Frozen):
     """Identifies a scheduled procedure step. An unscheduled one has only a Study Instance UID."""
 
     study_uid: str
@@ -72,8 +71,7 @@ class Order:
         }
 
 
-@dataclass(frozen=True, slots=True)
-class PerformedStep:
+class PerformedStep(Frozen):
     """A modality's report of one examination."""
 
     uid: str
@@ -100,8 +98,7 @@ class PerformedStep:
         return {key for each in self.orders for key in each.keys(number, each.step_id or modality)}
 
 
-@dataclass(frozen=True, slots=True)
-class ScheduledStep:
+class ScheduledStep(Frozen):
     """One step of a worklist entry."""
 
     patient: StudyPatient
@@ -121,8 +118,7 @@ class ScheduledStep:
         return self.changed_s > at_s and self.start > f"{moment:%Y%m%d%H%M%S}"
 
 
-@dataclass(frozen=True, slots=True)
-class Progress:
+class Progress(Frozen):
     """The progress of a scheduled step."""
 
     state: State = State.SCHEDULED

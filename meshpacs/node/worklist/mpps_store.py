@@ -7,7 +7,6 @@ compared with the archive when they are shown, and a few seconds after a study h
 import json
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from functools import partial
 from sqlite3 import Connection, Error
 
@@ -18,6 +17,7 @@ from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Digest
 from meshpacs.common.limits import MAX_PERFORMED_STEPS, MAX_PERFORMED_STEPS_BYTES
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -47,8 +47,7 @@ class TooManySteps(LocalFault):
     """The file has reached a limit."""
 
 
-@dataclass(frozen=True, slots=True)
-class PerformedView:
+class PerformedView(Frozen):
     """A performed step, and where the instances are that the modality has listed."""
 
     uid: str

@@ -5,12 +5,12 @@ events that subscribers get. `now` is the present time as DT.
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import Any
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
+from meshpacs.common.structs import Frozen
 
 Json = Mapping[str, Any]
 
@@ -77,8 +77,7 @@ class EventType(IntEnum):
     ASSIGNED = 5
 
 
-@dataclass(frozen=True, slots=True)
-class Event:
+class Event(Frozen):
     type: EventType
     attributes: Json
 

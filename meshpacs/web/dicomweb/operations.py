@@ -1,11 +1,12 @@
 """Describes the requests that DICOMweb answers. `app.py` has the table of them."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from starlette.requests import Request
 from starlette.types import ASGIApp
+
+from meshpacs.common.structs import Frozen
 
 Endpoint = Callable[[Any, Request], Awaitable[ASGIApp]]
 """Gets the node or a collection, and a request; returns its answer. Raises `MeshError`."""
@@ -15,8 +16,7 @@ DICOM_JSON = "application/dicom+json"
 DICOM_XML = "application/dicom+xml"
 
 
-@dataclass(frozen=True, slots=True)
-class Parameter:
+class Parameter(Frozen):
     """A query parameter."""
 
     name: str
@@ -29,8 +29,7 @@ class Parameter:
 ACCEPT = Parameter("accept", "Replaces the header Accept.")
 
 
-@dataclass(frozen=True, slots=True)
-class Operation:
+class Operation(Frozen):
     """One method at one path."""
 
     name: str

@@ -6,7 +6,6 @@ contains no patient data and stays valid.
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
 from functools import partial
 
 from starlette.requests import Request
@@ -14,6 +13,7 @@ from starlette.responses import JSONResponse
 from starlette.types import ASGIApp
 
 from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.structs import replace
 from meshpacs.node.patients.person import Person
 from meshpacs.node.service import NodeService
 from meshpacs.web.dicomweb.http.responses import no_holder

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import Any
 from urllib.parse import quote, unquote
@@ -16,6 +15,7 @@ from starlette.websockets import WebSocket, WebSocketDisconnect
 from meshpacs.common.addresses import AE_TITLE_RULE, is_ae_title
 from meshpacs.common.errors import LocalFault, Refused
 from meshpacs.common.limits import MAX_WORK_ITEMS
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Record
 from meshpacs.dataset.uids import new_uid
 from meshpacs.dicom.scp.modality_worklist import RULES

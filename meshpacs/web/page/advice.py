@@ -15,9 +15,9 @@ from functools import cache
 from pathlib import Path
 
 from markupsafe import Markup
-from msgspec import Struct
 
 from meshpacs.common.phrases import PLACEHOLDER, Phrase
+from meshpacs.common.structs import Frozen
 
 FOLDER = Path(__file__).parent / "translations"
 
@@ -26,7 +26,7 @@ _MARKUP = re.compile(
 )
 
 
-class _Piece(Struct, frozen=True):
+class _Piece(Frozen):
     text: str
     is_code: bool = False
     path: str = ""

@@ -5,7 +5,6 @@ state says, such as a window, a shutter or a rotation, is not applied.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from functools import cache, partial
 from itertools import chain
 from typing import Any
@@ -13,6 +12,7 @@ from typing import Any
 import msgspec
 from pydicom.datadict import tag_for_keyword
 
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.core.view_json import Json
 
@@ -114,8 +114,7 @@ def _references(item: Item) -> list[tuple[str, list[int]]]:
     return found
 
 
-@dataclass(frozen=True, slots=True)
-class _Area:
+class _Area(Frozen):
     """The part of an image that a presentation state displays."""
 
     columns: Point

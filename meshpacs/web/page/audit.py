@@ -1,7 +1,6 @@
 """The view "Audit log": filters, pages, and an export as CSV."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from itertools import islice
 
@@ -11,6 +10,7 @@ from starlette.responses import Response, StreamingResponse
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.structs import Frozen
 from meshpacs.node.audit.browsing import COLUMNS, AuditFilter, csv_rows, csv_text
 from meshpacs.node.audit.messages import PREFETCHED_FROM, Event
 from meshpacs.web.page.settings import settings_page
@@ -36,8 +36,7 @@ EVENTS = {event.value[1]: event.name.lower() for event in Event if event is not 
 """The name of each event's text."""
 
 
-@dataclass(frozen=True, slots=True)
-class KeptFilter:
+class KeptFilter(Frozen):
     """A filter in a session: a Patient ID must not be in an address."""
 
     fields: Mapping[str, str]

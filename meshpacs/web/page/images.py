@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
 from typing import Any
 
 import structlog
@@ -14,6 +13,7 @@ from starlette.types import ASGIApp
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
     PATIENT_NAME,
     SOP_INSTANCE_UID,

@@ -5,10 +5,10 @@ clinics lie on one ellipse: then no link passes through a third one.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from math import cos, sin, tau
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Frozen
 from meshpacs.node.health.history_views import QueryPathView
 
 MOST_LABELLED, MOST_NAMED, MOST_DRAWN = 8, 24, 200
@@ -17,8 +17,7 @@ MOST_LABELLED, MOST_NAMED, MOST_DRAWN = 8, 24, 200
 NAME_CHARACTERS = 20
 
 
-@dataclass(frozen=True, slots=True)
-class Clinic:
+class Clinic(Frozen):
     """One member as the page shows it."""
 
     node: NodeId
@@ -36,8 +35,7 @@ class Clinic:
     """The names of the members through which it is reached."""
 
 
-@dataclass(frozen=True, slots=True)
-class Spot:
+class Spot(Frozen):
     """A clinic in the drawing."""
 
     clinic: Clinic
@@ -46,8 +44,7 @@ class Spot:
     label: str
 
 
-@dataclass(frozen=True, slots=True)
-class Line:
+class Line(Frozen):
     """A link. `kind` is its CSS class."""
 
     start: Spot
@@ -61,8 +58,7 @@ class Line:
         return round(a.x + share * (b.x - a.x), 1), round(a.y + share * (b.y - a.y), 1)
 
 
-@dataclass(frozen=True, slots=True)
-class Drawing:
+class Drawing(Frozen):
     spots: tuple[Spot, ...]
     lines: tuple[Line, ...]
 

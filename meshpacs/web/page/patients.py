@@ -1,13 +1,13 @@
 """The view of one patient: certain and possible studies, and the decisions of staff."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
 from urllib.parse import quote
 
 from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.patients.person import Known, Person, study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
@@ -18,8 +18,7 @@ from meshpacs.web.page.view_base import PageWriter, View, caller_of, read_form, 
 from meshpacs.web.users import UserRole
 
 
-@dataclass(frozen=True, slots=True)
-class _Decided:
+class _Decided(Frozen):
     """A link or a rejected match, and the other patient that it names."""
 
     decision: PatientLink

@@ -12,7 +12,8 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.dataset.attributes import Level, first_text, tag_of
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.node.erasure.views import EraseReason, EraseView, HoldReason
+from meshpacs.node.erasure.reasons import EraseReason, HoldReason
+from meshpacs.node.erasure.views import EraseView
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.parser import parse_query

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
 from functools import cached_property
 
@@ -12,6 +11,10 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import short
+from meshpacs.common.structs import (
+    Frozen,
+    replace,
+)
 from meshpacs.dataset.attributes import first_text, stripped_text, tag_of
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.dicom.ae_registry import read_ae_registry
@@ -48,8 +51,7 @@ DAYS_SHOWN = 7
 """Days with entries, from today on, that are offered."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Row:
+class _Row(Frozen):
     """One examination."""
 
     entry: Entry
@@ -221,7 +223,7 @@ class ScheduledViews:
 
 def _entry_in(form: Mapping[str, str]) -> Entry:
     name = f"{form.get('family', '').strip()}^{form.get('given', '').strip()}"
-    values = {each.name: form.get(each.name, "") for each in fields(Entry)}
+    values = {name: form.get(name, "") for name in Entry.__struct_fields__}
     return Entry(**values | {"patient_name": name})
 
 

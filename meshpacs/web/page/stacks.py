@@ -2,11 +2,11 @@
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from enum import StrEnum
 from itertools import pairwise
 from math import isfinite
 
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
     SERIES_INSTANCE_UID,
     SOP_INSTANCE_UID,
@@ -48,8 +48,7 @@ class Kind(StrEnum):
     """The instance is listed only by its name."""
 
 
-@dataclass(frozen=True, slots=True)
-class StackEntry:
+class StackEntry(Frozen):
     """One instance of a stack."""
 
     record: Record
@@ -58,8 +57,7 @@ class StackEntry:
     """Millimetres along the normal of a stack of slices; None if they are no stack."""
 
 
-@dataclass(frozen=True, slots=True)
-class Stack:
+class Stack(Frozen):
     """The instances of one series that are shown in the same way, or one clip."""
 
     uid: str

@@ -1,7 +1,6 @@
 """The view "Studies": searches all clinics, and lists the studies as they arrive."""
 
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -13,6 +12,7 @@ from starlette.types import ASGIApp
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_VALUE_CHARACTERS
+from meshpacs.common.structs import replace
 from meshpacs.dicom.scp.study_sender import Destination, read_destinations
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.outgoing.gate import LinkVisitor

@@ -2,16 +2,14 @@
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
-
-import msgspec
 
 from meshpacs.common.disk import disk_faults, locked
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.limits import MAX_KEPT_FILTERS
+from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import Value, tag_of
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import Order, Position
@@ -41,8 +39,7 @@ NAME_CHARACTERS = 40
 """Maximum characters of a filter's name."""
 
 
-@dataclass(frozen=True, slots=True)
-class Filters:
+class Filters(Frozen):
     """A search without its text, which may name a patient."""
 
     here: bool = False
@@ -66,8 +63,7 @@ class Filters:
             yield tag_of("ModalitiesInStudy"), wanted
 
 
-@dataclass(frozen=True, slots=True)
-class Search:
+class Search(Frozen):
     """A user's search. It is kept in the session, so that no address has it."""
 
     text: str = ""
@@ -176,8 +172,8 @@ def day_in(text: str) -> str:
         raise LocalFault("There is no such day.", "Write it like 2026-01-31.") from None
 
 
-class _Document(msgspec.Struct, frozen=True):
-    users: dict[str, dict[str, Filters]] = {}
+class _Document(Frozen):
+    users: dict[str, dict[str, Filters]] = field(default_factory=dict)
 
 
 def kept_filters(file: Path, user: str) -> dict[str, Filters]:

@@ -1,10 +1,10 @@
 """Studies and Patient IDs as all views show them."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
 
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import PATIENT_NAME, stripped_text, tag_of
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.patients.person import study_uid_of
@@ -13,8 +13,7 @@ from meshpacs.query.merge import Match
 from meshpacs.query.query import Snippet
 
 
-@dataclass(frozen=True, slots=True)
-class Clinic:
+class Clinic(Frozen):
     """A clinic that has a study."""
 
     name: str
@@ -23,8 +22,7 @@ class Clinic:
     """Whether it has only a part of the study."""
 
 
-@dataclass(frozen=True, slots=True)
-class StudyRow:
+class StudyRow(Frozen):
     """One study as lists show it."""
 
     uid: str

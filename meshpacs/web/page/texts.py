@@ -7,10 +7,11 @@ depends on a number has the forms `one` and `other`.
 import re
 import tomllib
 from collections.abc import Mapping
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
+
+from meshpacs.common.structs import Frozen
 
 FOLDER = Path(__file__).parent / "text"
 
@@ -26,8 +27,7 @@ DAYS = {"en": "{0}-{1}-{2}", "de": "{2}.{1}.{0}"}
 """The format of a date, from year, month and day."""
 
 
-@dataclass(frozen=True, slots=True)
-class Texts:
+class Texts(Frozen):
     """The texts of one language. They are plain text, not HTML."""
 
     language: str

@@ -6,7 +6,6 @@ once for each patient on it whose images they are, before any of them is stored.
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
-from dataclasses import dataclass, replace
 from functools import partial
 
 import trio
@@ -16,6 +15,7 @@ from starlette.responses import JSONResponse, Response
 from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused
 from meshpacs.common.limits import MAX_COMPRESSION_RATIO, MAX_HEADER_BYTES, MAX_ZIP_DIRECTORY_BYTES
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.dicom.association_driver import SILENCE_S
@@ -49,8 +49,7 @@ ZIP_LIMITS = {
 """The browser unpacks zip files, within the limits of `meshpacs import`."""
 
 
-@dataclass(frozen=True, slots=True)
-class Answer:
+class Answer(Frozen):
     """The user's answer about the patient of uploaded files."""
 
     patient: FilePatient

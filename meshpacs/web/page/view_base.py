@@ -2,7 +2,6 @@
 
 import hashlib
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
 from urllib.parse import parse_qsl, quote
@@ -15,6 +14,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshpacs.common.errors import LocalFault, MeshError, only_fault
+from meshpacs.common.structs import Frozen
 from meshpacs.node.service import NodeService
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.admin_json import EventStream
@@ -65,8 +65,7 @@ KEEP_STATIC = "private, max-age=31536000, immutable"
 """Static files are cached for a year, as their addresses contain `static_digest`."""
 
 
-@dataclass(frozen=True, slots=True)
-class View:
+class View(Frozen):
     """One route of the page."""
 
     path: str

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
-from meshpacs.common.addresses import IceServer
 from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ice_server import IceServer
 
 if TYPE_CHECKING:
     from webrtc import Event, RTCDataChannel, RTCPeerConnection, RTCPeerConnectionIceEvent

@@ -17,6 +17,7 @@ import trio
 from starlette.types import ASGIApp, Message, Scope
 
 from meshpacs.common.errors import PeerFault
+from meshpacs.common.structs import Frozen, field
 
 log = structlog.get_logger()
 
@@ -53,10 +54,10 @@ class Kind(IntEnum):
     """JSON that belongs to no request."""
 
 
-class _Request(msgspec.Struct, frozen=True):
+class _Request(Frozen):
     path: str
     method: str = "GET"
-    headers: dict[str, str] = {}  # msgspec copies it
+    headers: dict[str, str] = field(default_factory=dict)  # msgspec copies it
     body: str = ""
 
 

@@ -20,8 +20,8 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Mount, Route, WebSocketRoute
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
-from meshpacs.common.addresses import IceServer
 from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.ice_server import IceServer
 from meshpacs.common.ids import NodeId, short
 from meshpacs.node.core.config import Config
 from meshpacs.node.service import NodeService

@@ -11,13 +11,13 @@ from datetime import datetime
 from io import BytesIO
 from typing import Annotated, Any, Literal
 
-import msgspec
 from msgspec import Meta
 from pydicom.dataset import Dataset, FileMetaDataset
 from pydicom.uid import UID, ExplicitVRLittleEndian, GrayscaleSoftcopyPresentationStateStorage
 from pydicom.valuerep import DSfloat
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS
 
 MOST_ANNOTATIONS = 100
@@ -31,7 +31,7 @@ Point = tuple[Coordinate, Coordinate]
 """Column and row in an image, as in PS3.3 C.10.5.1.2: 0, 0 is its upper left corner."""
 
 
-class Annotation(msgspec.Struct, frozen=True):
+class Annotation(Frozen):
     """Something drawn on one image."""
 
     image: Uid

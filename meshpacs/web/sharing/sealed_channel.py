@@ -9,7 +9,6 @@ import base64
 import hashlib
 import hmac
 import secrets
-from dataclasses import dataclass
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives import hashes
@@ -20,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Frozen
 
 KEY_BYTES = 16
 """The key in a link. Only the clinic can check a guess."""
@@ -35,8 +35,7 @@ TAG_BYTES = 32
 VIEWER, HOLDER, SECRET = b"meshpacs/viewer/1\0", b"meshpacs/holder/1\0", b"meshpacs/share/1\0"
 
 
-@dataclass(frozen=True, slots=True)
-class LinkSecret:
+class LinkSecret(Frozen):
     """The part after the `#` of a link. Browsers send it to nobody."""
 
     clinic: bytes

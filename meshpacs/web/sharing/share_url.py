@@ -1,11 +1,11 @@
 """Chooses the address with which a link begins: a meeting place, or else this node's own page."""
 
-from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from meshpacs.common.addresses import is_loopback, is_wildcard, parse_address, write_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.dicom.x509_certificates import hosts_of
 from meshpacs.node.service import NodeService
@@ -15,8 +15,7 @@ class NoLinkAddress(LocalFault):
     """No browser on another host could open a link."""
 
 
-@dataclass(frozen=True, slots=True)
-class LinkAddress:
+class LinkAddress(Frozen):
     url: str
     local: bool = False
     """Whether it is this node's page, which only browsers in the clinic's network may reach."""

@@ -2,7 +2,6 @@
 
 import secrets
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 
@@ -16,6 +15,11 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest
+from meshpacs.common.structs import (
+    Mutable,
+    field,
+    replace,
+)
 from meshpacs.dataset.attributes import SERIES_INSTANCE_UID, first_text
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.routes import SendEvents
@@ -48,8 +52,7 @@ DESCRIBED_TOGETHER = 16
 """Instances that one thread describes before the next ones are sent."""
 
 
-@dataclass(eq=False, slots=True)
-class Viewing:
+class Viewing(Mutable, eq=False):
     """One browser that has a link's key."""
 
     share: Share

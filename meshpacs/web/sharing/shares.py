@@ -9,16 +9,15 @@ import hmac
 import secrets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
-import msgspec
 import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.web.sharing.sealed_channel import NODE_BYTES, LinkSecret, share_id
 
 MOST_SHARES = 10_000
@@ -53,7 +52,7 @@ ENDED = (ShareState.REVOKED, ShareState.EXPIRED)
 """In other states, browsers that have opened a link may still be looking at the study."""
 
 
-class Share(msgspec.Struct, frozen=True):
+class Share(Frozen):
     """One link."""
 
     id: str
@@ -111,12 +110,11 @@ class Share(msgspec.Struct, frozen=True):
         return f"{self.address}/s#{secret}"
 
 
-class _Document(msgspec.Struct, frozen=True):
+class _Document(Frozen):
     shares: tuple[Share, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class NewShare:
+class NewShare(Frozen):
     """A request for a new link."""
 
     study_uid: str
@@ -208,7 +206,7 @@ class Shares:
         """
         async with self._changing:
             found = tuple(
-                msgspec.structs.replace(each, revoked=True)
+                replace(each, revoked=True)
                 for each in self._read().values()
                 if which in (each.id, each.study_uid) and self.state(each) not in ENDED
             )
@@ -224,7 +222,7 @@ class Shares:
         """Store that a link has ended by what has happened to its study."""
         async with self._changing:
             if (present := self._read().get(share.id)) is not None:
-                await self._replace(msgspec.structs.replace(present, revoked=True))
+                await self._replace(replace(present, revoked=True))
 
     async def open(self, share: Share, code: str, secret: str) -> ShareState | None:
         """Count that a link is opened, before anything is shown; None if the code is wrong.
@@ -244,9 +242,9 @@ class Shares:
                 return None  # no guess: a browser has tried to return
             if share.code and not hmac.compare_digest(digits.encode(), share.code.encode()):
                 wrong = share.wrong_codes + 1
-                await self._replace(msgspec.structs.replace(share, wrong_codes=wrong))
+                await self._replace(replace(share, wrong_codes=wrong))
                 return ShareState.GUESSED if wrong >= WRONG_CODES else None
-            opened = msgspec.structs.replace(
+            opened = replace(
                 share,
                 opened_us=(*share.opened_us, self._now_us())[-MOST_USES:],
                 opened_by=(*share.opened_by, browser)[-MOST_USES:],

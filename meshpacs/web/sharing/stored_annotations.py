@@ -11,6 +11,7 @@ from pydicom.dataset import Dataset
 from pydicom.uid import GrayscaleSoftcopyPresentationStateStorage
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import SOP_INSTANCE_UID, first_text
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import LinkVisitor, OpenStudy
@@ -28,7 +29,7 @@ from meshpacs.web.sharing.presentation_states import (
 from meshpacs.web.sharing.shares import Share
 
 
-class KeepBody(msgspec.Struct, frozen=True):
+class KeepBody(Frozen):
     """POST /marks."""
 
     marks: Annotated[tuple[Annotation, ...], Meta(min_length=1, max_length=MOST_ANNOTATIONS)]

@@ -9,7 +9,6 @@ descriptions of their connections.
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from itertools import count
 from typing import Annotated, Literal, TypeVar
 
@@ -18,6 +17,7 @@ import trio
 from msgspec import Meta
 
 from meshpacs.common.errors import PeerFault
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.web.sharing.http_tunnel import Json, SendMessage, pack_event
 from meshpacs.web.sharing.presentation_states import (
     MOST_ANNOTATIONS,
@@ -43,7 +43,7 @@ open a connection."""
 Said = TypeVar("Said", bound=msgspec.Struct)
 
 
-class Window(msgspec.Struct, frozen=True):
+class Window(Frozen):
     """A window as the page computes it."""
 
     center: float
@@ -51,7 +51,7 @@ class Window(msgspec.Struct, frozen=True):
     shape: Literal["LINEAR", "LINEAR_EXACT", "SIGMOID"]
 
 
-class View(msgspec.Struct, frozen=True):
+class View(Frozen):
     """The leader's view."""
 
     image: Uid
@@ -69,7 +69,7 @@ class View(msgspec.Struct, frozen=True):
     pointer: Point | None = None
 
 
-class _Event(msgspec.Struct, frozen=True):
+class _Event(Frozen):
     """An event from a browser. Fields that are None stay unchanged."""
 
     name: Name | None = None
@@ -78,7 +78,7 @@ class _Event(msgspec.Struct, frozen=True):
     marks: Annotated[tuple[Annotation, ...], Meta(max_length=MOST_ANNOTATIONS)] | None = None
 
 
-class _Connect(msgspec.Struct, frozen=True):
+class _Connect(Frozen):
     """An offer of a connection, or its answer, from one browser to another (SDP, RFC 8866)."""
 
     to: int
@@ -86,8 +86,7 @@ class _Connect(msgspec.Struct, frozen=True):
     answer: Annotated[str, Meta(max_length=16 * 1024)] = ""
 
 
-@dataclass(eq=False, slots=True)
-class _Session:
+class _Session(Mutable, eq=False):
     """Everybody who has opened one link, and what they see together."""
 
     people: dict[int, "_Person"] = field(default_factory=dict)
@@ -111,8 +110,7 @@ class _Session:
         return {name: value for name, value in values.items() if name in what}
 
 
-@dataclass(eq=False, slots=True)
-class _Person:
+class _Person(Mutable, eq=False):
     """One browser."""
 
     session: _Session | None = None

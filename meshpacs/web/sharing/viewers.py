@@ -11,8 +11,8 @@ import trio
 from starlette.types import ASGIApp
 
 from meshpacs.common.acting_user import ActingUser, act_for
-from meshpacs.common.addresses import IceServer
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.ice_server import IceServer
 from meshpacs.node.outgoing.gate import LinkVisitor, retrieve_for
 from meshpacs.node.service import NodeService
 from meshpacs.node.sharing.browser_relay import ViewerConnection

@@ -1,9 +1,9 @@
 """Simulated nodes whose users fetch studies: demand and the cache, as in `node/replication/`."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import (
     DifferingGroups,
     Message,

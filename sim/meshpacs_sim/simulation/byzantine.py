@@ -13,11 +13,11 @@ that cost it its links would hide the effects of the others.
 import hashlib
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from meshpacs.common.ids import MILLISECOND, SECOND, Digest, Micros, NodeId
 from meshpacs.common.limits import MAX_UNREACHED_HINTS
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.answers import (
     ASK_CONTEXT,
     DONE_CONTEXT,

@@ -6,11 +6,11 @@ Both sides learn separately that a link has closed, so for a while one may hold 
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import replace
 from typing import Protocol
 
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S, MAX_UNREACHED_HINTS
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.messages import Closed, Message, Part

@@ -6,10 +6,10 @@ to one of them, and the next instance that is received has a higher number.
 
 import math
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import Protocol
 
 from meshpacs.common.ids import SECOND, Digest, MeshId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import CompareNotes, ExchangeNotes, Message, NoteNames
 from meshpacs.mesh.signed_notes.erasure_steps import (
     DELETE_OFFSET_S,

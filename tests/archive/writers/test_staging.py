@@ -5,7 +5,6 @@ import os
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +26,7 @@ from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry, content_root, leaf
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.query.query import Query
 from tests.dataset.small_files import CT, EXPLICIT, blobs, dataset, instance, stored_file, take

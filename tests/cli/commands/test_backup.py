@@ -1,13 +1,13 @@
 """`meshpacs backup` and `restore`, as people type them."""
 
 import json
-from dataclasses import asdict
 from pathlib import Path
 
 import pytest
 
 from meshpacs.archive.archive import Archive
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import asdict
 from meshpacs.node.backup.partial_restore import RestoredImages
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home

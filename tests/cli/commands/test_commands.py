@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Iterator
-from dataclasses import replace
 from datetime import UTC, date, datetime
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,6 +18,7 @@ from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import QueryId
 from meshpacs.common.members import Role
 from meshpacs.common.problems import Health
+from meshpacs.common.structs import replace
 from meshpacs.node.core.home import select
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.erasure.views import ExpiredView

@@ -2,13 +2,13 @@
 
 import json
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from meshpacs.cli.commands import copies_disk
 from meshpacs.cli.output import print_lines
+from meshpacs.common.structs import replace
 from meshpacs.node.core.view_json import to_json
 from tests.cli.served_node import Served, run, served
 from tests.node.fake_node_service import FakeNodeService

@@ -1,11 +1,12 @@
 """`meshpacs handover` says who owns the studies now, and what to type next."""
 
 import json
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 import pytest
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import replace
 from meshpacs.node.ownership.handovers import HandoverState, HandoverView
 from tests.cli.served_node import served
 from tests.node.fake_node_service import FakeNodeService

@@ -1,10 +1,10 @@
 """`meshpacs patient` shows whose numbers are linked, and asks before it links them."""
 
 import json
-from dataclasses import replace
 
 import pytest
 
+from meshpacs.common.structs import replace
 from meshpacs.query.matching import Matcher
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Rules

@@ -1,11 +1,12 @@
 """`meshpacs restrict` says whose studies stay here and who may still have copies; emergencies."""
 
 import json
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 import pytest
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import replace
 from meshpacs.node.restrictions.emergency_access import EmergencyView
 from meshpacs.node.restrictions.views import MovedStudy, RestrictionView
 from tests.cli.served_node import served

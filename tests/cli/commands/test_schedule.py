@@ -1,7 +1,6 @@
 """`meshpacs schedule` changes the worklist, also while the node is off."""
 
 import json
-from dataclasses import asdict, replace
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +9,7 @@ from click.testing import CliRunner
 from meshpacs.cli.commands import schedule
 from meshpacs.cli.main import meshpacs
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import asdict, replace
 from meshpacs.dicom.scp.worklist_entries import Entry, entry_of, read_entries, save_entry
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home

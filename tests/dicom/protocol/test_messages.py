@@ -192,7 +192,7 @@ FIELDS: dict[str, st.SearchStrategy[object]] = {
 @st.composite
 def commands(draw: st.DrawFn) -> Command:
     kind = draw(st.sampled_from(sorted(COMMANDS.values(), key=lambda kind: kind.FIELD)))
-    names = [name for name in kind.__dataclass_fields__ if name in FIELDS]
+    names = [name for name in kind.__struct_fields__ if name in FIELDS]
     values = {name: draw(FIELDS[name]) for name in names}
     return kind(has_data=kind.REQUIRES_DATA or draw(st.booleans()), **values)
 

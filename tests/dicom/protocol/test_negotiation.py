@@ -1,10 +1,9 @@
 """Negotiation of associations by acceptor and requestor (PS3.7 annex D, PS3.4 C.5)."""
 
-from dataclasses import replace
-
 import pytest
 
 from meshpacs.common.limits import MAX_PDU_BYTES, MAX_PRESENTATION_CONTEXTS
+from meshpacs.common.structs import replace
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, IMPLICIT_LITTLE, STUDY_ROOT_FIND, VERIFICATION
 from meshpacs.dicom.protocol.negotiation import (
     Capability,

@@ -1,7 +1,6 @@
 """Data sets and statuses of storage commitment (PS3.4 J.3, PS3.7 10.1), compared with pydicom."""
 
 import io
-from dataclasses import replace
 
 import pydicom
 import pytest
@@ -10,6 +9,7 @@ from pydicom.filewriter import write_dataset
 
 from meshpacs.common.instances import InstanceReference
 from meshpacs.common.limits import MAX_COMMITMENT_BYTES, MAX_COMMITMENT_INSTANCES
+from meshpacs.common.structs import replace
 from meshpacs.dataset.encoding import DataSetLimits, MalformedIdentifier, OversizedIdentifier
 from meshpacs.dataset.uids import STORAGE_COMMITMENT, Service, service_of
 from meshpacs.dicom.protocol import storage_commitment

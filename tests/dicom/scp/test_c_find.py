@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +10,7 @@ import trio
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import MAX_IDENTIFIER_BYTES
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level, Record, Value
 from meshpacs.dataset.encoding import read_data_set
 from meshpacs.dataset.uids import PATIENT_ROOT_FIND, STUDY_ROOT_FIND

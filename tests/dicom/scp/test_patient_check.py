@@ -1,13 +1,13 @@
 """Which studies a C-GET selects, and how it reports failures (PS3.4 C.4.2.2)."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 import pytest
 import structlog.testing
 import trio
 
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level, Value
 from meshpacs.dataset.uids import PATIENT_ROOT_GET
 from meshpacs.dicom.protocol.messages import GetResponse

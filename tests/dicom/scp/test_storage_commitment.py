@@ -4,7 +4,7 @@ import os
 import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
@@ -18,6 +18,7 @@ from meshpacs.common.disk import DiskFull, IndexDamaged
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.instances import InstanceReference
 from meshpacs.common.problems import Health
+from meshpacs.common.structs import replace
 from meshpacs.dataset.encoding import DataSetLimits
 from meshpacs.dataset.uids import STORAGE_COMMITMENT
 from meshpacs.dicom.ae_registry import RemoteAe

@@ -1,7 +1,6 @@
 """C-MOVE to a destination that only another member can reach (PROTOCOL 12)."""
 
 import io
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_DELIVERIES_PER_MEMBER
 from meshpacs.common.members import Role
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.uids import PATIENT_ROOT_MOVE
 from meshpacs.dicom.ae_registry import RemoteAe
@@ -238,7 +238,9 @@ async def test_an_order_sends_the_selected_instances_from_the_first_own_title() 
         send = delivery_sender(holder, RemoteAe("WARD", ward.host, ward.port, shared=True))
         order = replace(ORDER, series=("1.2",), instances=("1.3",))
         assert await send(order, tally, trio.Event()) == DeliveryResult(0)
-    assert tally == SubOperationCounts(3, 2, 0, [f"{STUDY}.9"])
+    assert tally == SubOperationCounts(
+        3, 2, 0, [f"{STUDY}.9"], reasons={"No member could send it to this node.": 1}
+    )
     assert holder.asked == [("retrieve", STUDY, frozenset({"1.2"}), frozenset({"1.3"}))]
     assert receiver.asked[0][4] == "SUED"
 

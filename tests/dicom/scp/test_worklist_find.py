@@ -5,7 +5,6 @@ import subprocess
 import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 
 import pydicom
@@ -13,6 +12,7 @@ import pytest
 import trio
 
 from meshpacs.common.limits import MAX_IDENTIFIER_BYTES
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Record, Value
 from meshpacs.dataset.encoding import read_data_set, write_data_set
 from meshpacs.dataset.uids import MODALITY_WORKLIST_FIND

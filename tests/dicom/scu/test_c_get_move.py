@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +11,7 @@ import trio
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import MAX_PRESENTATION_CONTEXTS
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.uids import LITTLE_ENDIAN_SYNTAXES, STUDY_ROOT_GET, SYNTAX_KEYWORDS
 from meshpacs.dicom.ae_registry import RemoteAe

@@ -4,7 +4,6 @@ import sqlite3
 import threading
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -22,6 +21,7 @@ from meshpacs.common.fetch_results import FetchDone, FetchProgress
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching import fetch as fetching
 from meshpacs.mesh.fetching import stage_writer
 from meshpacs.mesh.fetching.bulk_client import HolderSessions

@@ -1,7 +1,6 @@
 """Contributions to a study: their chains, and the union that is the study."""
 
 from contextlib import suppress
-from dataclasses import replace
 from itertools import permutations
 
 import pytest
@@ -12,6 +11,7 @@ from meshpacs.common import limits
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.manifest import (
     Forked,
     Manifest,

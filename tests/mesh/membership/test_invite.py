@@ -1,7 +1,5 @@
 """Invites: text that survives mail and chat, and errors that say how it was damaged."""
 
-from dataclasses import replace
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,6 +8,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import MeshId
 from meshpacs.common.limits import MAX_INVITE_CHARACTERS
 from meshpacs.common.members import Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.grants import Grant, verify_grant, verify_redemption
 from meshpacs.mesh.membership.invite import (
     ALPHABET,

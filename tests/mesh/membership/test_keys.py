@@ -1,12 +1,12 @@
 """Key statements, signatures, and the files and recovery keys that hold private keys."""
 
 import hashlib
-from dataclasses import replace
 
 import pytest
 
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.ids import MeshId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.keys import (
     IDENTITY_MAGIC,
     NO_MESH,

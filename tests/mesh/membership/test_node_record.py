@@ -1,11 +1,10 @@
 """Node records, above all the DICOM destinations that nodes share by them."""
 
-from dataclasses import dataclass, replace
-
 import pytest
 
 from meshpacs.common import limits
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.membership.founder_chains import Revoke
 from meshpacs.mesh.membership.keys import SignedBody, StatementChain
 from meshpacs.mesh.membership.node_record import (
@@ -23,8 +22,7 @@ from tests.mesh.membership.sample_mesh import identity, mesh_of
 BERT = identity("bert").node
 
 
-@dataclass(frozen=True, slots=True)
-class OldRecord:
+class OldRecord(Frozen):
     """A node record of a version that could not share destinations."""
 
     node: NodeId

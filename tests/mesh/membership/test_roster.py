@@ -2,7 +2,6 @@
 
 import random
 from collections.abc import Sequence
-from dataclasses import replace
 
 import pytest
 from hypothesis import given, settings
@@ -12,6 +11,7 @@ from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
 from meshpacs.common.members import Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership import founder_chains, grants
 from meshpacs.mesh.membership.founder_chains import (
     Add,

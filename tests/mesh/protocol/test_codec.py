@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import MISSING, dataclass, fields
 from enum import Enum
 from typing import Any, NewType, get_args, get_type_hints
 
@@ -10,11 +9,13 @@ import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import fields
 
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import Digest, NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry, StudyState
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import Level, Record
 from meshpacs.mesh.fetching.manifest import Manifest, SignedManifest
 from meshpacs.mesh.protocol.answers import Answer, AskBody, Done, Piece, Rows
@@ -27,6 +28,7 @@ from meshpacs.mesh.protocol.codec import (
     Buffer,
     Malformed,
     UnknownType,
+    _field_types,
     decode,
     encode,
     encode_in_place,
@@ -93,10 +95,10 @@ def of_type(kind: Any, name: str = "") -> st.SearchStrategy[Any]:
         return st.builds(
             kind, *(of_type(each, name) for name, each in get_type_hints(kind).items())
         )
-    return st.builds(kind, *(of_type(field.type, field.name) for field in fields(kind)))
+    return st.builds(kind, *(of_type(each, name) for name, each in _field_types(kind).items()))
 
 
-messages: st.SearchStrategy[Message] = st.one_of([of_type(cls) for cls in get_args(Message)])
+messages: st.SearchStrategy[Message] = st.one_of([of_type(cls) for cls in MESSAGES.values()])
 
 
 @settings(max_examples=150, deadline=None)
@@ -157,7 +159,7 @@ def test_every_signed_structure_is_decoded_as_it_was_and_has_one_encoding(body: 
 
 
 def test_every_message_has_a_type_of_its_own() -> None:
-    assert len(MESSAGES) == len(get_args(Message))
+    assert len(MESSAGES) == len(Message.__subclasses__())
     assert all(0 < number < 256 for number in MESSAGES)
 
 
@@ -302,8 +304,7 @@ class Colour(Enum):
 Name = NewType("Name", str)
 
 
-@dataclass(frozen=True, slots=True)
-class Everything:
+class Everything(Frozen):
     """Supported types of fields that no message uses."""
 
     name: Name
@@ -323,13 +324,11 @@ def test_optional_fields_enumerations_and_named_texts_are_supported() -> None:
     assert_refused(Everything, ["x", None, None, None, [[], 3, 4]], ".pair")
 
 
-@dataclass(frozen=True, slots=True)
-class FloatField:
+class FloatField(Frozen):
     field: float
 
 
-@dataclass(frozen=True, slots=True)
-class UnionField:
+class UnionField(Frozen):
     field: int | str
 
 
@@ -396,8 +395,8 @@ def test_an_incomplete_structure_is_refused(body: object, data: st.DataObject) -
 
 
 def test_fields_with_defaults_come_last() -> None:
-    for cls in (*get_args(Message), *BODIES):
-        defaults = [f.default is not MISSING for f in fields(cls)]
+    for cls in (*MESSAGES.values(), *BODIES):
+        defaults = [not f.required for f in fields(cls)]
         assert defaults == sorted(defaults)
 
 

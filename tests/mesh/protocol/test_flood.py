@@ -1,13 +1,12 @@
 """Copies of queries are forwarded, each is closed exactly once, and trails record their paths."""
 
-from dataclasses import replace
-
 import pytest
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import MILLISECOND, SECOND, QueryId
 from meshpacs.common.limits import MAX_TRAILS, MAX_TTL
 from meshpacs.common.members import Member, Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.effects import KeepBoot, SearchLocal, Send
 from meshpacs.mesh.protocol.flood import RELAY_CREDIT_BYTES, Pass, Trails
 from meshpacs.mesh.protocol.messages import Ask, Cancel, Closed, Got, Part, Ping, Pong

@@ -1,12 +1,12 @@
 """The overlay, keepalives, and changes of the roster."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 import pytest
 
 from meshpacs.common.ids import MILLISECOND, SECOND, Digest, Micros, NodeId
 from meshpacs.common.members import Member, Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.effects import Dial, Disconnect, Effect, Send, SendDirect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import (

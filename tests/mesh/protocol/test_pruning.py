@@ -1,12 +1,11 @@
 """Pruned floods: which links carry a query, what receipts say, and the second flood."""
 
-from dataclasses import replace
-
 import pytest
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import SECOND
 from meshpacs.common.members import Member, Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol import flood, own_queries, receipts
 from meshpacs.mesh.protocol.answers import AGAIN_CONTEXT
 from meshpacs.mesh.protocol.effects import DeliverRows, ReportFault, SearchLocal, Send, SendDirect

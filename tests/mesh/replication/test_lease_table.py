@@ -1,10 +1,9 @@
 """What a member records of copies: which count, which are lacking, and which may be removed."""
 
-from dataclasses import replace
-
 import pytest
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.replication import coordinator_leases, lease_rows
 from meshpacs.mesh.replication.exchange import ask_release
 from meshpacs.mesh.replication.lease_table import LEASE_S, STILL_KEPT_S, LeaseTable

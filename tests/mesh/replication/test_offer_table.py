@@ -1,11 +1,11 @@
 """Which studies are offered to whom, and which are accepted."""
 
 import sqlite3
-from dataclasses import replace
 from random import Random
 
 import pytest
 
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import OfferAnswer
 from meshpacs.mesh.replication import offer_table
 from meshpacs.mesh.replication.lease_table import LEASE_S, LeaseTable

@@ -3,7 +3,7 @@
 import math
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import pytest
 import trio
@@ -11,6 +11,7 @@ import trio
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.members import Member, Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.keys import Identity
 from meshpacs.mesh.protocol.messages import (
     AcceptCall,

@@ -1,7 +1,6 @@
 """What the connection manager does with links, and which events the engine gets."""
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any, cast
 
 import pytest
@@ -13,6 +12,7 @@ from meshpacs.common import limits
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.members import Member, Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import Closed, LinkPurpose, Part, Ping, Pong
 from meshpacs.mesh.transport import connection_manager
 from meshpacs.mesh.transport.connection_manager import (

@@ -2,12 +2,12 @@
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from dataclasses import replace
 
 import pytest
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.members import Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.authentication import Authenticator, Proof
 from meshpacs.mesh.membership.founder_chains import Founder, Revoke
 from meshpacs.mesh.membership.invite import Invite

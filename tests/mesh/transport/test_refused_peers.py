@@ -1,13 +1,12 @@
 """Refused handshakes over loopback: the listener logs the reason, and the dialer gets no byte."""
 
-from dataclasses import replace
-
 import pytest
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_UNIDENTIFIED_PEERS
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.authentication import (
     JOIN_OPENING,
     MEMBER_OPENING,
@@ -298,7 +297,7 @@ async def test_a_forged_invite_gets_no_answer(flaw: str) -> None:
             def granted(self) -> SignedBody:
                 return mesh.invite("another").granted
 
-        invite = Swapped(*(getattr(invite, name) for name in Invite.__dataclass_fields__))
+        invite = Swapped(*(getattr(invite, name) for name in Invite.__struct_fields__))
     else:
 
         class Seedless(Invite):
@@ -312,7 +311,7 @@ async def test_a_forged_invite_gets_no_answer(flaw: str) -> None:
             def key(self):  # type: ignore[no-untyped-def]
                 return mesh.invite("another").key
 
-        invite = Seedless(*(getattr(invite, name) for name in Invite.__dataclass_fields__))
+        invite = Seedless(*(getattr(invite, name) for name in Invite.__struct_fields__))
     async with running_listener(authenticator(mesh.anna, mesh.roster)) as listener:
         _, heard, _ = await refused_joiner(listener, invite, identity("bert"))
     assert heard == b""

@@ -1,12 +1,12 @@
 """A configuration is accepted as a whole or refused with an explanation."""
 
 import os
-from dataclasses import fields
 from pathlib import Path
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import fields
 
 from meshpacs.archive.context import CorrectionPolicy
 from meshpacs.common.errors import LocalFault

@@ -1,7 +1,6 @@
 """Studies are erased at all members, and held, between whole nodes."""
 
 import shutil
-from dataclasses import replace
 from threading import current_thread, main_thread
 
 import pytest
@@ -9,6 +8,7 @@ import trio
 import trio.testing
 
 from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.signed_notes.erasure_steps import UNCONFIRMED_HOURS
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, StudyNotes

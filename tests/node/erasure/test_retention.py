@@ -1,6 +1,5 @@
 """Studies that came in here are kept as long as the law says; copies of others may go."""
 
-from dataclasses import replace
 from datetime import date
 from io import BytesIO
 
@@ -8,6 +7,7 @@ import pytest
 from pydicom import dcmread
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import replace
 from meshpacs.node.erasure.retention import BIRTH_DATE, STUDY_DATE, keep_until
 from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh, study

@@ -1,12 +1,12 @@
 """What needs a person is sent once, and again when it is over; a flapping line sends nothing."""
 
-from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
 
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import replace
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import parse_config
 from meshpacs.node.health import alerts as notifications

@@ -8,7 +8,6 @@ import ssl
 import threading
 from base64 import b64encode
 from contextlib import contextmanager, suppress
-from dataclasses import replace
 from email import message_from_bytes
 from http.server import BaseHTTPRequestHandler
 from unittest.mock import MagicMock, Mock
@@ -17,6 +16,7 @@ import pytest
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import replace
 from meshpacs.node.core.config import Config, mail_server
 from meshpacs.node.health import channels
 from meshpacs.node.health.channels import PartlyDelivered, post_webhook, send_mail, webhook_format

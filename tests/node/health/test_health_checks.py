@@ -1,12 +1,11 @@
 """Health reports what an administrator has to act on, and keeps quiet about what is usual."""
 
-from dataclasses import replace
-
 import pytest
 
 from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.common.members import Role
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import replace
 from meshpacs.node.health.health_checks import assess
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication.views import CopiesView, CopyMemberView

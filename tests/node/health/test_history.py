@@ -1,12 +1,11 @@
 """The history counts only what the node has seen, and survives a restart."""
 
-from dataclasses import replace
-
 import pytest
 import trio
 
 from meshpacs.cli.mesh_watch import report
 from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.structs import replace
 from meshpacs.node.core import recent_events
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.health import history as module

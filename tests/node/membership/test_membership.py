@@ -1,7 +1,6 @@
 """Invites, published records, admissions and revocations."""
 
 import shutil
-from dataclasses import replace
 
 import pytest
 import trio
@@ -11,6 +10,7 @@ from meshpacs.common.addresses import is_loopback
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest, short
 from meshpacs.common.members import Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.founder_chains import Revoke, write_entry
 from meshpacs.mesh.membership.invite import read_invite
 from meshpacs.mesh.membership.keys import FounderKey

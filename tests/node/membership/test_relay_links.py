@@ -1,13 +1,13 @@
 """Members that nobody can dial: called back, or reached through a relay."""
 
 import math
-from dataclasses import replace
 
 import pytest
 import structlog
 import trio
 
 from meshpacs.common.errors import Unavailable
+from meshpacs.common.structs import replace
 from meshpacs.mesh.transport import calls, dialer
 from meshpacs.mesh.transport.relay import Relay
 from meshpacs.node.health import status_report as status

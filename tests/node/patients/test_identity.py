@@ -1,6 +1,5 @@
 """Two people are never shown as one, and one person's studies are found at all clinics."""
 
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -10,6 +9,7 @@ from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.limits import MAX_IDS_OF_PERSON
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.node.patients.identity import KNOWN_S, Patients, parse_patient_id
 from meshpacs.node.patients.linked_patients import PatientLinks

@@ -1,10 +1,9 @@
 """Nodes that copy each other's studies in simulated time."""
 
-from dataclasses import replace
-
 import pytest
 import trio
 
+from meshpacs.common.structs import replace
 from meshpacs.node.replication import copy_maker as maker
 from meshpacs.node.replication.intervals import CopyTimes
 from tests.mesh.membership.sample_mesh import mesh_of

@@ -1,10 +1,9 @@
 """What other members ask about copies."""
 
-from dataclasses import replace
-
 import pytest
 
 from meshpacs.common.errors import PeerFault
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import OfferCopies, Promises, ReleaseCopies
 from tests.mesh.replication.mesh_of_tables import SOUTH, study
 

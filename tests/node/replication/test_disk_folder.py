@@ -3,7 +3,6 @@
 import errno
 import os
 import random
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import content_root, leaf
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.node.core.home import Home
 from meshpacs.node.replication import disk_format as disk_study

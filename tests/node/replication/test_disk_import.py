@@ -56,7 +56,7 @@ class Clinics:
         contacts = SimpleNamespace(renew_now=self.renewed.append)
         taking = DiskImport(context, self, contacts, self.check, self.disk)
         view = await taking.run(**{"from_former": False} | options)
-        return {name: getattr(view, name) for name in view.__slots__ if getattr(view, name)}
+        return {name: getattr(view, name) for name in view.__struct_fields__ if getattr(view, name)}
 
     def check(self, uid, _received, writer):
         if uid == "1.erased":

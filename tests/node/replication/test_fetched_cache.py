@@ -1,11 +1,10 @@
 """A full cache drops the least recently used studies, and only those that others keep."""
 
-from dataclasses import replace
-
 import pytest
 import trio
 
 from meshpacs.common.limits import GIB
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.selection import Selection
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.replication.copying_nodes import eventually

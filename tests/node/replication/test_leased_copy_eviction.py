@@ -1,9 +1,8 @@
 """Released copies are deleted, unless somebody needs them meanwhile."""
 
-from dataclasses import replace
-
 import pytest
 
+from meshpacs.common.structs import replace
 from meshpacs.node.replication.leased_copy_eviction import CopySpace
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.replication.copying_nodes import eventually

@@ -2,11 +2,11 @@
 
 import sqlite3
 from contextlib import closing
-from dataclasses import replace
 from datetime import date
 
 import pytest
 
+from meshpacs.common.structs import replace
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.search.study_search import find_text, search_all_clinics, search_own_archive

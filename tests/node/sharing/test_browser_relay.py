@@ -2,8 +2,8 @@
 
 import pytest
 
-from meshpacs.common.addresses import IceServer
 from meshpacs.common.errors import Unavailable
+from meshpacs.common.ice_server import IceServer
 from tests.node.whole_nodes import local_mesh
 
 BROWSER, ICE = "192.0.2.7", (IceServer("turn:turn.example.org"),)

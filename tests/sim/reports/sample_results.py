@@ -1,11 +1,11 @@
 """Made-up results with known measures, for the tests of reports."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
+from meshpacs.common.structs import replace
 from meshpacs_sim.lab import results
 from meshpacs_sim.lab.results import Results
 from meshpacs_sim.lab.runner import Run

@@ -1,7 +1,6 @@
 """The HTML report is one file that loads nothing, and escapes all texts of a scenario."""
 
 import re
-from dataclasses import replace
 from html.parser import HTMLParser
 from pathlib import Path
 from typing import Any
@@ -9,6 +8,7 @@ from typing import Any
 import pytest
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import replace
 from meshpacs_sim.lab.run_folders import write_files
 from meshpacs_sim.lab.scenario import Mesh
 from meshpacs_sim.reports.report import html_of, report

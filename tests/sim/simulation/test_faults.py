@@ -1,11 +1,11 @@
 """A single fault affects only the members that it must affect."""
 
-from dataclasses import replace
 from functools import partial
 
 import pytest
 
 from meshpacs.common.ids import MILLISECOND, SECOND, Micros
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import Part
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.query.query import Ball, CompletenessReport, Status

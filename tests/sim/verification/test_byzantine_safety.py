@@ -1,10 +1,9 @@
 """Each safety rule for meshes with malicious members detects a violation."""
 
-from dataclasses import replace
-
 import pytest
 
 from meshpacs.common.ids import SECOND, QueryId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.answers import AskBody
 from meshpacs.mesh.protocol.codec import pack, unpack
 from meshpacs.mesh.protocol.messages import Ask, Part, Recall

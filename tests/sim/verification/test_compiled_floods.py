@@ -1,10 +1,10 @@
 """Compiled floods send what the real protocol sends, and differences are detected."""
 
-from dataclasses import replace
 from typing import Any
 
 import pytest
 
+from meshpacs.common.structs import replace
 from meshpacs_sim import __main__ as command
 from meshpacs_sim.kernel import floods
 from meshpacs_sim.strategies.flooding import Everyone

@@ -1,10 +1,9 @@
 """After a power cut the overlay connects the surviving nodes again."""
 
-from dataclasses import replace
-
 import pytest
 
 from meshpacs.common.ids import SECOND
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs_sim import __main__ as command
 from meshpacs_sim.graphs.graph import graph

@@ -1,13 +1,13 @@
 """Each safety and liveness rule detects a violation, single events and bugs in the engine alike."""
 
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from meshpacs.common.ids import SECOND, QueryId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.deduplication import ReplayFilter, SeenQueries
 from meshpacs.mesh.protocol.effects import DeliverFinal, DeliverRows, Effect, Send, SendDirect
 from meshpacs.mesh.protocol.flood import Flood

@@ -3,7 +3,6 @@
 import hashlib
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 from statistics import mean, median
@@ -12,6 +11,7 @@ import pytest
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND
+from meshpacs.common.structs import replace
 from meshpacs_sim.graphs import topologies
 from meshpacs_sim.simulation import distributions, faults
 from meshpacs_sim.simulation.fake_archive import PATIENT_ID, GrowingArchive, by_name, every_study

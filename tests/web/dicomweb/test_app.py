@@ -1,7 +1,6 @@
 """DICOMweb as its clients see it."""
 
 import base64
-from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -10,6 +9,7 @@ from pydicom import Dataset, dcmread
 from pydicom.data import get_testdata_file
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.query.query import MemberAnswer, Query, Status
 from meshpacs.web.dicomweb.app import dicomweb_app

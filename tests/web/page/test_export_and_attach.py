@@ -2,10 +2,10 @@
 
 import io
 import zipfile
-from dataclasses import replace
 
 import pytest
 
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.web.users import UserRole
 from tests.node.attachments.test_attachments import PDF

@@ -1,13 +1,12 @@
 """What the quick look learns about a study."""
 
-from dataclasses import replace
-
 import pydicom
 import pytest
 import trio
 from pydicom.data import get_testdata_file
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import replace
 from meshpacs.query.merge import Match
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.sample_views import FOUND, NORD, RECORD, STUDY, SUED

@@ -1,11 +1,11 @@
 """Each route of the page admits exactly the roles that it is meant for."""
 
 import re
-from dataclasses import replace
 
 import pytest
 from starlette.responses import PlainTextResponse
 
+from meshpacs.common.structs import replace
 from meshpacs.web.app import web_app
 from meshpacs.web.page.app import page_app
 from meshpacs.web.page.view_base import ViewHandler

@@ -15,8 +15,8 @@ from importlib.util import find_spec
 import pytest
 import trio
 
-from meshpacs.common.addresses import IceServer
 from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.ice_server import IceServer
 from meshpacs.web.sharing import shared_study
 from meshpacs.web.sharing.direct_channels import DirectChannel, with_safe_candidates
 from meshpacs.web.sharing.http_tunnel import Kind, pack, unpack

@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from collections.abc import Collection as Some
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import study_root
+from meshpacs.common.structs import Frozen
 from meshpacs.common.workers import Worker
 from meshpacs.compression.compressor import Codecs
 from meshpacs.deidentification.pseudonyms import Pseudonyms
@@ -51,8 +51,7 @@ from meshpacs.node.research.collections.state import Original, State
 from meshpacs.transcoding.worker_pool import Transcoder
 
 
-@dataclass(frozen=True, slots=True)
-class Shared:
+class Shared(Frozen):
     """The parts of the node that all collections use."""
 
     context: NodeContext

@@ -4,7 +4,6 @@ Each has the keys of its signer, so it can be verified without a node, as in an 
 """
 
 import re
-from dataclasses import dataclass
 from datetime import date
 from hashlib import sha256
 from typing import TypeVar
@@ -12,6 +11,7 @@ from typing import TypeVar
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
 from meshpacs.common.limits import MAX_COLLECTION_MEMBERS, MAX_COLLECTION_TEXT_CHARACTERS
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.membership.keys import Identity, StatementChain, read_chain, verify
 from meshpacs.mesh.protocol.codec import pack, unpack
 
@@ -30,8 +30,7 @@ def _is_day(text: str) -> bool:
         return False
 
 
-@dataclass(frozen=True, slots=True)
-class Definition:
+class Definition(Frozen):
     """A collection's purpose and participants. It never changes."""
 
     name: str
@@ -85,8 +84,7 @@ class Definition:
             )
 
 
-@dataclass(frozen=True, slots=True)
-class OfferedStudy:
+class OfferedStudy(Frozen):
     """A study of a release. All values are pseudonymised."""
 
     study_uid: str
@@ -98,8 +96,7 @@ class OfferedStudy:
     """The pseudonyms of this patient's other Patient IDs."""
 
 
-@dataclass(frozen=True, slots=True)
-class Release:
+class Release(Frozen):
     """The studies that one source offers in a collection."""
 
     collection: str
@@ -112,16 +109,14 @@ class Release:
     """Readers delete only these, never an absent study: the source may have been restored."""
 
 
-@dataclass(frozen=True, slots=True)
-class Signed:
+class Signed(Frozen):
     body: bytes
     signature: bytes
     chain: StatementChain
     mesh: MeshId
 
 
-@dataclass(frozen=True, slots=True)
-class SignedRelease:
+class SignedRelease(Frozen):
     """A verified release."""
 
     packed: bytes
@@ -133,7 +128,7 @@ class SignedRelease:
         return sha256(self.packed).digest()
 
 
-CONTEXTS = {Definition: b"meshpacs/collection/1", Release: b"meshpacs/release/1"}
+CONTEXTS: dict[type, bytes] = {Definition: b"meshpacs/collection/1", Release: b"meshpacs/release/1"}
 
 
 def sign(document: Definition | Release, identity: Identity, mesh: MeshId) -> bytes:

@@ -1,10 +1,8 @@
 """`OptOuts`: the patients of this clinic who object to research and teaching."""
 
 from collections.abc import Collection
-from dataclasses import replace
 from threading import Lock
 
-import msgspec
 import trio
 
 from meshpacs.common.acting_user import acting_user
@@ -13,19 +11,20 @@ from meshpacs.common.ids import Micros
 from meshpacs.common.json_file import read_json_file, write_json_file
 from meshpacs.common.limits import MAX_OPT_OUTS
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import CollectionReader, Recipient
 from meshpacs.node.patients.linked_patients import PatientLinks
 
 
-class OptOut(msgspec.Struct, frozen=True):
+class OptOut(Frozen):
     patient: PatientId
     """Without an issuer: any patient with this ID here."""
     by: str
     at_us: Micros
 
 
-class _Document(msgspec.Struct, frozen=True):
+class _Document(Frozen):
     patients: tuple[OptOut, ...] = ()
 
 

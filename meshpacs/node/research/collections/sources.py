@@ -12,6 +12,7 @@ from meshpacs.common.errors import LocalFault, MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import study_root
 from meshpacs.common.limits import MAX_COLLECTION_STUDIES, MAX_COLLECTION_TEXT_CHARACTERS
+from meshpacs.common.structs import replace
 from meshpacs.common.workers import Bug, fault_of, logged
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.node.audit.messages import Event
@@ -423,7 +424,7 @@ class Sources:
                 offer = offers.get(Pseudonyms(key).uid(uid))
                 if offer and offer.original is None and (now := cohorts.original(uid, key)):
                     # Nobody knows which erasures are older than the release.
-                    offer.original = msgspec.structs.replace(now, notes=frozenset())
+                    offer.original = replace(now, notes=frozenset())
         return [u for u, e in offers.items() if e.original and cohorts.has_changed(e.original, key)]
 
     def _excluded(self, collection: Collection, offers: dict[str, Offer]) -> list[str]:

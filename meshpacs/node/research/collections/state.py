@@ -2,8 +2,7 @@
 
 from typing import Literal
 
-import msgspec
-
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.node.research.collections.documents import OfferedStudy
 
 SCHEMA = """
@@ -28,7 +27,7 @@ Decision = Literal["waiting", "accepted", "declined"]
 Work = Literal["", "preparing", "reviewing", "releasing"]
 
 
-class Original(msgspec.Struct, frozen=True):
+class Original(Frozen):
     """The study from which a released one was made, as it was then."""
 
     study_uid: str
@@ -40,7 +39,7 @@ class Original(msgspec.Struct, frozen=True):
     """The erasures that applied already."""
 
 
-class Offer(msgspec.Struct):
+class Offer(Mutable):
     """A study that this source has released."""
 
     study: OfferedStudy
@@ -54,14 +53,14 @@ class Offer(msgspec.Struct):
     """Withdrawn after the restored backup, perhaps for an opt-out, so never offered again."""
 
 
-class Answer(msgspec.Struct, frozen=True):
+class Answer(Frozen):
     """The last answer of a source to this reader."""
 
     status: str
     reason: str = ""
 
 
-class State(msgspec.Struct):
+class State(Mutable):
     """One collection. Nodes are keys as hexadecimal text."""
 
     signed: bytes
@@ -71,15 +70,15 @@ class State(msgspec.Struct):
     is_ended: bool = False
     """Its creator has ended it here, and not all others know."""
     key: bytes = b""
-    releases: dict[str, bytes] = {}
-    answers: dict[str, Answer] = {}
-    offers: dict[str, Offer] = {}
-    issued: dict[str, int] = {}
+    releases: dict[str, bytes] = field(default_factory=dict)
+    answers: dict[str, Answer] = field(default_factory=dict)
+    offers: dict[str, Offer] = field(default_factory=dict)
+    issued: dict[str, int] = field(default_factory=dict)
     """The number of each release of this node, by its digest."""
-    receipts: dict[str, int] = {}
+    receipts: dict[str, int] = field(default_factory=dict)
     """The newest release whose withdrawals each reader has carried out."""
-    left_out: dict[str, int] = {}
+    left_out: dict[str, int] = field(default_factory=dict)
     """Originals of which a review has let nothing leave, each with its number of instances."""
     work: Work = ""
-    prepared: dict[str, int] = {}
+    prepared: dict[str, int] = field(default_factory=dict)
     """The original studies in the review, each with its number of instances."""

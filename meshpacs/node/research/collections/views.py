@@ -1,13 +1,11 @@
 """Counts, collections and opt-outs, as commands and the page show them."""
 
-from dataclasses import dataclass
-
 from meshpacs.common.ids import Micros
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class CountView:
+class CountView(Frozen):
     clinic: str
     status: str
     """`answered`, `refused`, `unsupported` or `unreachable`."""
@@ -20,8 +18,7 @@ class CountView:
     reason: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class SourceView:
+class SourceView(Frozen):
     """A source, as a reader knows it."""
 
     clinic: str
@@ -36,8 +33,7 @@ class SourceView:
     withdrawn: int
 
 
-@dataclass(frozen=True, slots=True)
-class OwnPartView:
+class OwnPartView(Frozen):
     """A collection at its source."""
 
     decision: str
@@ -66,8 +62,7 @@ class OwnPartView:
     """The text index is still being filled, so more may match."""
 
 
-@dataclass(frozen=True, slots=True)
-class CollectionView:
+class CollectionView(Frozen):
     id: str
     name: str
     community: bool
@@ -85,8 +80,7 @@ class CollectionView:
     failure: str
 
 
-@dataclass(frozen=True, slots=True)
-class Receipt:
+class Receipt(Frozen):
     """A reader that has received studies of a patient."""
 
     collection: str
@@ -96,8 +90,7 @@ class Receipt:
     """The studies whose deletion the reader has confirmed."""
 
 
-@dataclass(frozen=True, slots=True)
-class OptOutView:
+class OptOutView(Frozen):
     patient: PatientId
     by: str
     at_us: Micros

@@ -5,13 +5,13 @@ import io
 import re
 import unicodedata
 from collections.abc import Iterator
-from dataclasses import dataclass
 from itertools import islice, product, zip_longest
 from pathlib import Path
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_LABEL_CHARACTERS, MAX_LABEL_KEY_CHARACTERS, MAX_TYPED_BYTES
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen
 from meshpacs.common.text_files import encoding_of
 from meshpacs.node.audit.browsing import as_text
 
@@ -91,8 +91,7 @@ def cell(text: str) -> str:
     return text if _NUMBER_OR_UID.fullmatch(text) else as_text(text)
 
 
-@dataclass(frozen=True, slots=True)
-class LabelTable:
+class LabelTable(Frozen):
     labels: Labels
     ignored: tuple[str, ...]
     """Headings that are columns of `series.csv`, and so no labels."""

@@ -1,10 +1,9 @@
 """Series and data sets, as commands and the page show them."""
 
-from dataclasses import dataclass
+from meshpacs.common.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class SeriesView:
+class SeriesView(Frozen):
     study_uid: str
     series_uid: str
     patient_id: str
@@ -24,8 +23,7 @@ class SeriesView:
         return bool(self.attributes["rows"]) and self.attributes["modality"] != "SEG"
 
 
-@dataclass(frozen=True, slots=True)
-class GalleryView:
+class GalleryView(Frozen):
     series: tuple[SeriesView, ...]
     """The series of one page."""
     total: int
@@ -33,8 +31,7 @@ class GalleryView:
     """Each label as key=value, with its number of series; the most used first."""
 
 
-@dataclass(frozen=True, slots=True)
-class ExportView:
+class ExportView(Frozen):
     studies: int
     series: int
     files: int
@@ -51,16 +48,14 @@ class ExportView:
     """The digest of `SHA256SUMS`, which covers all files."""
 
 
-@dataclass(frozen=True, slots=True)
-class Signer:
+class Signer(Frozen):
     node: str
     clinic: str
     release: int
     studies: int
 
 
-@dataclass(frozen=True, slots=True)
-class VerificationView:
+class VerificationView(Frozen):
     id: str
     name: str
     until: str

@@ -9,7 +9,6 @@ import re
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from functools import partial
 from sqlite3 import Connection
 from typing import get_args
@@ -24,6 +23,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase, to_stored
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.deidentification import store
 from meshpacs.deidentification.review import FILE, Review, Workers, batches, check_ready
@@ -48,8 +48,7 @@ NOTE_FAULT_S = 1.0
 WRITTEN_AT_ONCE_BYTES = 16 * LEAF_BYTES
 
 
-@dataclass(frozen=True, slots=True)
-class Subject:
+class Subject(Frozen):
     """A study in a review."""
 
     study_uid: str

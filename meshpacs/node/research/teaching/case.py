@@ -6,13 +6,13 @@ Private attributes have the key image's descriptor and thumbnail: a search decod
 
 import base64
 from array import array
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from math import hypot
 from operator import mul
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, new_uid
 from meshpacs.deidentification.attributes import Attributes, read_attributes
@@ -41,8 +41,7 @@ COPIED_IF_PRESENT = (
 TIME = "%Y%m%d%H%M%S"
 
 
-@dataclass(frozen=True, slots=True)
-class Case:
+class Case(Frozen):
     """A teaching case: the texts and key image that a doctor has added to a study."""
 
     diagnosis: str

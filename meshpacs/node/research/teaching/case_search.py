@@ -3,7 +3,6 @@
 import base64
 from collections.abc import Collection as Some
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from functools import partial
 
 import trio
@@ -18,6 +17,7 @@ from meshpacs.common.limits import (
     MAX_KEY_IMAGE_BYTES,
     MAX_THUMBNAIL_BYTES,
 )
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.protocol.messages import CaseRow, CollectionStatus, FindCases, FoundCases
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.audit.messages import Event
@@ -42,8 +42,7 @@ ASK_S = 8.0
 KEY_IMAGE_SIDE, KEY_IMAGE_QUALITY = 1024, 88
 
 
-@dataclass(frozen=True, slots=True)
-class CaseView:
+class CaseView(Frozen):
     """A case that was found. Field names are JSON keys."""
 
     community: str
@@ -62,8 +61,7 @@ class CaseView:
     """The key image in base64; empty if its clinic cannot render images."""
 
 
-@dataclass(frozen=True, slots=True)
-class FoundView:
+class FoundView(Frozen):
     """The most similar cases, or else the newest."""
 
     cases: tuple[CaseView, ...]

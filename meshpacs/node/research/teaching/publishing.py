@@ -6,7 +6,6 @@ A draft is kept in its review, so it is not backed up, and expires with that.
 import hashlib
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from functools import partial
 
 import msgspec
@@ -15,6 +14,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND
 from meshpacs.common.limits import MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS
 from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dataset.words import word_spans
@@ -43,7 +43,7 @@ from meshpacs.transcoding.jobs import Rendering
 THUMBNAIL_SIDE, THUMBNAIL_QUALITY = 256, 75
 
 
-class Draft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Draft(Frozen, forbid_unknown_fields=True):
     """A case before its review. Its UIDs are those of the original."""
 
     community: str
@@ -57,8 +57,7 @@ class Draft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     frame: int = 1
 
 
-@dataclass(frozen=True, slots=True)
-class SeriesChoice:
+class SeriesChoice(Frozen):
     """A series that may be published."""
 
     series_uid: str
@@ -68,8 +67,7 @@ class SeriesChoice:
     """The SOP Instance UID and number of each frame, by Instance Number."""
 
 
-@dataclass(frozen=True, slots=True)
-class OwnCase:
+class OwnCase(Frozen):
     """A case of this clinic."""
 
     community: str
@@ -147,7 +145,7 @@ class Publishing:
             LocalFault: the study may not be published, or the draft is wrong.
         """
         community = community_named(self._collections, draft.community)
-        draft, subject = await self._checked(msgspec.structs.replace(draft, community=community.id))
+        draft, subject = await self._checked(replace(draft, community=community.id))
         name = _review_prefix(draft.study_uid) + community.id
         key = await self._sources.key(community)
         await self._reviews.start(name, key, [subject], CollectionReader(), "staff")

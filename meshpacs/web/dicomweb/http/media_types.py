@@ -2,16 +2,16 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from starlette.requests import Request
+
+from meshpacs.common.structs import Frozen
 
 _PART = re.compile(r'(?:"(?:\\.|[^"\\])*"|[^,;"])+|[,;]')
 """Text without separators, or a separator. Those in quotes do not separate."""
 
 
-@dataclass(frozen=True, slots=True)
-class MediaRange:
+class MediaRange(Frozen):
     """One media type, possibly with `*`, and its parameters. All but their values is lower case."""
 
     name: str

@@ -2,9 +2,9 @@
 
 import secrets
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import Frozen
 from meshpacs.web.dicomweb.http.media_types import parse_accept
 
 
@@ -30,8 +30,7 @@ class MultipartWriter:
         return b"\r\n--" + self._boundary + b"--\r\n"
 
 
-@dataclass(frozen=True, slots=True)
-class PartBegins:
+class PartBegins(Frozen):
     media_type: str
     """Its Content-Type in lower case, without parameters; empty if it has none."""
     transfer_syntax: str = ""
@@ -40,15 +39,13 @@ class PartBegins:
     """The part's Content-Location."""
 
 
-@dataclass(frozen=True, slots=True)
-class PartData:
+class PartData(Frozen):
     """The next bytes of a part."""
 
     data: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class PartEnds:
+class PartEnds(Frozen):
     """A part has come to its end."""
 
 

@@ -5,11 +5,10 @@ which would take seconds to sort. So only those since a recent date are searched
 others when somebody asks for further pages.
 """
 
-from dataclasses import replace
-
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import SECOND
 from meshpacs.common.limits import MAX_WEB_MATCHES, MAX_WEB_OFFSET
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dicom.scp.c_find import FIND_WAIT_S, NEARLINE, ONLINE, own_archive_failed, with_issuer
 from meshpacs.node.patients.person import Person

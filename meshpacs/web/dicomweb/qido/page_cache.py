@@ -5,13 +5,13 @@ So no match is left out or repeated when a clinic leaves or a study arrives betw
 
 import zlib
 from collections.abc import Hashable, Sequence
-from dataclasses import dataclass, replace
 from typing import Any
 
 import msgspec
 import trio
 
 from meshpacs.common.limits import KEPT_SEARCH_S, MAX_KEPT_SEARCH_BYTES, MAX_KEPT_SEARCHES
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import Record
 
 MATCHES_PER_BLOCK = 100
@@ -30,8 +30,7 @@ def unpack_match(packed: bytes) -> tuple[Record, str]:
     return _UNPACK.decode(packed)
 
 
-@dataclass(frozen=True, slots=True)
-class SearchAnswer:
+class SearchAnswer(Frozen):
     """The answer to a search, or a part of it."""
 
     matches: Sequence[bytes]
@@ -44,8 +43,7 @@ class SearchAnswer:
     """Whether older studies were not searched yet, and `total` has only the newest ones."""
 
 
-@dataclass(frozen=True, slots=True)
-class _KeptSearch:
+class _KeptSearch(Frozen):
     answer: SearchAnswer
     """The answer, whose `matches` are compressed blocks."""
     count: int

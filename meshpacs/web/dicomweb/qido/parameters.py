@@ -2,11 +2,11 @@
 
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
 from urllib.parse import quote
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_WEB_MATCHES, MAX_WEB_OFFSET
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     SERIES_INSTANCE_UID,
@@ -67,8 +67,7 @@ STUDY_DATE, STUDY_TIME, SERIES_NUMBER, INSTANCE_NUMBER = _tags(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class SearchRequest:
+class SearchRequest(Frozen):
     """One search."""
 
     query: Query

@@ -1,7 +1,6 @@
 """QIDO-RS: searches the archives of all members (PS3.18 10.6)."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from dataclasses import replace
 from functools import partial
 
 import msgspec
@@ -10,6 +9,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from meshpacs.common.errors import only_fault
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.web.admin_json import cancel_on_disconnect
 from meshpacs.web.callers import CALLER

@@ -6,13 +6,13 @@ document or a video. They wait in a temporary file until the end of the request.
 
 import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
 from functools import partial
 from itertools import accumulate
 from typing import Any
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import KIB, MAX_ATTACHMENT_BYTES, MIB
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.encoding import (
     ITEM,
     LONG_VRS,
@@ -54,8 +54,7 @@ Document = Mapping[str, Mapping[str, Any]]
 """A data set in the DICOM JSON model."""
 
 
-@dataclass(frozen=True, slots=True)
-class BulkPart:
+class BulkPart(Frozen):
     """A part of a request with bulk data, and its place in the temporary file."""
 
     start: int
@@ -159,7 +158,7 @@ def _pixels(
     streams = []
     for part in frames:
         own = picture if part is first else read_picture(partial(read, part), part.length)
-        if own is None or own != picture:
+        if own is None or replace(own, start=picture.start) != picture:
             raise _refused("The frames differ in their size or their kind.")
         streams.append(replace(part, start=part.start + own.start, length=part.length - own.start))
     return _description(document, picture, len(frames)), syntax, [*_fragments(streams)]

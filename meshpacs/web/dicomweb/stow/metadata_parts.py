@@ -5,7 +5,6 @@ until the end of the request.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urljoin
 
@@ -14,6 +13,7 @@ import trio
 
 from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused
 from meshpacs.common.limits import MAX_STORED_METADATA_BYTES, MAX_STORED_PARTS, MIB
+from meshpacs.common.structs import Frozen
 from meshpacs.dicom.protocol.statuses import STORE_CANNOT_UNDERSTAND, STORE_STATUSES
 from meshpacs.dicom.scp.accepted_association import refusal_comment
 from meshpacs.json_xml.bounds import check_json
@@ -30,8 +30,7 @@ JSON_TYPES = frozenset({DICOM_JSON, "application/json"})
 XML_TYPES = frozenset({DICOM_XML, "application/xml", "text/xml"})
 
 
-@dataclass(frozen=True, slots=True)
-class _DataSet:
+class _DataSet(Frozen):
     """The metadata of one instance."""
 
     json: bytes

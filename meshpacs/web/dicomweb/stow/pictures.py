@@ -6,10 +6,10 @@ counts only where the bytes leave a choice, as between MONOCHROME1 and MONOCHROM
 
 import struct
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MIB
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import Read
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS
 from meshpacs.transcoding.transfer_syntax import CODING_STYLE, NEAR_LOSSLESS, is_lossy, segment
@@ -39,8 +39,7 @@ SEQUENCE_HEADER = b"\0\0\1\xb3"
 MPEG_2_RATES = {1: 24 / 1.001, 2: 24, 3: 25, 4: 30 / 1.001, 5: 30, 6: 50, 7: 60 / 1.001, 8: 60}
 
 
-@dataclass(frozen=True, slots=True)
-class Picture:
+class Picture(Frozen):
     """The format of a picture or a video, as read from its bytes."""
 
     syntaxes: tuple[str, ...]
@@ -57,7 +56,7 @@ class Picture:
     frames: int = 0
     """The number of frames of a video, if it states them."""
     frame_ms: float = 0
-    start: int = field(default=0, compare=False)
+    start: int = 0
     """The offset of the part of the file that DICOM stores."""
 
     @property

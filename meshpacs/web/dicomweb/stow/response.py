@@ -1,12 +1,12 @@
 """The answer to a request to store instances (PS3.18 10.5.3, PS3.3 table I.2-1)."""
 
-from dataclasses import dataclass, field
 from urllib.parse import quote
 
 import structlog
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from meshpacs.common.structs import Mutable, field
 from meshpacs.node.incoming.views import InstanceStored
 from meshpacs.web.dicomweb.http.data_sets import XmlParts, data_set_writer
 from meshpacs.web.dicomweb.http.native_model import dicom_xml
@@ -31,8 +31,7 @@ ANOTHER_IS_USED = (
 )
 
 
-@dataclass
-class StoreReport:
+class StoreReport(Mutable):
     """The stored and the refused instances of a request."""
 
     stored: list[InstanceStored] = field(default_factory=list)

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 
 import trio
 from starlette.requests import Request
@@ -12,6 +11,7 @@ from starlette.types import ASGIApp
 from meshpacs.common.errors import LocalFault, Reason, Refused
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import InflatedWindow, Read
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 from meshpacs.json_xml.json_writer import find_bulk_value
@@ -24,8 +24,7 @@ from meshpacs.web.dicomweb.wado.instance_lookup import Reply
 _RANGE = re.compile(r"bytes\s*=\s*(\d{0,18})\s*-\s*(\d{0,18})", re.IGNORECASE)
 
 
-@dataclass(frozen=True, slots=True)
-class Value:
+class Value(Frozen):
     """Bytes that are read while they are sent."""
 
     size: int

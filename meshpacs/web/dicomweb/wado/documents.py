@@ -1,7 +1,6 @@
 """WADO-RS: sends documents in their own media types, and reports as text (PS3.18 8.7.4)."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -11,6 +10,7 @@ from starlette.types import ASGIApp
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import replace
 from meshpacs.dataset.uids import ENCAPSULATED_PDF
 from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.web.dicomweb.http.media_types import accepted_media

@@ -1,7 +1,6 @@
 """WADO-RS: sends single frames, as they are stored or uncompressed (PS3.18 10.4.1.1.4)."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 
 from starlette.requests import Request
@@ -10,6 +9,7 @@ from starlette.types import ASGIApp
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES, MAX_FRAMES_PER_REQUEST
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import (
     EXPLICIT_LITTLE,
     SYNTAX_KEYWORDS,
@@ -55,8 +55,7 @@ def media_type(transfer_syntax: str) -> str:
     return MEDIA_TYPES.get(transfer_syntax, OCTETS)
 
 
-@dataclass(frozen=True, slots=True)
-class FrameFormat:
+class FrameFormat(Frozen):
     """The format in which frames are sent."""
 
     decoded: bool

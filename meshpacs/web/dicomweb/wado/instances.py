@@ -1,7 +1,6 @@
 """WADO-RS: sends whole instances (PS3.18 10.4)."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse
@@ -10,6 +9,7 @@ from starlette.types import ASGIApp
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
+from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, syntax_keyword
 from meshpacs.dicom.scu.c_store import syntaxes_for
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
@@ -27,8 +27,7 @@ from meshpacs.web.users import UserRole
 AS_STORED = "*"
 
 
-@dataclass(frozen=True, slots=True)
-class AcceptedSyntaxes:
+class AcceptedSyntaxes(Frozen):
     """The transfer syntaxes that a client accepts."""
 
     syntaxes: tuple[str, ...]

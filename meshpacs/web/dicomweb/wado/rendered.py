@@ -1,16 +1,15 @@
 """WADO-RS: sends instances as pictures that browsers show (PS3.18 10.4.1.1.3, 10.4.1.1.5)."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 
-import msgspec
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES, MAX_ANIMATED_PIXELS
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.uids import VIDEOS, syntax_keyword
 from meshpacs.node.outgoing.frames import InstanceFrames
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
@@ -50,8 +49,7 @@ WITHOUT_PICTURE = frozenset(
 """Modalities whose instances have no image."""
 
 
-@dataclass(frozen=True, slots=True)
-class PictureFormat:
+class PictureFormat(Frozen):
     """The format in which pictures are sent."""
 
     media_type: str
@@ -88,7 +86,7 @@ async def retrieve_thumbnail(node: Served, request: Request) -> ASGIApp:
     """Answer a request for one small picture that represents a study, series or instance."""
     rendering, _ = read_rendering(request.query_params)
     width, height = rendering.viewport or (THUMBNAIL_PIXELS, THUMBNAIL_PIXELS)
-    rendering = msgspec.structs.replace(
+    rendering = replace(
         rendering,
         viewport=(min(width, MAX_THUMBNAIL_PIXELS), min(height, MAX_THUMBNAIL_PIXELS)),
         overlays=False,  # they may have the patient's name
@@ -177,7 +175,7 @@ class _Pictures:
         self._request = request
         self._format = choose_picture_format(accepted_media(request))
         if self._format is not None:
-            rendering = msgspec.structs.replace(rendering, media_type=self._format.media_type)
+            rendering = replace(rendering, media_type=self._format.media_type)
         self._rendering = rendering
         self._select = select
         self._small = small
@@ -289,9 +287,7 @@ class _Pictures:
                 f"An animation of {len(numbers)} frames would be too large.",
                 "Request some frames, as in frames/1,2,5/rendered, or accept image/jpeg.",
             )
-        return await frames.rendered(
-            msgspec.structs.replace(self._rendering, frames=tuple(numbers))
-        )
+        return await frames.rendered(replace(self._rendering, frames=tuple(numbers)))
 
     async def _send_parts(
         self,

@@ -1,13 +1,13 @@
 """Withdrawals reach the reader, and the node goes on, whatever else has failed."""
 
 import shutil
-from dataclasses import replace
 
 import pytest
 import trio
 
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import WantManifests
 from meshpacs.node.research.collections.state import State
 from tests.node.research.collections.lab import until

@@ -2,13 +2,13 @@
 
 import shutil
 from contextlib import suppress
-from dataclasses import replace
 
 import pytest
 
 from meshpacs.archive.index.search import START
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import replace
 from meshpacs.deidentification.views import Decisions
 from meshpacs.mesh.protocol.messages import (
     CollectionStatus,
@@ -20,7 +20,7 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.node.backup.backup import back_up
 from meshpacs.node.corrections.patient_corrections import typed_values
-from meshpacs.node.erasure.views import EraseReason
+from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.outgoing.gate import OtherMember, Withheld
 from meshpacs.node.research.collections.documents import sign
 from meshpacs.node.research.collections.sources import review_name

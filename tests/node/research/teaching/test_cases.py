@@ -10,7 +10,7 @@ from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.patient_id import PatientId
 from meshpacs.deidentification.views import Decisions, Mask
 from meshpacs.mesh.protocol.messages import FindCases, OpenCollection
-from meshpacs.node.erasure.views import EraseReason
+from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.research.teaching import case_search as finding
 from meshpacs.node.research.teaching.publishing import _check_text
 from tests.node.research.collections.lab import research, store, until

@@ -1,0 +1,82 @@
+"""Base classes of all values with fields.
+
+They are `msgspec.Struct`s, because defining a dataclass takes nine times as long, and a node
+defines some 700 classes at each start. Only the few modules that every command imports use
+dataclasses, which cost them less than importing msgspec.
+"""
+
+import dataclasses
+from functools import cache
+from inspect import get_annotations
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar, dataclass_transform
+
+from msgspec import Struct, field, structs
+from msgspec.structs import asdict, astuple
+
+if TYPE_CHECKING:
+    from dataclasses import replace  # mypy checks the changed fields only for this function
+else:
+
+    def replace(value, /, **changes):
+        """Return a copy of a struct or dataclass with changed fields."""
+        return (structs if isinstance(value, Struct) else dataclasses).replace(value, **changes)
+
+
+__all__ = ["Frozen", "Mutable", "Secret", "asdict", "field", "replace"]
+
+T = TypeVar("T")
+
+SECRET = "secret"  # noqa: S105
+Secret = Annotated[T, SECRET]
+"""The type of a field that neither `repr` nor a log shows."""
+
+OMITTED_IF_NONE = "omitted if None"
+OmittedIfNone = Annotated[T | None, OMITTED_IF_NONE]
+"""The type of a class's last fields, if they are sent only up to the last value (PROTOCOL 3.4)."""
+
+
+@dataclass_transform(field_specifiers=(field,))
+class Mutable(Struct):
+    """A value whose fields can be assigned."""
+
+    def __repr__(self) -> str:
+        return _without_secrets(self)
+
+
+@dataclass_transform(field_specifiers=(field,), frozen_default=True)
+class Frozen(Struct, frozen=True):
+    """A value that never changes."""
+
+    def __repr__(self) -> str:
+        return _without_secrets(self)
+
+    def __hash__(self) -> int:
+        # msgspec includes the address of the class, so sets would differ between runs of one seed.
+        return hash(astuple(self))
+
+
+def field_values(value: object) -> dict[str, Any] | None:
+    """Return the fields of a struct or dataclass by name; None for any other object."""
+    if isinstance(value, Struct):
+        return asdict(value)
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}
+    return None
+
+
+@cache
+def marked_fields(cls: type, mark: str) -> frozenset[str]:
+    """Return the names of a class's fields that are `SECRET`, or `OMITTED_IF_NONE`."""
+    return frozenset(
+        name
+        for base in cls.__mro__
+        for name, kind in get_annotations(base).items()
+        if mark in getattr(kind, "__metadata__", ())
+    )
+
+
+def _without_secrets(value: Struct) -> str:
+    cls: type = type(value)
+    secret = marked_fields(cls, SECRET)
+    shown = (f"{name}={each!r}" for name, each in asdict(value).items() if name not in secret)
+    return f"{cls.__name__}({', '.join(shown)})"

@@ -1,0 +1,22 @@
+"""The reasons that a user can give for an erasure or a legal hold."""
+
+from enum import StrEnum
+
+
+class EraseReason(StrEnum):
+    """Why a study is erased. Other members see it, therefore it is no free text."""
+
+    WRONG_PATIENT = "wrong-patient"
+    FAULTY = "faulty"
+    REQUESTED = "requested"
+    """The patient has requested it."""
+    EXPIRED = "expired"
+    """Its retention period has ended."""
+    TEST = "test"
+    OTHER = "other"
+
+
+class HoldReason(StrEnum):
+    RETENTION = "retention"
+    LEGAL = "legal"
+    OTHER = "other"
