@@ -44,7 +44,7 @@ JOIN_CLOSE_S = 1.0
 
 
 class Network:
-    """The parts that features build on. `startup.py` starts them."""
+    """The parts that features build on. `parts.py` starts them."""
 
     def __init__(
         self,

@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -15,64 +14,17 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry, InstanceReference
 from meshpacs.common.members import Role
 from meshpacs.common.workers import logged
-from meshpacs.mesh.fetching.manifest_store import ManifestStore
-from meshpacs.node.attachments.attachments import Attachments
-from meshpacs.node.audit.access_changes import AccessChanges
-from meshpacs.node.audit.audit_log import AuditLog
-from meshpacs.node.audit.member_requests import AuditRequests
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.backup.old_home_import import OldHomeImport
-from meshpacs.node.backup.partial_restore import Backups
-from meshpacs.node.backup.schedule import BackupSchedule
 from meshpacs.node.core.config import Value
 from meshpacs.node.core.config_change import Prepare, change_settings
 from meshpacs.node.core.config_file import ConfigView
-from meshpacs.node.core.context import NodeContext
-from meshpacs.node.corrections.moves import SeriesMoves
-from meshpacs.node.corrections.patient_corrections import PatientCorrections
-from meshpacs.node.corrections.study_corrections import Corrections
-from meshpacs.node.delivery import DeliveryService
-from meshpacs.node.erasure.legal_holds import LegalHolds
-from meshpacs.node.erasure.local_deletion import StudyDeletion
-from meshpacs.node.erasure.mesh_erasure import Erasures
-from meshpacs.node.export.exports import Exports
-from meshpacs.node.health.alerts import Notifier
-from meshpacs.node.health.health_checks import HealthReporter
-from meshpacs.node.health.history import MeshHistory
-from meshpacs.node.health.query_path import QueryPath
-from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
 from meshpacs.node.incoming.recent_callers import RecentCallers
-from meshpacs.node.membership.founders import Founders
-from meshpacs.node.membership.membership import Membership
-from meshpacs.node.membership.retirement import Departures
-from meshpacs.node.migration.migration import Migration
-from meshpacs.node.outgoing.gate import Gate
-from meshpacs.node.outgoing.retrievals import Retrievals
-from meshpacs.node.ownership.handovers import Handovers
-from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.patients.identity import Patients
-from meshpacs.node.prefetch.prefetcher import Prefetcher
-from meshpacs.node.rejections.rejections import Rejections
-from meshpacs.node.repair.lost_studies import OwnStudies
-from meshpacs.node.replication.replicator import CopyService
-from meshpacs.node.research.collections.manager import Collections
-from meshpacs.node.research.datasets.datasets import Datasets
-from meshpacs.node.research.reviews.reviews import Reviews
-from meshpacs.node.research.teaching.case_search import CaseSearch
-from meshpacs.node.research.teaching.publishing import Publishing
-from meshpacs.node.restrictions.emergency_access import Emergencies
-from meshpacs.node.restrictions.restrictions import Restrictions
-from meshpacs.node.s3.service import S3Service
-from meshpacs.node.search.finder import Finder
-from meshpacs.node.sharing.browser_relay import ViewerLinks
-from meshpacs.node.sharing.share_rules import LinkRules
+from meshpacs.node.membership.relay_links import RelayTimes
+from meshpacs.node.network import Network
+from meshpacs.node.parts import NodeParts, Stores
+from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.sharing.signed_manifests import pack_manifests
-from meshpacs.node.storage_commitment import CommitmentCheck, CommitmentStore
-from meshpacs.node.study_state.states import StudyStates
-from meshpacs.node.worklist.mpps_store import PerformedSteps
-from meshpacs.node.worklist.work_items import WorkItems
-from meshpacs.transcoding.worker_pool import Transcoder
 
 log = structlog.get_logger()
 
@@ -81,68 +33,23 @@ IMPORTS = 2
 """Imports that run at the same time. Each has threads of its own."""
 
 
-@dataclass(kw_only=True)
-class NodeService:
-    """The parts of a running node that servers use. `open_node` creates it."""
+class NodeService(NodeParts):
+    """The parts of a running node, and operations that use several. `open_node` creates it."""
 
-    context: NodeContext
-    finder: Finder
-    gate: Gate
-    retrievals: Retrievals
-    reviews: Reviews
-    exports: Exports
-    attachments: Attachments
-    collections: Collections
-    datasets: Datasets
-    cases: CaseSearch
-    publishing: Publishing
-    transcoder: Transcoder
-    manifest_store: ManifestStore
-    ownership: Ownership
-    handovers: Handovers
-    audit: AuditLog
-    access_changes: AccessChanges
-    link_rules: LinkRules
-    audit_requests: AuditRequests
-    membership: Membership
-    founders: Founders
-    departures: Departures
-    patients: Patients
-    deletion: StudyDeletion
-    study_states: StudyStates
-    erasures: Erasures
-    holds: LegalHolds
-    restrictions: Restrictions
-    emergencies: Emergencies
-    corrections: Corrections
-    moves: SeriesMoves
-    rejections: Rejections
-    patient_corrections: PatientCorrections
-    copies: CopyService
-    prefetch: Prefetcher
-    migration: Migration
-    s3: S3Service
-    own_studies: OwnStudies
-    backups: Backups
-    backup_schedule: BackupSchedule
-    old_home_import: Callable[[], OldHomeImport]
-    delivery: DeliveryService
-    viewer_links: ViewerLinks
-    commitments: CommitmentStore
-    commitment_check: CommitmentCheck
-    work_items: WorkItems
-    performed_steps: PerformedSteps
-    status: StatusReporter
-    health: HealthReporter
-    notifier: Notifier
-    history: MeshHistory
-    query_path: QueryPath
-    dicom_callers: RecentCallers = field(default_factory=RecentCallers)
-    stopping: trio.Event = field(default_factory=trio.Event)
-    """Set by `stop`. The caller of `open_node` then leaves its context."""
-    restarting: bool = False
-    """Whether the node is to start again after this stop."""
-    _imports: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(IMPORTS))
+    def __init__(
+        self,
+        network: Network,
+        stores: Stores,
+        copy_times: CopyTimes | None,
+        relay_times: RelayTimes | None,
+    ) -> None:
+        super().__init__(network, stores, copy_times, relay_times)
+        self.dicom_callers = RecentCallers()
+        self.stopping = trio.Event()
+        """Set by `stop`. The caller of `open_node` then leaves its context."""
+        self.restarting = False
+        """Whether the node is to start again after this stop."""
+        self._imports = trio.CapacityLimiter(IMPORTS)
 
     @property
     def node(self) -> NodeId:

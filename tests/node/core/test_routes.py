@@ -4,9 +4,9 @@ from pathlib import Path
 from typing import get_type_hints
 
 from meshpacs.node.core.routes import Route
-from meshpacs.node.service import NodeService
 from meshpacs.web.admin_api import ROUTES, admin_app
 from route_tables import described_keys
+from tests.node.whole_nodes import local_mesh
 
 RELEASED = Path(__file__).parents[2] / "web" / "released_routes.txt"
 LINES = {line for line in RELEASED.read_text("utf-8").splitlines() if not line.startswith("#")}
@@ -39,8 +39,10 @@ def test_no_route_is_defined_twice() -> None:
     assert len({*map(name_of, ROUTES)}) == len(ROUTES)
 
 
-def test_a_handler_asks_only_for_parts_that_the_node_has_with_that_type() -> None:
-    parts = get_type_hints(NodeService)
+async def test_a_handler_asks_only_for_parts_that_the_node_has_with_that_type(tmp_path) -> None:
+    async with local_mesh(tmp_path) as mesh:
+        node = (await mesh.founder()).service
+    parts = {name: type(part) for name, part in vars(node).items()}
     others = {"node", "names", "body", *get_type_hints(admin_app)}
     for route in ROUTES:
         given = others | ({"send"} if route.last_event else set())

@@ -1,0 +1,421 @@
+"""`NodeParts` creates, starts and stops all parts of a node."""
+
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from math import inf
+from typing import Any, NamedTuple
+
+import structlog
+import trio
+
+from meshpacs.archive.disk_monitor import DiskMonitor
+from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import short
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
+from meshpacs.compression.compressor import Codecs
+from meshpacs.mesh.fetching.bulk_client import RETURN_S
+from meshpacs.mesh.fetching.bulk_server import BulkServer
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
+from meshpacs.node.attachments.attachments import Attachments
+from meshpacs.node.audit.access_changes import AccessChanges
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.member_requests import AuditRequests
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.audit.syslog import SyslogSender, unsent_entries
+from meshpacs.node.backup.backup import backup_age
+from meshpacs.node.backup.old_home_import import OldHomeImport
+from meshpacs.node.backup.partial_restore import Backups, replaced_archive
+from meshpacs.node.backup.restored_home import RestoredHome, missing_decisions
+from meshpacs.node.backup.schedule import BackupSchedule
+from meshpacs.node.core.checks import Check, Report
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.own_addresses import local_port_worker
+from meshpacs.node.corrections.moves import SeriesMoves
+from meshpacs.node.corrections.patient_corrections import PatientCorrections
+from meshpacs.node.corrections.study_corrections import Corrections, use_notes
+from meshpacs.node.delivery import DeliveryService
+from meshpacs.node.erasure.apply_erasures import ErasedCopies
+from meshpacs.node.erasure.instance_erasures import InstanceErasures
+from meshpacs.node.erasure.legal_holds import LegalHolds
+from meshpacs.node.erasure.local_deletion import StudyDeletion
+from meshpacs.node.erasure.mesh_erasure import Erasures
+from meshpacs.node.erasure.patient_traces import PatientTraces
+from meshpacs.node.erasure.restricted_copies import RestrictedCopies
+from meshpacs.node.erasure.retention import Retention
+from meshpacs.node.export.exports import Exports
+from meshpacs.node.health.alerts import Notifier
+from meshpacs.node.health.disks import databases_on_share
+from meshpacs.node.health.health_checks import HealthReporter
+from meshpacs.node.health.history import MeshHistory
+from meshpacs.node.health.query_path import QueryPath
+from meshpacs.node.health.status_report import StatusReporter
+from meshpacs.node.membership.founders import Founders
+from meshpacs.node.membership.last_heard import (
+    last_heard_worker,
+    restore_last_heard,
+    write_last_heard,
+)
+from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
+from meshpacs.node.membership.retirement import Departures, retirement_note
+from meshpacs.node.migration.migration import Migration
+from meshpacs.node.network import Network
+from meshpacs.node.outgoing.gate import Gate
+from meshpacs.node.outgoing.member_source import MemberSources
+from meshpacs.node.outgoing.metadata_preparation import MetadataPreparation
+from meshpacs.node.outgoing.retrievals import Retrievals
+from meshpacs.node.ownership.handovers import Handovers
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.patients.checks import former_issuer, missing_issuer, shared_issuer
+from meshpacs.node.patients.identity import Patients
+from meshpacs.node.patients.linked_patients import PatientLinks
+from meshpacs.node.prefetch.connections import PrefetchLinks
+from meshpacs.node.prefetch.prefetcher import Prefetcher
+from meshpacs.node.rejections.rejections import Rejections
+from meshpacs.node.repair.archive_check import archive_workers
+from meshpacs.node.repair.lost_studies import OwnStudies
+from meshpacs.node.repair.manifest_recovery import manifest_worker
+from meshpacs.node.repair.scrubbing import ImageChecks, damaged_images
+from meshpacs.node.replication.checks import unknown_members
+from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.replicator import CopyService
+from meshpacs.node.replication.study_rules import StudyRules
+from meshpacs.node.research.collections.cohorts import Cohorts
+from meshpacs.node.research.collections.collection_archive import Shared
+from meshpacs.node.research.collections.manager import Collections
+from meshpacs.node.research.datasets.datasets import Datasets
+from meshpacs.node.research.reviews.reviews import Reviews
+from meshpacs.node.research.teaching.case_search import CaseSearch
+from meshpacs.node.research.teaching.publishing import Publishing
+from meshpacs.node.restrictions.emergency_access import Emergencies
+from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.node.restrictions.table import RestrictionTable
+from meshpacs.node.restrictions.unreleased import UnreleasedStudies
+from meshpacs.node.s3.service import S3Service
+from meshpacs.node.search.finder import Finder, ask_everyone, locate_study
+from meshpacs.node.search.text_indexing import TextIndexing
+from meshpacs.node.sharing.browser_relay import ViewerLinks
+from meshpacs.node.sharing.share_rules import LinkRules
+from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.node.signed_notes.store import NoteStore
+from meshpacs.node.storage_commitment import CommitmentCheck, CommitmentStore
+from meshpacs.node.study_state.losses import LostStudies, still_lost
+from meshpacs.node.study_state.states import StudyStates
+from meshpacs.node.worklist.mpps_store import PerformedSteps
+from meshpacs.node.worklist.work_items import WorkItems
+from meshpacs.transcoding.worker_pool import DecoderPool, Transcoder
+
+log = structlog.get_logger()
+
+ROSTER_WRITE_S = 1.0
+"""Seconds that a stop waits until the roster and the boot numbers are written."""
+
+
+class Stores(NamedTuple):
+    """The open files of a home beside its archive."""
+
+    commitments: CommitmentStore
+    notes: NoteStore
+    restricted: RestrictionTable
+    work_items: WorkItems
+    unreleased: UnreleasedStudies
+
+
+class NodeParts:
+    """Creates the parts of a node, each after those that it uses. Servers use the public ones."""
+
+    def __init__(
+        self,
+        network: Network,
+        stores: Stores,
+        copy_times: CopyTimes | None,
+        relay_times: RelayTimes | None,
+    ) -> None:
+        self._network = network
+        self.context = context = network.context
+        self.membership = network.membership
+        self.commitments = stores.commitments
+        self.work_items = stores.work_items
+        self._create_basics(context, stores.notes)
+        self._create_decisions(context, stores)
+        self._create_replication(context, stores.notes, copy_times)
+        self._create_monitoring(context, relay_times)
+        self._create_research(context, stores.notes)
+        self._create_clinical_features(context, stores)
+        self._create_administration(context, stores)
+        self._add_checks()
+
+    def _create_basics(self, context: NodeContext, notes: NoteStore) -> None:
+        """Create the parts that most features use: ownership, fetches, audit log and gate."""
+        network = self._network
+        archive, roster, connections = context.archive, context.roster, context.connections
+        manifests = ManifestStore(context.node, archive, network.crypto, roster.head, notes.erased)
+        self.manifest_store = manifests
+        self.ownership = Ownership(context, manifests, notes)
+        self._codecs = Codecs(lambda: network.nursery)
+        self._services = FetchServices(
+            archive=archive,
+            manifest_store=manifests,
+            locate=partial(locate_study, context),
+            bulk=connections.bulk,
+            report_fault=connections.report_fault,
+            names=context.names,
+            correct=partial(use_notes, archive, notes, context.node, self.ownership.owner_of),
+            return_s=RETURN_S,
+            codecs=self._codecs,
+        )
+        self._fetcher = FetchManager(context.node, archive, self._services)
+        self._exchange = NoteExchange(context, notes)
+        self._links = PatientLinks(context.home.patient_links_file)
+        self.audit = AuditLog(
+            context.home.audit_log,
+            context.config.config.name,
+            context.executor,
+            notes,
+            context.node,
+        )
+        self.finder = Finder(context, self._fetcher.holdings)
+        self.patients = Patients(
+            self._links, self.finder.find_quickly, lambda: context.config.config.issuer,
+            context.issuers,
+            lambda patient, what: self.audit.note(Event.CHANGED, patient=patient, detail=what),
+        )  # fmt: skip
+        context.events.deleted.add(self.audit.note_removed)
+        context.events.erased.add(self.audit.note_removed)
+        self._decoders = DecoderPool()
+        self.transcoder = Transcoder(self._decoders)
+        self.gate = Gate(context.executor, self.transcoder, self.audit, context.names)
+        self.retrievals = Retrievals(context, self.gate, self._fetcher)
+        self.performed_steps = PerformedSteps(context, notes, self.audit, self.gate.wait_hidden)
+        self.reviews = Reviews(context, self.gate, self.audit, lambda: network.nursery)
+        self._sources = MemberSources(self.gate, archive, manifests, self._exchange.catch_up)
+        self._bulk_server = BulkServer(
+            roster.members, connections.report_fault, self._sources.open, context.requests.handlers,
+            self._codecs,
+        )  # fmt: skip
+        network.prepare_answer = self._sources.prepare_answer
+
+    def _create_decisions(self, context: NodeContext, stores: Stores) -> None:
+        """Create the features that sign and apply decisions about studies."""
+        exchange, ownership = self._exchange, self.ownership
+        services, gate, audit = self._services, self.gate, self.audit
+        self.handovers = Handovers(context, self.membership, exchange, audit)
+        context.archive.set_successors(context.node, self.handovers.successors)
+        self._hidden = RestrictedCopies(context, exchange, self.manifest_store, ownership, gate)
+        self._erased = ErasedCopies(
+            context, exchange, services, self._fetcher, ownership, self._hidden, gate
+        )
+        self.holds = LegalHolds(context, exchange, audit)
+        self._retention = Retention(context, ownership)
+        self.erasures = erasures = Erasures(
+            context,
+            exchange,
+            services,
+            self._erased,
+            self._hidden,
+            self.holds,
+            self._retention,
+            ownership,
+            audit,
+            PatientTraces(context, self.patients, ownership, exchange.store, self.performed_steps),
+        )
+        self.restrictions = restrictions = Restrictions(
+            context, stores.restricted, exchange, erasures, audit, gate, ownership, self._links,
+            self.manifest_store, stores.unreleased,
+        )  # fmt: skip
+        self.emergencies = Emergencies(context, restrictions, exchange.store, erasures, audit)
+        self.corrections = Corrections(context, exchange, self.holds, ownership)
+        of_instances = InstanceErasures(erasures, exchange.store)
+        self.rejections = Rejections(context, ownership, of_instances, gate, audit)
+        self.moves = SeriesMoves(context, ownership, of_instances, restrictions, gate, audit)
+
+    def _create_replication(
+        self, context: NodeContext, notes: NoteStore, times: CopyTimes | None
+    ) -> None:
+        ownership, manifests = self.ownership, self.manifest_store
+        rules = StudyRules(
+            ownership.owns, ownership.owner_of, self.holds.is_held, self.erasures.is_erased,
+            self.restrictions.kept_inside, ownership.is_incomplete,
+            partial(still_lost, context, notes), manifests.signed, self._hidden.held_by,
+        )  # fmt: skip
+        self.copies = copies = CopyService(
+            context, self.membership, self._fetcher, self._bulk_server, self._sources, manifests,
+            rules, times,
+        )  # fmt: skip
+        lost = LostStudies(context, notes, lambda: copies.lost, self.restrictions.withholds)
+        context.engine_driver.count_lost = lost.count
+        ask = partial(ask_everyone, context)
+        self.study_states = StudyStates(
+            context, ownership, self._exchange, self._services, self._fetcher, ask, copies.leases,
+            copies.popular.of_study, self._retention.kept_until,
+        )  # fmt: skip
+        self.own_studies = OwnStudies(context, self._services, ask, ownership, self._hidden)
+
+    def _create_monitoring(self, context: NodeContext, relay_times: RelayTimes | None) -> None:
+        network, membership = self._network, self.membership
+        self._relays = RelayLinks(context, membership, network.acceptor, network.relay, relay_times)
+        self._disk_monitor = DiskMonitor(context.executor)
+        self.status = StatusReporter(
+            context, membership, self._disk_monitor, self._relays, self.commitments
+        )
+        self.health = HealthReporter(context, self.status, self.copies, self.erasures)
+        self.history = MeshHistory(context, self.status, self.copies)
+        self.query_path = QueryPath(context)
+        self.notifier = Notifier(
+            lambda: context.config.config,
+            self.health.report,
+            context.home.notified,
+            lambda: context.names().values(),
+        )
+
+    def _create_research(self, context: NodeContext, notes: NoteStore) -> None:
+        kept_inside, crypto = self.restrictions.kept_inside, self._network.crypto
+        cohorts = Cohorts(context, self.ownership, notes, self._links, kept_inside)
+        shared = Shared(
+            context, self.gate, self.transcoder, self.audit, crypto, cohorts.has_changed,
+            self._codecs,
+        )  # fmt: skip
+        self.collections = Collections(shared, cohorts, self.reviews)
+        self.collections.notify = self.notifier.send
+        self.datasets = Datasets(self.collections)
+        self.cases = CaseSearch(self.collections, self.retrievals)
+        self.publishing = Publishing(self.collections, self.reviews)
+
+    def _create_clinical_features(self, context: NodeContext, stores: Stores) -> None:
+        gate, audit, patients = self.gate, self.audit, self.patients
+        self._text_indexing = TextIndexing(context)
+        self.prefetch = Prefetcher(
+            context, patients, self.restrictions, self.erasures.is_restricted, self._fetcher,
+            PrefetchLinks(context, self._sources, self._codecs), audit,
+        )  # fmt: skip
+        self.copies.pinned.append(self.prefetch.kept)
+        opted_out = self.collections.opt_outs.studies
+        self.exports = Exports(
+            context, gate, self.retrievals, patients, self.transcoder, self.reviews, opted_out
+        )
+        self.attachments = Attachments(
+            self.finder,
+            patients,
+            gate,
+            self.ownership,
+            self.manifest_store,
+            self.transcoder,
+            audit,
+            stores.unreleased,
+        )
+        self.patient_corrections = PatientCorrections(
+            context, self.corrections, audit, self.finder.find_quickly, patients, self.restrictions
+        )
+        self.link_rules = LinkRules(context, stores.notes)
+        self.viewer_links = ViewerLinks(context)
+        self.delivery = DeliveryService(context, self.membership, gate)
+        self.commitment_check = CommitmentCheck(context.executor)
+
+    def _create_administration(self, context: NodeContext, stores: Stores) -> None:
+        services, exchange, audit = self._services, self._exchange, self.audit
+        states, unreleased = self.study_states, stores.unreleased
+        self.migration = Migration(context, stores.notes, self.ownership, unreleased, audit)
+        self.s3 = S3Service(context, unreleased)
+        self.access_changes = AccessChanges(context, exchange, audit)
+        self.audit_requests = AuditRequests(context, audit, self.restrictions.withholds)
+        self.founders = Founders(context, self.membership)
+        self.departures = Departures(context, self.membership, states, unreleased)
+        self.deletion = StudyDeletion(
+            context, services, self._fetcher, self.holds, states, self._retention, self._hidden
+        )
+        self.backups = Backups(context, services, exchange, self._erased, audit)
+        self.backup_schedule = BackupSchedule(context.home, context.config)
+        self.old_home_import = partial(
+            OldHomeImport, context, services, exchange, self.restrictions, unreleased
+        )
+        self._restored = RestoredHome(context, exchange, self.gate, self.restrictions.catch_up)
+
+    def _add_checks(self) -> None:
+        context = self.context
+        add = context.checks.add
+
+        def of_context(*checks: Callable[[NodeContext], Any]) -> Iterator[Check]:
+            return (partial(check, context) for check in checks)
+
+        add(Report.BOTH, self.rejections.problems, self.s3.problems, in_thread=True)
+        add(Report.BOTH, *of_context(missing_issuer))
+        add(Report.STATUS, self.migration.problems_of_status, self.copies.problems)
+        add(
+            Report.HEALTH, self.migration.problems, self.backup_schedule.problems,
+            self.collections.problems, self.notifier.problems,
+            lambda: context.workers.problems(only_bugs=self._disk_monitor.is_failing),
+            *of_context(unknown_members, retirement_note, shared_issuer, former_issuer),
+            *of_context(damaged_images, backup_age, missing_decisions, replaced_archive),
+        )  # fmt: skip
+        add(Report.HEALTH, *of_context(unsent_entries, databases_on_share), in_thread=True)
+        # These take long in a large archive, and their alerts must not be left out.
+        add(Report.HEALTH, self.emergencies.problems, self.handovers.problems, limit_s=inf)
+
+    def _workers(self) -> Iterator[Worker]:
+        """The workers that start once the node serves members."""
+        context = self.context
+        if context.config.config.discover:
+            announce = partial(self._network.local_network.run, context.node)
+            yield local_port_worker("local_network", context.listening, announce)
+        for part in (
+            self._disk_monitor, self.membership, self.copies, self.audit,
+            SyslogSender(context.home, lambda: context.config.config), self.emergencies,
+            self.corrections, self._hidden, self.handovers, self.rejections,
+            MetadataPreparation(context), self._text_indexing, self.performed_steps,
+            ImageChecks(context, self._fetcher), self.access_changes, self._restored,
+            self.backup_schedule,
+        ):  # fmt: skip
+            yield part.worker
+        yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)
+        yield from archive_workers(context)
+        yield last_heard_worker(context)
+        yield manifest_worker(context, self._services, self._exchange, self.erasures)
+        yield Worker("absent_reviews", self.reviews.forget_absent, UNTIL_WOKEN)
+        yield Worker("old_reviews", self.exports.discard_old_reviews, UNTIL_WOKEN)
+
+    @asynccontextmanager
+    async def run(self) -> AsyncIterator[None]:
+        """Start everything; stop it when the context is left."""
+        network, context = self._network, self.context
+        # First, so that an address in use is reported before anything runs.
+        context.listening = await network.listener.listen(context.config.config.mesh_listen)
+        async with trio.open_nursery() as nursery:
+            network.nursery = nursery
+            nursery.start_soon(context.roster_store.run)
+            nursery.start_soon(context.engine_driver.run)
+            await nursery.start(context.connections.run, context.engine_driver)
+            await nursery.start(self._fetcher.run)
+            await nursery.start(context.workers.run, self._exchange.worker)
+            await self._erased.apply()  # the archive may have been restored from a backup
+            await nursery.start(context.workers.run, *self._erased.workers)
+            await nursery.start(self.collections.run)
+            await nursery.start(network.listener.run)
+            await restore_last_heard(context)
+            await context.engine_driver.tell(lambda engine, now: engine.start(now))
+            await network.membership.publish()
+            context.archive.set_decoder(self._decoders.for_threads())
+            await nursery.start(context.workers.run, *self._workers())
+            await self.copies.started.wait()
+            log.info(
+                "node_up",
+                node=short(context.node),
+                members=len(context.roster.members()),
+                listening=list(context.listening),
+                boot=context.boot,
+            )
+            try:
+                yield
+            finally:
+                with trio.move_on_after(ROSTER_WRITE_S, shield=True):
+                    await self._decoders.close()
+                    await self._codecs.close()
+                    await self.reviews.close()
+                    try:
+                        await context.roster_store.settled()
+                    except MeshError as error:
+                        log.warning("ledger_unsettled", what=error.what)
+                    with suppress(MeshError):  # an error has ended the node's tasks
+                        await write_last_heard(context)
+                nursery.cancel_scope.cancel()
