@@ -128,6 +128,8 @@ async def serve(
             config, previous = _reverted(previous, fault), None
         else:
             config, previous = config.for_restart(), config
+        finally:
+            gc.unfreeze()  # so that the next `collect_seldom` frees this node
 
 
 def _reverted(previous: ConfigFile, fault: MeshError) -> ConfigFile:
@@ -501,7 +503,6 @@ def collect_seldom() -> None:
 
     Otherwise a list of 10,000 studies makes the collector scan all modules again and again.
     """
-    gc.unfreeze()  # frees the node from before a restart
     gc.collect()
     gc.freeze()
     gc.set_threshold(NEW_OBJECTS, 10, 10)

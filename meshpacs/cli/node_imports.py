@@ -27,4 +27,5 @@ def import_node() -> None:
     for name in hidden:
         del sys.modules[name]
     import_module("meshpacs.daemon")
+    gc.freeze()  # or each of the three generations would scan all modules once
     gc.enable()
