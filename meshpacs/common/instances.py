@@ -63,8 +63,7 @@ def leaf_count(size_bytes: int) -> int:
     return -(-size_bytes // LEAF_BYTES)
 
 
-# A study has thousands of these. As tuples they are created, compared and hashed several times as
-# fast as dataclasses.
+# A study has thousands of these. As tuples they are hashed faster than structs.
 
 
 class Content(NamedTuple):

@@ -1,23 +1,19 @@
-"""Effects: the actions that the engine asks of its driver, which carries out each by `match`.
-
-The dataclasses are not frozen, although nothing changes them: creating a frozen one takes twice as
-long, and every message needs one.
-"""
+"""Effects: the actions that the engine asks of its driver, which carries out each by `match`."""
 
 from meshpacs.common.ids import NodeId, QueryId
-from meshpacs.common.structs import Mutable
+from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.query.query import CompletenessReport, Query, Row
 
 
-class Send(Mutable):
+class Send(Frozen):
     """Send a message over the control link with this neighbour; drop it if there is none."""
 
     peer: NodeId
     message: Message
 
 
-class SendDirect(Mutable):
+class SendDirect(Frozen):
     """Send a message over a direct link, which is dialled if there is none.
 
     If no link can be made, the driver calls `engine.unreachable(peer, now)`.
@@ -27,7 +23,7 @@ class SendDirect(Mutable):
     message: Message
 
 
-class SearchLocal(Mutable):
+class SearchLocal(Frozen):
     """Search this node's archive, then call `engine.local_found` or `engine.local_failed`."""
 
     query_id: QueryId
@@ -36,7 +32,7 @@ class SearchLocal(Mutable):
     """The member that asks; None for a query of this node."""
 
 
-class DeliverRows(Mutable):
+class DeliverRows(Frozen):
     """Pass one holder's verified rows to the caller of a query.
 
     They are passed on even if there are none, because callers count the answers.
@@ -47,20 +43,20 @@ class DeliverRows(Mutable):
     rows: tuple[Row, ...]
 
 
-class DeliverFinal(Mutable):
+class DeliverFinal(Frozen):
     """Pass the final report to the caller of a query. Only this ends a query."""
 
     query_id: QueryId
     report: CompletenessReport
 
 
-class Dial(Mutable):
+class Dial(Frozen):
     """Make a control link with this member, then call `engine.linked` or `engine.unreachable`."""
 
     peer: NodeId
 
 
-class Disconnect(Mutable):
+class Disconnect(Frozen):
     """Close the control link with this peer, without calling `engine.unlinked`."""
 
     peer: NodeId
@@ -69,14 +65,14 @@ class Disconnect(Mutable):
     """Also close the peer's bulk and direct links and refuse new ones: it has left the mesh."""
 
 
-class KeepBoot(Mutable):
+class KeepBoot(Frozen):
     """Store a member's highest boot number durably (PROTOCOL 4.5)."""
 
     node: NodeId
     boot: int
 
 
-class KeepRoster(Mutable):
+class KeepRoster(Frozen):
     """Store new items of the roster durably: signed entries, admissions and node records."""
 
     entries: tuple[bytes, ...]
@@ -84,7 +80,7 @@ class KeepRoster(Mutable):
     records: tuple[bytes, ...]
 
 
-class ReportFault(Mutable):
+class ReportFault(Frozen):
     """Log and count that a peer broke the protocol."""
 
     peer: NodeId
