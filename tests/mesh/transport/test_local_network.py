@@ -1,67 +1,148 @@
-"""Nodes on the local network. Here they meet on loopback, at a port of their own."""
+"""Nodes on the local network. Multicast stays in network namespaces, which need root."""
 
+import socket
+import subprocess
 import sys
+from contextlib import contextmanager
 
 import pytest
-import trio
+from zeroconf import DNSAddress, DNSIncoming, DNSOutgoing, DNSQuestion
 
 from meshpacs.common.ids import MeshId, NodeId
-from meshpacs.mesh.transport import local_network
-from meshpacs.mesh.transport.local_network import MAX_FOUND, LocalNetwork, mesh_tag, node_tag
-from meshpacs.mesh.transport.mdns import SERVICE_TTL_S, Service
-from testbed.nodes import free_ports
-from tests.waiting import until
+from meshpacs.mesh.transport import mdns
+from meshpacs.mesh.transport.local_network import MAX_FOUND, LocalNetwork, node_tag
+from testbed.namespaces import add_address, connect, entered, inside, namespaces
+from testbed.nodes import NotHere
 
 MESH, NODE = MeshId(bytes(32)), NodeId(b"n" * 32)
-LOOPBACK = ("127.0.0.1",)
+GROUP = "224.0.0.251", 5353
+PTR, IN = 12, 1
+NETWORKS = {"left": "10.0.1", "right": "10.0.2", "internet": "198.51.100"}
+"""Each connects the namespace `middle`, as host 1, to the namespace of its name, as host 2."""
 
+PROGRAM = """
+import sys, trio
+from meshpacs.mesh.transport.local_network import LocalNetwork
 
-def announced(label, mesh=MESH):
-    return Service(label.encode(), 7117, (f"mesh={mesh_tag(mesh)}".encode(),), ["10.0.0.5"])
+class Printing(LocalNetwork):
+    def _note(self, *found):
+        before = self.all_addresses()
+        super()._note(*found)
+        if self.all_addresses() != before:
+            print(*self.all_addresses(), flush=True)
+
+async def main(mesh, node, *own):
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(Printing(mesh.encode()).run, node.encode() or None, 7117, own)
+        await trio.to_thread.run_sync(sys.stdin.read)
+        nursery.cancel_scope.cancel()
+
+trio.run(main, *sys.argv[1:])
+"""
 
 
 @pytest.fixture
-def own_port(monkeypatch):
-    monkeypatch.setattr(local_network, "PORT", free_ports(1)[0])
+def networks():
+    try:
+        with namespaces(("middle", *NETWORKS), ()):
+            for name, network in NETWORKS.items():
+                connect("middle", name, name, "line")
+                add_address("middle", name, f"{network}.1")
+                add_address(name, "line", f"{network}.2")
+            yield
+    except NotHere as reason:
+        pytest.skip(str(reason))
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs multicast on loopback")
-async def test_a_node_is_found_by_a_later_one_until_it_stops(own_port, nursery, monkeypatch):
-    monkeypatch.setattr(local_network, "PAUSE_S", 0.01)
-    first, second = LocalNetwork(MESH), LocalNetwork(MESH)
-    async with trio.open_nursery() as running:
-        running.start_soon(first.run, NODE, 7117, LOOPBACK)
-        await until(first.all_addresses)
-        nursery.start_soon(second.run, None, 0, LOOPBACK)
-        await until(second.all_addresses)
-        assert second.addresses(NODE) == ("127.0.0.1:7117",)
-        running.cancel_scope.cancel()
-    await until(lambda: not second.all_addresses())
+@contextmanager
+def running(namespace, *own, mesh="ours", node="node"):
+    """A process that prints the addresses that it knows, and ends with its input."""
+    command = inside(namespace, sys.executable, "-c", PROGRAM, mesh, node, *own)
+    process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    with process:
+        yield process
+        process.stdin.close()
+        assert process.wait(30) == 0
 
 
-async def test_a_node_that_is_not_heard_any_more_is_forgotten(own_port, nursery, autojump_clock):
-    network = LocalNetwork(MESH)
-    nursery.start_soon(network.run, None, 0, ())
-    network._note(announced("node"))
-    await trio.sleep(SERVICE_TTL_S - 1)
-    assert network.all_addresses()
-    await trio.sleep(local_network.QUERY_S + 2)
-    assert not network.all_addresses()
+@contextmanager
+def socket_in(namespace, port=0):
+    with entered(namespace):
+        sock = socket.socket(type=socket.SOCK_DGRAM)
+    with sock:
+        own = socket.inet_aton(f"{NETWORKS[namespace]}.2")
+        sock.settimeout(15)
+        sock.bind(("", port))
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, own)
+        membership = socket.inet_aton(GROUP[0]) + own
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
+        yield sock
+
+
+def query(number):
+    message = DNSOutgoing(0, multicast=False, id_=number)
+    message.add_question(DNSQuestion(mdns.SERVICE, PTR, IN))
+    return message.packets()[0]
+
+
+def hosts_in(message):
+    records = message.answers()
+    return {socket.inet_ntoa(each.address) for each in records if isinstance(each, DNSAddress)}
+
+
+@pytest.mark.slow
+def test_a_node_of_the_same_mesh_is_found_until_it_stops(networks):
+    with running("middle", "10.0.1.1", mesh="other", node="other") as other:
+        other.stdout.readline()
+        with running("left", "10.0.1.2") as first:
+            assert first.stdout.readline().split() == ["10.0.1.2:7117"]
+            with running("middle", "10.0.1.1", "10.0.2.1", node="") as later:
+                assert later.stdout.readline().split() == ["10.0.1.2:7117"]
+                first.stdin.close()
+                assert later.stdout.readline() == "\n"
+
+
+@pytest.mark.slow
+def test_a_node_probes_and_tells_each_local_network_only_its_address_there(networks):
+    with (
+        socket_in("left", GROUP[1]) as left,
+        socket_in("right", GROUP[1]) as right,
+        socket_in("internet") as outside,
+        running("middle", "10.0.1.1", "10.0.2.1"),
+    ):
+        for sock, host in ((left, "10.0.1.1"), (right, "10.0.2.1")):
+            probes = 0
+            while (message := DNSIncoming(sock.recv(9000))).is_query():
+                probes += message.is_probe()
+            assert (probes, hosts_in(message)) == (3, {host})
+        outside.sendto(query(99), ("198.51.100.1", GROUP[1]))
+        for number, name in enumerate(("left", "right") * 10, 1):
+            with socket_in(name) as one_shot:
+                one_shot.sendto(query(number), GROUP)
+                answer = DNSIncoming(one_shot.recv(9000))
+            assert (answer.id, hosts_in(answer)) == (number, {f"{NETWORKS[name]}.1"})
+        outside.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            outside.recv(9000)
 
 
 async def test_a_node_works_without_mdns(monkeypatch):
-    def fail(_):
+    def fail(*_):
         raise OSError("The port is in use.")
 
-    monkeypatch.setattr(local_network, "_open_socket", fail)
-    await LocalNetwork(MESH).run(NODE, 7117, LOOPBACK)
+    monkeypatch.setattr(mdns, "Interface", fail)
+    await LocalNetwork(MESH).run(NODE, 7117, ["127.0.0.1"])
 
 
-async def test_a_limited_number_of_nodes_of_the_own_mesh_is_remembered():
+async def test_a_node_whose_name_was_taken_is_found_by_its_new_one():
     network = LocalNetwork(MESH)
-    network._note(announced("other", MeshId(b"m" * 32)))
-    assert network.all_addresses() == ()
-    for label in (node_tag(MESH, NODE), *map(str, range(MAX_FOUND + 5))):
-        network._note(announced(label))
+    network._note(("10.0.0.1", f"{node_tag(MESH, NODE)}-2.{mdns.SERVICE}"), ["10.0.0.5:7117"])
+    network._note(("10.0.0.1", f"other.{mdns.SERVICE}"), ["10.0.0.6:7117"])
     assert network.addresses(NODE) == ("10.0.0.5:7117",)
+
+
+async def test_a_limited_number_of_nodes_is_remembered():
+    network = LocalNetwork(MESH)
+    for number in range(MAX_FOUND + 5):
+        network._note(("10.0.0.1", str(number)), [f"10.0.0.5:{number}"])
     assert len(network.all_addresses()) == MAX_FOUND
