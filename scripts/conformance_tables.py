@@ -1,6 +1,7 @@
 """The tables of docs/conformance.md, made from the code. `update_references.py` writes them."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import groupby
 
 from pydicom.uid import UID, UID_dictionary
 
@@ -93,13 +94,23 @@ def tables() -> dict[str, list[Row]]:
         "limits": [("what", "at most"), *_limits()],
         "statuses": [
             ("of", "status", "meaning"),
-            *((of, f"{status:04X}", meaning) for of, status, meaning in STATUSES),
+            *_grouped((of, f"{status:04X}", meaning) for of, status, meaning in STATUSES),
         ],
         "cipher suites": [("cipher suite of TLS 1.2",), *((each,) for each in CIPHERS)],
         "storage classes": [("SOP class", "UID"), *_storage_classes()],
-        "query keys": [("level", "attribute", "tag", "matching"), *map(_query_key, ATTRIBUTES)],
+        **{
+            f"{level} keys": [("attribute", "tag", "matching"), *map(_query_key, keys)]
+            for level, keys in groupby(ATTRIBUTES, lambda key: key.level)
+        },
         "web": [("transaction", "request", "returns", "statuses"), *_web_operations()],
     }
+
+
+def _grouped(rows: Iterable[Row]) -> Iterator[Row]:
+    """The rows, without a first cell that repeats the one above it."""
+    for _, (first, *others) in groupby(rows, lambda row: row[0]):
+        yield first
+        yield from (("", *row[1:]) for row in others)
 
 
 def _sop_classes() -> Iterator[tuple[UID, Service]]:
@@ -149,7 +160,7 @@ def _query_key(key: Attribute) -> Row:
     else:
         matching = "wildcard" if key.vr in WILD_CARD_VRS else "list" if key.vr == "UI" else "value"
     tag = f"({key.tag >> 16:04X},{key.tag & 0xFFFF:04X})"
-    return key.level, key.keyword, tag, matching
+    return key.keyword, tag, matching
 
 
 def _association_parameters() -> Iterator[Row]:

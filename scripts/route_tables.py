@@ -2,7 +2,7 @@
 
 import inspect
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import msgspec
 from msgspec import inspect as types
@@ -21,16 +21,37 @@ SIMPLE = {
 
 def tables() -> dict[str, list[tuple[str, ...]]]:
     """The heading and the rows of each generated table of docs/admin-api.md."""
-    return {"routes": [("request", "keys", "notes"), *_rows()]}
+    rows = list(_rows())
+    plain = [request for request, keys, note in rows if not keys and not note]
+    return {
+        "routes": [("request", "keys", "notes"), *(row for row in rows if row[0] not in plain)],
+        "plain routes": [
+            ("further requests, without keys",),
+            *((", ".join(each for each in plain if method in each),) for method in ("GET", "POST")),
+        ],
+    }
 
 
 def _rows() -> Iterator[tuple[str, ...]]:
     for route in sorted(ROUTES, key=lambda route: (route.path, route.method)):
-        keys = described_keys(route.body_type)
         stream = f"Stream, ends with `{route.last_event}`." if route.last_event else ""
         note = " ".join(f"{stream} {inspect.getdoc(route.handler) or ''}".split())
-        listed = "<br>".join(f"`{key}`: {kind}" for key, kind in keys.items())
+        listed = ", ".join(map(_short_key, types.type_info(route.body_type).fields))
         yield f"`{route.method} {route.path}`", listed, note
+
+
+def _short_key(field: types.Field) -> str:
+    """A key in the page's notation, which leaves out the type text and empty defaults."""
+    kind, default = _type(field.type, _short_key), _default(field)
+    if default == " = null":
+        kind = kind.removesuffix(" or null")
+    optional = default.removeprefix(" = ") in ('""', "0", "false", "null", "[]", "{}")
+    typed = "" if kind == "text" else f": {kind}"
+    return f"`{field.name}`?{typed}" if optional else f"`{field.name}`{typed}{default}"
+
+
+def _long_key(field: types.Field) -> str:
+    return f"{field.name}: {_type(field.type)}{_default(field)}"
 
 
 def described_keys(struct: type) -> dict[str, str]:
@@ -46,7 +67,7 @@ def _default(field: types.Field) -> str:
     return f" = {json.dumps(to_json(value))}"
 
 
-def _type(info: types.Type) -> str:
+def _type(info: types.Type, key: Callable[[types.Field], str] = _long_key) -> str:
     match info:
         case types.UnionType():
             return " or ".join(map(_type, info.types))
@@ -55,12 +76,11 @@ def _type(info: types.Type) -> str:
         case types.EnumType():
             return "/".join(sorted(each.value for each in info.cls))
         case types.CollectionType():
-            return f"[{_type(info.item_type)}, …]"
+            return f"[{_type(info.item_type, key)}, …]"
         case types.TupleType():
             return f"[{', '.join(map(_type, info.item_types))}]"
         case types.DictType():
             return f"{{{_type(info.key_type)}: {_type(info.value_type)}}}"
         case types.StructType() | types.DataclassType():
-            keys = (f"{key}: {kind}" for key, kind in described_keys(info.cls).items())
-            return f"{{{', '.join(keys)}}}"
+            return f"{{{', '.join(map(key, info.fields))}}}"
     return SIMPLE[type(info)]

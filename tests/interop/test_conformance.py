@@ -181,7 +181,8 @@ def values_of(keyword, matching=""):
 
 
 def test_each_query_key_is_matched_and_returned_by_c_find_and_qido(node, web):
-    keys = rows("query keys")
+    levels = "PATIENT", "STUDY", "SERIES", "IMAGE"
+    keys = [(level, *row) for level in levels for row in rows(f"{level} keys")]
     values = {keyword: values_of(keyword, matching) for _, keyword, _, matching in keys}
     stored = {
         k: right for k, (right, _) in values.items() if "Related" not in k and k not in COUNTED

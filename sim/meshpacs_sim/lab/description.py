@@ -319,14 +319,14 @@ INTRODUCTION = """\
 
 All tables and keys of a [scenario](simulator.md#scenarios) and of a
 [plan](simulator.md#planning-for-clinics). `meshpacs-sim keys` prints the keys of scenarios, and
-`meshpacs-sim keys churn` those of one table. A key without a default must be given. Defaults
-without a source are assumptions.
+`meshpacs-sim keys churn` those of one table. Each key is shown with its default, and takes
+fractions only if that has a decimal point. Defaults without a source are assumptions.
 
 This page is generated: `python -m meshpacs_sim.lab.description docs/simulator-keys.md`
 """
 
 MAX_DEFAULT = 100
-"""Characters of a default in a table of the page; longer ones follow the table."""
+"""Characters of a default in a list of the page; longer ones follow the list."""
 
 
 def page() -> str:
@@ -343,8 +343,9 @@ def _sections(all_tables: Iterable[TableReference]) -> Iterator[str]:
     for (name, condition), group in groupby(all_tables, _heading):
         title = f"`{name}`" if name else "Top of the file"
         yield f"### {title}{condition}\n"
+        listed: dict[str, Key] = {}
         for _, alike in groupby(group, lambda table: table.keys):
-            yield _block(list(alike))
+            yield _block(list(alike), listed)
 
 
 def _heading(table: TableReference) -> tuple[str, str]:
@@ -363,26 +364,41 @@ def _label(table: TableReference) -> str:
     return f"{label}{table.about}"
 
 
-def _block(alike: list[TableReference]) -> str:
-    """Descriptions of tables that have the same keys, then these keys and their long defaults."""
+def _block(alike: list[TableReference], listed: dict[str, Key]) -> str:
+    """Descriptions of tables that have the same keys, then these keys and their long defaults.
+
+    `listed` has the latest entry of each key below this heading. An equal one is only named.
+    """
     lines = [line for each in alike for line in (_label(each), "")]
     table = alike[0]
     if table.keys and len(alike) > 1:
         lines += [f"The last {len(alike)} have these keys:", ""]
+    repeated = [key for key in table.keys if listed.get(key.name) == key]
+    lines += [_entry(key) for key in table.keys if key not in repeated]
+    if repeated:
+        lines.append(f"- {', '.join(f'`{key.name}`' for key in repeated)}: as above.")
     if table.keys:
-        lines += ["| key | value | default | meaning |", "|---|---|---|---|"]
-        for key in table.keys:
-            default = f"`{key.default}`" if key.default else "none"
-            if len(key.default) > MAX_DEFAULT:
-                default = "see below"
-            lines.append(f"| `{key.name}` | {key.kind} | {default} | {key.means} |")
         lines.append("")
+    listed.update((key.name, key) for key in table.keys)
     for key in table.keys:
         if len(key.default) > MAX_DEFAULT:
             text = key.default.replace("}, {", "},\n    {")
             text = text.replace("[{", "[\n    {").replace("}]", "},\n]")
             lines += [f"Default of `{key.name}`:", "", "```toml", f"{key.name} = {text}", "```", ""]
     return "\n".join(lines)
+
+
+def _entry(key: Key) -> str:
+    """A key with its default as in a file, its type and its meaning."""
+    if len(key.default) > MAX_DEFAULT:
+        return f"- `{key.name}` ({key.kind}; default below): {key.means}"
+    if not key.default:
+        return f"- `{key.name}` ({key.kind}; required): {key.means}"
+    shown_by_default = key.kind in ("integer", "text", "true or false", "table")
+    kind = "" if shown_by_default else f" ({key.kind})"
+    for word in ("integer", "number") if "." in key.default else ("integer",):
+        kind = kind.replace(f"({word}, ", "(")
+    return f"- `{key.name} = {key.default}`{kind}: {key.means}"
 
 
 if __name__ == "__main__":

@@ -302,7 +302,7 @@ def test_the_page_of_keys_is_up_to_date() -> None:
 def test_the_page_of_keys_lists_keys_once_that_several_choices_share() -> None:
     placements = page().partition("### `[content.placement]`")[2].partition("###")[0]
     assert placements.count("**`by = ") == 4
-    assert placements.count("| `budget` |") == 1
+    assert placements.count("- `budget = 1000`") == 1
 
 
 def test_the_page_of_keys_has_selected_and_repeated_tables_and_the_plan() -> None:
