@@ -6,7 +6,7 @@ It also asks holders which instances they have, for queries whose answers differ
 import math
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 
 import structlog
 import trio
@@ -34,6 +34,9 @@ HOLDINGS_S = 4.0
 `pending_query.py`, so that answers in time are used."""
 
 COPY_END_S = 5.0
+
+BLOCKED_S = 30.0
+"""Seconds that a fetch waits while instances of its study are hidden or deleted here."""
 
 PREPARED_S = 5.0
 """Seconds that a prepared fetch keeps its links open."""
@@ -112,6 +115,7 @@ class FetchManager:
         """Prepared fetches, by study and user; the holders' audit logs will name that user."""
         self._blocked: Counter[str] = Counter()
         """Studies that are being deleted."""
+        self._unblocked = trio.lowlevel.ParkingLot()
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -162,9 +166,12 @@ class FetchManager:
         """Fetch a selection. Pass the `holders` if a query has just found them.
 
         Raises (on entering):
-            LocalFault: the study is being deleted.
+            LocalFault: the study is still being deleted after `BLOCKED_S`.
             Unavailable: the node is stopping.
         """
+        with trio.move_on_after(BLOCKED_S):
+            while selection.study_uid in self._blocked:
+                await self._unblocked.park()
         with self._joined(selection, holders) as fetch:
             yield FetchHandle(fetch)
 
@@ -220,28 +227,29 @@ class FetchManager:
         """End the running fetches of a study. Their callers get an error."""
         fetches = (*self._fetches.values(), *self._prepared.values())
         running = [fetch for fetch in fetches if fetch.selection.study_uid == study_uid]
-        self._blocked[study_uid] += 1
-        try:
+        with self._blocking(study_uid):
             for fetch in running:
                 fetch.scope.cancel()
             for fetch in running:
                 await fetch.ended.wait()
-        finally:
-            self._blocked -= Counter((study_uid,))
 
-    @contextmanager
-    def block_fetches(self, study_uid: str) -> Iterator[None]:
-        """Refuse new fetches of this study, because deleting it removes its stages.
+    def block_fetches(self, study_uid: str) -> AbstractContextManager[None]:
+        """Delay fetches and refuse copies of this study, because deleting it removes its stages.
 
         Raises:
             LocalFault: the study is being fetched.
         """
         self.check_not_fetched(study_uid)
+        return self._blocking(study_uid)
+
+    @contextmanager
+    def _blocking(self, study_uid: str) -> Iterator[None]:
         self._blocked[study_uid] += 1
         try:
             yield
         finally:
             self._blocked -= Counter((study_uid,))  # also removes a study whose count is zero
+            self._unblocked.unpark_all()
 
     @contextmanager
     def _joined(

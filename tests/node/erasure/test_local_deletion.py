@@ -162,6 +162,7 @@ async def test_a_fetch_that_starts_while_members_are_asked_prevents_the_deletion
             return remove_study(study, here, newest)
 
         monkeypatch.setattr(archive, "remove_study", removed)
+        monkeypatch.setattr("meshpacs.mesh.fetching.fetch_manager.BLOCKED_S", 0)
         assert (await delete(sued)).instances == 3
         assert (await sued.fetch(STUDY)).instances == 3
 

@@ -4,12 +4,14 @@ import json
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.mesh.fetching.fetch_plan import FetchPlan
+from meshpacs.mesh.fetching.selection import Selection
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.whole_nodes import local_mesh
+from tests.node.whole_nodes import local_mesh, study
 
 
 async def test_a_study_is_used_once_it_is_found_and_is_not_dropped_while_it_is_read(tmp_path):
@@ -119,3 +121,22 @@ async def test_an_image_that_has_arrived_has_metadata_before_its_series_is_whole
         (document,) = map(json.loads, found.documents())
         assert (document["00080018"]["Value"], found.report) == ([uid(7)], None)
         assert not nord.context.archive.study_entries(STUDY)
+
+
+async def test_a_fetch_waits_while_instances_of_its_study_are_removed(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        await nord.take_in(tmp_path / "in", {"1": study(1)})
+        (uid,) = nord.context.archive.study_uids()
+        fetcher, done = nord.service.retrievals._fetcher, []
+
+        async def fetch():
+            async with fetcher.fetch(Selection(uid)) as following:
+                done.extend([event async for event in following])
+
+        async with trio.open_nursery() as nursery:
+            with fetcher.block_fetches(uid):
+                nursery.start_soon(fetch)
+                await wait_all_tasks_blocked()
+                assert not fetcher.is_fetching(uid)
+        assert done
