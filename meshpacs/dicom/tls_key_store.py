@@ -16,6 +16,7 @@ import socket
 import ssl
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote, unquote
 
@@ -34,6 +35,7 @@ from meshpacs.dicom.x509_certificates import (
     Certificate,
     KeyAndCertificate,
     as_pem,
+    can_sign,
     expiry_us,
     hosts_of,
     is_trusted,
@@ -77,26 +79,6 @@ _ANY_TITLE = ""
 
 
 # ---------------------------------------------------------------- files
-
-
-def key_file(home: Home) -> Path:
-    """This node's private key."""
-    return home.dicom_tls / "node.key"
-
-
-def chain_file(home: Home) -> Path:
-    """This node's certificate, followed by those of its signers."""
-    return home.dicom_tls / "node.pem"
-
-
-def authority_file(home: Home) -> Path:
-    """The certificate of this node's own authority, which other AEs are to trust."""
-    return home.dicom_tls / "authority.pem"
-
-
-def authority_key_file(home: Home) -> Path:
-    """The private key of this node's own authority."""
-    return home.dicom_tls / "authority.key"
 
 
 def trusted_file(home: Home, name: str) -> Path:
@@ -150,7 +132,7 @@ def create_credentials(
     Raises:
         LocalFault: there is one and it is not renewed, or it cannot be renewed here.
     """
-    key, chain = key_file(home), chain_file(home)
+    key, chain = home.tls_key, home.tls_chain
     if (key.exists() or chain.exists()) and not renew:
         raise LocalFault(
             "This node already has a key or certificate in {tls}.",
@@ -163,8 +145,8 @@ def create_credentials(
     make_folder(home.dicom_tls)
     make_folder(home.dicom_tls / "trusted")
     if not renew:
-        write_secret(authority_key_file(home), authority.key)
-        write_durably(authority_file(home), authority.certificate)
+        write_secret(home.authority_key, authority.key)
+        write_durably(home.authority, authority.certificate)
     write_secret(key, certificate.key)
     write_durably(chain, certificate.certificate)
 
@@ -173,17 +155,22 @@ def own_authority(home: Home) -> KeyAndCertificate:
     """The key and certificate with which this node signs.
 
     Raises:
-        LocalFault: this node has no authority of its own.
+        LocalFault: this node has no authority of its own, or its files cannot be used.
     """
-    if not authority_key_file(home).exists():
+    if not home.authority_key.exists():
         raise LocalFault(
             "This node has no authority of its own that could sign a certificate.",
             "`meshpacs dicom tls init` makes one. If node.key and node.pem come from your clinic's "
             "authority, get the new certificate there.",
         )
-    return KeyAndCertificate(
-        read_secret(authority_key_file(home)), authority_file(home).read_bytes()
-    )
+    with suppress(OSError):
+        authority = KeyAndCertificate(read_secret(home.authority_key), home.authority.read_bytes())
+        if can_sign(authority):
+            return authority
+    raise LocalFault(
+        "{key} or {certificate} is missing or damaged, or they do not belong together.",
+        "Copy both from a backup.",
+    ).format(key=home.authority_key, certificate=home.authority)
 
 
 def _own_hosts(config: Config) -> tuple[str, ...]:
@@ -253,13 +240,12 @@ def read_credentials(home: Home) -> TlsCredentials | None:
         LocalFault: a file cannot be read or used; the error names it.
     """
     try:
-        key, chain = key_file(home), chain_file(home)
+        key, chain = home.tls_key, home.tls_chain
         if not key.exists() and not chain.exists():
             return None
         read_secret(key)  # checks that nobody else can read it
         own = _read_file(chain)[0]
-        signer = authority_file(home)
-        authority = _read_file(signer)[0] if signer.exists() else None
+        authority = _read_file(home.authority)[0] if home.authority.exists() else None
         trusted = read_trusted(home)
         server_context = _context(ssl.PROTOCOL_TLS_SERVER, chain, key)
         _trust(server_context, _anchors(trusted, authority))

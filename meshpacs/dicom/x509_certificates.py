@@ -53,6 +53,16 @@ def make_authority(name: str) -> KeyAndCertificate:
     return KeyAndCertificate(_key_pem(key), builder.sign(key, hashes.SHA256()).public_bytes(_PEM))
 
 
+def can_sign(authority: KeyAndCertificate) -> bool:
+    """Whether an authority's key and certificate can be read, and belong together."""
+    try:
+        key = serialization.load_pem_private_key(authority.key, None)
+        certified = x509.load_pem_x509_certificate(authority.certificate).public_key()
+    except (ValueError, TypeError):  # TypeError: the key is encrypted
+        return False
+    return isinstance(key, rsa.RSAPrivateKey) and key.public_key() == certified
+
+
 def make_certificate(
     authority: KeyAndCertificate, name: str, hosts: Sequence[str]
 ) -> KeyAndCertificate:

@@ -141,9 +141,7 @@ async def migrates(node):
 
 
 def signs(node):
-    with suppress(OSError, ValueError):
-        return make_certificate(own_authority(node.home), "CT1", ["localhost"])
-    return None
+    return make_certificate(own_authority(node.home), "CT1", ["localhost"])
 
 
 FEATURES = {

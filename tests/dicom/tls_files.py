@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from meshpacs.dicom import tls_key_store as tls_credentials
 from meshpacs.dicom import x509_certificates as certificates
 from meshpacs.dicom.tls_key_store import TlsCredentials, read_credentials
 from meshpacs.dicom.x509_certificates import KeyAndCertificate, make_authority, make_certificate
@@ -40,7 +39,7 @@ class TlsFiles:
     @property
     def authority(self) -> Path:
         """The certificate that the AEs trust."""
-        return tls_credentials.authority_file(self.home)
+        return self.home.authority
 
     def client(
         self, files: KeyFiles | None = None, *, version: ssl.TLSVersion | None = None

@@ -185,7 +185,7 @@ def _all_answer(home: Home) -> Output:
         raise tls_key_store.missing_key_error()
     own = _certificate_json(credentials.own)
     authority = _certificate_json(credentials.authority) if credentials.authority else None
-    authority_file = str(tls_key_store.authority_file(home)) if authority else None
+    authority_file = str(home.authority) if authority else None
     trusted = _trusted_json(credentials.trusted.items())
     yield Answer(
         {"own": own, "authority": authority, "authority_file": authority_file, "trusted": trusted}
