@@ -314,18 +314,8 @@ class HiddenStudies:
                 remove_file(path, missing_ok=True)
         return len(hidden)
 
-    def damaged_index_s(self) -> float | None:
-        """When the index in `damaged/` was last written, as Unix time; None if there is none."""
-        with disk_faults(self.folder):
-            return max((path.stat().st_mtime for path in self._damaged_index()), default=None)
-
-    def delete_damaged_index(self) -> None:
-        """Delete the index in `damaged/`, with its log."""
-        with disk_faults(self.folder):
-            for path in self._damaged_index():
-                remove_file(path)
-
-    def _damaged_index(self) -> list[Path]:
+    def damaged_index(self) -> list[Path]:
+        """The files of an index that was moved to `damaged/`."""
         index = self._storage.index.path
         folders = {index.parent / "damaged", self._storage.blobs.damaged}
         return [path for folder in folders for path in folder.glob(f"{index.name}*")]

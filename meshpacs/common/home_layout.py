@@ -72,6 +72,12 @@ class HomeLayout:
     # ------------------------------------------------------------ beside other files
     temporary = HomeFile("*.tmp", "a file that is being written", NO, UNREAD, patients=True)
     locks = HomeFile("*.lock", "locks of changes and backups", NO, UNREAD)
+    damaged_unreleased = HomeFile(
+        "unreleased.sqlite.damaged",
+        "mark: the list was lost; the start says what to do",
+        YES,
+        STOPS,
+    )
     damaged_stores = HomeFile(
         "*.damaged", "a damaged database, after a new one was made", YES, UNREAD, patients=True
     )
@@ -183,6 +189,11 @@ class HomeLayout:
     logs = HomeFile("logs/", "the log of the Windows service", NO, UNREAD)
     running_file = HomeFile("running.json", "process and addresses of the node", NO, ANEW)
     lock_path = HomeFile("lock", "locked by the process that uses the home", NO, UNREAD)
+
+    def damaged_with_patients(self) -> list[Path]:
+        """The damaged databases that were set aside and can name patients, with their logs."""
+        stores = (row for row in HOME_FILES if row.patients and row.name.endswith(".sqlite"))
+        return [path for row in stores for path in self.folder.glob(f"{row.name}*.damaged")]
 
 
 HOME_FILES = tuple(each for each in vars(HomeLayout).values() if isinstance(each, HomeFile))

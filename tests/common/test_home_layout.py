@@ -44,7 +44,7 @@ H = HomeLayout
 
 AFTER_A_FAULT = {
     H.temporary, H.damaged_stores, H.former, H.unconfirmed_key, H.torn_roster, H.next_viewer,
-    H.replaced, H.restoring,
+    H.replaced, H.restoring, H.damaged_unreleased,
 }  # fmt: skip
 """Rows of which a home has no file while all goes well."""
 
@@ -235,6 +235,16 @@ async def test_the_features_work_while_no_file_is_damaged(node):
     await node.start()
     rows = [row for row in FEATURES if row.damaged is FAILS and row is not H.pending_changes]
     assert [row.name for row in rows if not await works(row, node)] == []
+
+
+async def test_a_database_that_was_set_aside_stops_the_start_only_if_the_table_says_so(node):
+    for name in (f"{row.name}.damaged" for row in HOME_FILES if row.name.endswith(".sqlite")):
+        (node.home.folder / name).touch()
+        if home_file(name).damaged is STOPS:
+            with pytest.raises(MeshError, match=name):
+                await node.start()
+            (node.home.folder / name).unlink()
+    await node.start()
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ from functools import partial
 import structlog
 import trio
 
+from meshpacs.common.disk import disk_faults, remove_file
 from meshpacs.common.errors import LocalFault, MeshError, PeerFault
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
@@ -145,7 +146,7 @@ class ErasedCopies:
                 for study in hidden:
                     with logged("erasures_not_applied"):
                         await self._finish(study, uids.get(study, ""))
-                await self._context.executor.write(self._delete_damaged_index)
+                await self._context.executor.write(self._delete_damaged_databases)
                 await self._sign_receipts(postponed)
         except trio.Cancelled:  # the link that brought the notes has closed
             self._applier.wake()
@@ -373,19 +374,22 @@ class ErasedCopies:
         archive.forget_correction(study_uid)
         return count + archive.hidden.delete(name)
 
-    def _delete_damaged_index(self) -> None:
-        """Delete an index in `damaged/` once an erasure is due whose study it may name.
+    def _delete_damaged_databases(self) -> None:
+        """Delete a damaged database once an erasure is due whose patient it may name.
 
-        The index cannot be edited, and nothing reads it. Runs in a worker thread.
+        It cannot be edited, and nothing reads it. Runs in a worker thread.
         """
-        table, hidden = self._store.table, self._context.archive.hidden
-        if (written_s := hidden.damaged_index_s()) is not None and any(
-            written_s < delete_s(table, [each], self._store.now_s) <= self._store.now_s
-            for act in WITHDRAWALS
-            for each in table.notes.all(act)
-            if table.notes.hides(each) and not table.notes.holds(each.note.about)
-        ):
-            hidden.delete_damaged_index()
+        table, home, now_s = self._store.table, self._context.home, self._store.now_s
+        for path in (*self._context.archive.hidden.damaged_index(), *home.damaged_with_patients()):
+            with disk_faults(path):
+                written_s = path.stat().st_mtime
+                if any(
+                    written_s < delete_s(table, [each], now_s) <= now_s
+                    for act in WITHDRAWALS
+                    for each in table.notes.all(act)
+                    if table.notes.hides(each) and not table.notes.holds(each.note.about)
+                ):
+                    remove_file(path)
 
     async def _sign_receipts(self, postponed: Collection[Digest]) -> None:
         """Sign receipts for the copies here, and send them to the erasing members."""

@@ -198,15 +198,22 @@ async def test_an_erasure_deletes_damaged_files_and_ends_their_loss(tmp_path, mo
         assert not list(archive.folder.rglob("*.dcm"))
 
 
-async def test_an_erasure_deletes_a_damaged_index_that_was_set_aside(tmp_path, monkeypatch):
+async def test_an_erasure_deletes_the_damaged_databases_that_can_name_patients(
+    tmp_path, monkeypatch
+):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         await nord.take_in(tmp_path / "in", {"0": FILES["0"]})
         await nord.stop()
         with (nord.home.archive / "index.sqlite").open("r+b") as index:
             index.write(b"damaged")
+        for name in ("performed-steps.sqlite", "work-items.sqlite-wal", "copies.sqlite"):
+            (nord.home.folder / f"{name}.damaged").write_bytes(b"damaged")
         await nord.start()
         await erase(nord)
         assert list(nord.home.archive.glob("damaged/index.sqlite"))
         await pass_a_week(nord, monkeypatch)
         assert not list(nord.home.archive.glob("damaged/*"))
+        assert [each.name for each in nord.home.folder.glob("*.damaged")] == [
+            "copies.sqlite.damaged"
+        ]
