@@ -15,7 +15,7 @@ import trio
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros
-from meshpacs.common.phrases import counted
+from meshpacs.common.phrases import counted, joined
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.common.workers import Worker, fault_of
@@ -118,6 +118,8 @@ class BackupSchedule:
         self.progress = 0, 0
         done = await trio.to_thread.run_sync(work, abandon_on_cancel=True)
         log.info("backup_made", images=done.record.images, copied=done.copied)
+        if kept := [each.fault() for each in done.kept if each.is_problem]:
+            raise MeshError(joined(*(each.what for each in kept)), kept[0].mend)
         if studies := {*done.unreadable, *(image.study_uid for image in done.missing)}:
             count = counted(len(studies), "study", "studies")
             raise MeshError(

@@ -6,6 +6,7 @@ from datetime import datetime
 
 import trio
 
+from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.node.backup import schedule as module
 from meshpacs.node.backup.restore import check
 from meshpacs.node.backup.schedule import scheduled
@@ -82,3 +83,16 @@ async def test_a_node_from_an_older_backup_does_not_overwrite_a_newer_one_by_its
         schedule.start()
         await until(lambda: schedule.progress is None)
         assert (schedule.failure, schedule.made_us > made_us) == (None, True)
+
+
+async def test_health_names_a_damaged_file_whose_good_copy_a_backup_has_kept(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder()
+        await north.service.change_settings({"backup.folder": str(tmp_path / "disk")})
+        S3Files(north.home.folder).key(create=True)
+        await save(north, tmp_path / "disk")
+        north.home.s3_key.write_text("garbage")
+        north.service.backup_schedule.start()
+        await north.service.backup_schedule.worker.catch_up()
+        problems = (await north.service.health.report()).troubles
+        assert any("s3/key" in each.what and "last good copy" in each.what for each in problems)
