@@ -180,6 +180,9 @@ class HomeLayout:
     history = HomeFile("history.json", "recent figures, for the page's charts", YES, ANEW)
     notified = HomeFile("notified.json", "problems that were sent as alerts", YES, ANEW)
     backups = HomeFile("backups.json", "folders and times of backups", NO, ANEW)
+    inherited_backup = HomeFile(
+        "backups.inherited", "after a restore: `backup.folder`, until it is taken over", NO, UNREAD
+    )
     former = HomeFile(
         "former/", "from a backup: protected files that were replaced", KEPT_OFFLINE, UNREAD,
         patients=True,

@@ -123,6 +123,8 @@ def back_up(
             _prepare(home, target, new=new)
             done = _Backup(home, target, show, forget).run(verify=verify)
             note_made(home, folder, done.record.made_us)
+            if is_inherited(home, folder):
+                remove_file(home.inherited_backup)
         except (OSError, sqlite3.Error) as error:
             raise disk_fault(error, folder) from error
     return done
@@ -151,6 +153,11 @@ def backups_made(home: Home) -> dict[str, int]:
         return {str(folder): int(at_us) for folder, at_us in made.items()}
     except (OSError, ValueError, AttributeError, TypeError):  # missing or damaged
         return {}
+
+
+def is_inherited(home: Home, folder: Path) -> bool:
+    """Whether a restored home has this folder from the former node, which may still use it."""
+    return home.inherited_backup.exists() and home.inherited_backup.read_bytes() == bytes(folder)
 
 
 def note_made(home: Home, folder: Path, at_us: int) -> None:

@@ -218,6 +218,9 @@ class _Unfinished(Home):
 def _finish(backup: BackupFolder, home: Home, record: BackupRecord) -> None:
     made = {"folder": str(backup.folder), "made_us": record.made_us}
     note_made(home, backup.folder, record.made_us)
+    with suppress(LocalFault):  # a mistake in config.toml
+        if folder := load_config(home.config, {}).backup_folder:
+            write_durably(home.inherited_backup, bytes(Path(folder)))
     write_durably(home.restored, json.dumps(made).encode())
     if home.has_run:
         home.next_boot(restored=True)

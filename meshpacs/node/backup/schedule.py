@@ -13,13 +13,14 @@ from pathlib import Path
 import structlog
 import trio
 
+from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.phrases import counted, joined
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.common.workers import Worker, fault_of
-from meshpacs.node.backup.backup import BackupDone, back_up, backups_made
+from meshpacs.node.backup.backup import BackupDone, back_up, backups_made, is_inherited
 from meshpacs.node.backup.folder import BackupFolder
 from meshpacs.node.core.config import WEEKDAYS, Config
 from meshpacs.node.core.config_file import ConfigFile
@@ -103,7 +104,11 @@ class BackupSchedule:
         if (failure := self.failure) and 0 <= now_us - failure.at_us < RETRY_S * SECOND:
             return False
         scheduled_us = scheduled(self._config.config, now_us, ahead=False)
-        return scheduled_us is not None and not scheduled_us <= self.made_us <= now_us
+        if scheduled_us is None:
+            return False
+        # An inherited folder is refused at once, while the user who has restored is still there.
+        is_recent = scheduled_us <= self.made_us <= now_us
+        return not is_recent or is_inherited(self._home, Path(self._folder))
 
     async def _back_up(self, folder: str) -> None:
         def show(done: int, total: int) -> None:
@@ -112,7 +117,7 @@ class BackupSchedule:
 
         def work() -> BackupDone:
             if not self._is_asked:
-                self._check_not_newer(folder)
+                self._check_own(folder)
             return back_up(self._home, Path(folder), show, new=self._anew)
 
         self.progress = 0, 0
@@ -127,14 +132,23 @@ class BackupSchedule:
                 "`meshpacs restore FOLDER --archive` brings back those that the backup has.",
             ).format(count=count)
 
-    def _check_not_newer(self, folder: str) -> None:
-        """Refuse a newer backup: after a restore from elsewhere, it may have what the node lost."""
+    def _check_own(self, folder: str) -> None:
+        """After a restore, refuse a folder that only a user may take over.
+
+        A newer backup may have what the node lost. And a trial restore cannot be told from a real
+        one, so the former node may still write to its folder.
+        """
         record, known = BackupFolder(Path(folder)).record(), backups_made(self._home)
         if record and known and folder not in known and record.made_us > max(known.values()):
             raise LocalFault(
                 "The backup in {folder} is newer than all that this node knows.",
                 "If nothing in it is needed, replace it with `meshpacs backup FOLDER`.",
             ).format(folder=folder)
+        if is_inherited(self._home, Path(folder)):
+            raise LocalFault(
+                "This node was restored, and the former one may still use that folder.",
+                "Unless this is a trial, take it over with `meshpacs backup {folder}`.",
+            ).format(folder=quoting.quote(folder))
 
     def problems(self) -> Iterator[Problem]:
         """Report a failed backup, until one succeeds."""

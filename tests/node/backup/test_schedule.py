@@ -96,3 +96,23 @@ async def test_health_names_a_damaged_file_whose_good_copy_a_backup_has_kept(tmp
         await north.service.backup_schedule.worker.catch_up()
         problems = (await north.service.health.report()).troubles
         assert any("s3/key" in each.what and "last good copy" in each.what for each in problems)
+
+
+async def test_a_restored_node_writes_to_the_former_folder_only_after_a_takeover(tmp_path):
+    folder = tmp_path / "disk"
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder()
+        await north.service.change_settings({"backup.folder": f"{folder}/"})
+        made_us = (await save(north, folder)).record.made_us
+        await lose_and_restore(north, folder)
+        await save(north, tmp_path / "elsewhere")
+        schedule = north.service.backup_schedule
+        await schedule.worker.catch_up()
+        assert "was restored" in next(schedule.problems()).what
+        assert check(folder, lambda *_: None).record.made_us == made_us
+
+        await save(north, folder)
+        north.home.backups.unlink()  # makes a backup due
+        schedule._failure = None
+        await schedule.worker.catch_up()
+        assert (schedule.failure, schedule.made_us > made_us) == (None, True)
