@@ -27,6 +27,7 @@ from meshpacs.common.addresses import (
 )
 from meshpacs.common.disk import locked, write_durably
 from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.file_watch import FileWatch
 from meshpacs.common.limits import MAX_SHARED_DESTINATIONS
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
@@ -301,8 +302,7 @@ class AeRegistry:
         self._entries: tuple[RemoteAe, ...] = ()
         self._addresses: dict[str, frozenset[str]] = {}
         """The last known addresses of the host names in the entries; empty if there are none."""
-        self._stamp: tuple[int, int] | None = None
-        """Modification time and size of the file that was read last."""
+        self._watch = FileWatch(lambda: [file])
         self._reading = trio.Lock()
         self.fault: LocalFault | None = None
         """The error because of which the file is not in effect."""
@@ -327,7 +327,7 @@ class AeRegistry:
     async def refresh(self) -> None:
         """Read the file now if it has changed."""
         async with self._reading:
-            if self._file_stamp() != self._stamp:
+            if self._watch.has_changed:
                 await self._reload()
 
     @property
@@ -341,16 +341,9 @@ class AeRegistry:
         what = "The list of AEs has an error, and the last valid one stays in force: {cause}"
         return (Problem(Health.DEGRADED, what, self.fault.mend).format(cause=self.fault.what),)
 
-    def _file_stamp(self) -> tuple[int, int] | None:
-        try:
-            facts = self._file.stat()
-        except OSError:
-            return None
-        return facts.st_mtime_ns, facts.st_size
-
     async def _reload(self) -> None:
         """Read the file and apply it, or log its error."""
-        self._stamp = self._file_stamp()
+        self._watch.note_reading()
         try:
             entries = await trio.to_thread.run_sync(read_ae_registry, self._file)
         except LocalFault as fault:

@@ -26,6 +26,7 @@ import trio
 from meshpacs.common.addresses import is_wildcard, parse_address
 from meshpacs.common.disk import make_folder, read_secret, write_durably, write_secret
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.file_watch import FileWatch
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, field
@@ -329,7 +330,8 @@ class CredentialsWatcher:
     def __init__(self, home: Home) -> None:
         """Its worker reads the files."""
         self._home = home
-        self._stamp: object = None
+        patterns = "*.pem", "*.key", "*/*.pem"
+        self._watch = FileWatch(lambda: [f for each in patterns for f in home.dicom_tls.glob(each)])
         self.current: TlsCredentials | None = None
         """The credentials; None if there is no key, or no usable one since the start."""
         self.worker = Worker("tls_keys", self.refresh, POLL_S, delay_s=POLL_S)
@@ -339,14 +341,9 @@ class CredentialsWatcher:
         await trio.to_thread.run_sync(self._check)
 
     def _check(self) -> None:
-        stamp: object
-        try:
-            stamp = tuple(_file_stamps(self._home.dicom_tls))
-        except OSError as error:
-            stamp = error.errno  # `read_credentials` reports the error, once
-        if stamp == self._stamp:
+        if not self._watch.has_changed:
             return
-        self._stamp = stamp
+        self._watch.note_reading()
         try:
             credentials = read_credentials(self._home)
             if credentials is not None:
@@ -365,16 +362,6 @@ class CredentialsWatcher:
                 certificate=subject_of(credentials.own),
                 trusted=sorted(credentials.trusted),
             )
-
-
-def _file_stamps(folder: Path) -> Iterator[tuple[str, int, int]]:
-    """Name, modification time and size of each file."""
-    for file in sorted([*folder.glob("*.pem"), *folder.glob("*.key"), *folder.glob("*/*.pem")]):
-        try:
-            facts = file.stat()
-        except OSError:
-            continue
-        yield str(file), facts.st_mtime_ns, facts.st_size
 
 
 def credential_problems(

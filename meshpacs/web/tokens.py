@@ -9,13 +9,11 @@ import time
 from enum import StrEnum
 from pathlib import Path
 
-from meshpacs.common.disk import locked
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile, WatchedFile
 from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_TOKENS
 from meshpacs.common.structs import Frozen
 from meshpacs.node.core.pending_changes import record_change
-from meshpacs.web.watched_file import WatchedFile
 
 
 class TokenRole(StrEnum):
@@ -46,9 +44,13 @@ class _Document(Frozen):
     tokens: tuple[Token, ...] = ()
 
 
+def _stored(file: Path) -> JsonFile[_Document]:
+    return JsonFile(file, _Document, "make new tokens")
+
+
 def read_tokens(file: Path) -> tuple[Token, ...]:
     """Read all tokens, sorted by name."""
-    return read_json_file(file, _Document, "make new tokens").tokens
+    return _stored(file).read().tokens
 
 
 def add_token(file: Path, name: str, role: TokenRole) -> str:
@@ -63,8 +65,8 @@ def add_token(file: Path, name: str, role: TokenRole) -> str:
             "Use 1 to {limit} printable characters, such as the API client's name.",
         ).format(name=name, limit=MAX_NAME_CHARACTERS)
     text = secrets.token_urlsafe(32)
-    with locked(file):
-        tokens = read_tokens(file)
+    with _stored(file).locked() as document:
+        tokens = document.tokens
         if any(token.name == name for token in tokens):
             raise LocalFault(
                 "{name!r} has a token already.",
@@ -85,8 +87,8 @@ def remove_token(file: Path, name: str) -> None:
     Raises:
         LocalFault: there is none.
     """
-    with locked(file):
-        tokens = read_tokens(file)
+    with _stored(file).locked() as document:
+        tokens = document.tokens
         removed = next((token for token in tokens if token.name == name), None)
         if removed is None:
             raise LocalFault(
@@ -97,7 +99,7 @@ def remove_token(file: Path, name: str) -> None:
 
 
 def _write(file: Path, tokens: tuple[Token, ...]) -> None:
-    write_json_file(file, _Document(tuple(sorted(tokens, key=lambda token: token.name))))
+    _stored(file).write(_Document(tuple(sorted(tokens, key=lambda token: token.name))))
 
 
 def _digest(text: str) -> str:
@@ -110,8 +112,10 @@ class TokenFile:
 
     def __init__(self, file: Path) -> None:
         """`find` reads the file when it has changed."""
-        self._tokens = WatchedFile(file, lambda f: {each.sha256: each for each in read_tokens(f)})
+        self._tokens = WatchedFile[dict[str, Token]](
+            file, lambda f: {e.sha256: e for e in read_tokens(f)}, {}
+        )
 
     def find(self, text: str) -> Token | None:
         """Return the token with this text, or None."""
-        return self._tokens.items.get(_digest(text))
+        return self._tokens.now.get(_digest(text))

@@ -14,13 +14,11 @@ from pathlib import Path
 from nacl.exceptions import InvalidkeyError
 from nacl.pwhash import argon2id
 
-from meshpacs.common.disk import locked
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile, WatchedFile
 from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_PASSWORD_CHARACTERS, MAX_USERS
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.node.core.pending_changes import record_change
-from meshpacs.web.watched_file import WatchedFile
 
 MIN_PASSWORD_CHARACTERS = 10
 """NIST SP 800-63B asks for 8 at least. Failed attempts are delayed (`sessions.py`)."""
@@ -59,9 +57,13 @@ class _Document(Frozen):
     users: tuple[User, ...] = ()
 
 
+def _stored(file: Path) -> JsonFile[_Document]:
+    return JsonFile(file, _Document, "add the users again")
+
+
 def read_users(file: Path) -> tuple[User, ...]:
     """Read all users, sorted by name."""
-    return read_json_file(file, _Document, "add the users again").users
+    return _stored(file).read().users
 
 
 def known_user(file: Path, name: str) -> User:
@@ -128,10 +130,10 @@ def change_user(
 @contextmanager
 def _edited(file: Path) -> Iterator[list[User]]:
     """Give the list of users, and write it at the end. One process at a time can do that."""
-    with locked(file):
-        users = list(read_users(file))
+    with _stored(file).locked() as document:
+        users = list(document.users)
         yield users
-        write_json_file(file, _Document(tuple(sorted(users, key=lambda user: user.name))))
+        _stored(file).write(_Document(tuple(sorted(users, key=lambda user: user.name))))
 
 
 def _find(users: list[User], name: str) -> User | None:
@@ -175,16 +177,18 @@ class UserFile:
     def __init__(self, file: Path) -> None:
         """`find` reads the file when it has changed."""
         self.file = file
-        self._users = WatchedFile(file, lambda f: {_key(each.name): each for each in read_users(f)})
+        self._users = WatchedFile[dict[str, User]](
+            file, lambda f: {_key(e.name): e for e in read_users(f)}, {}
+        )
 
     def find(self, name: str) -> User | None:
         """Return the user with this name, in any letter case, or None."""
-        return self._users.items.get(_key(name))
+        return self._users.now.get(_key(name))
 
     @property
     def empty(self) -> bool:
         """Whether nobody can sign in."""
-        return not self._users.items
+        return not self._users.now
 
 
 def _key(name: str) -> str:

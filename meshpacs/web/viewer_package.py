@@ -24,6 +24,7 @@ from meshpacs.common.disk import (
     write_durably,
 )
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.json_file import WatchedFile
 from meshpacs.common.limits import MAX_VIEWER_BYTES, MAX_VIEWER_FILES
 from meshpacs.common.structs import Frozen
 
@@ -122,28 +123,25 @@ def remove_viewer(folder: Path) -> bool:
     return True
 
 
+def _read_package(file: Path) -> ViewerPackage | None:
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=ViewerPackage)
+    except (FileNotFoundError, msgspec.DecodeError):
+        return None
+
+
 class ViewerFiles:
     """The viewer's files, for a running node."""
 
     def __init__(self, folder: Path) -> None:
         """`package` reads the folder again when it has changed."""
         self._folder = folder
-        self._stamp: tuple[int, int] | None = None
-        self._package: ViewerPackage | None = None
+        self._package = WatchedFile(folder / "viewer.json", _read_package, None)
 
     @property
     def package(self) -> ViewerPackage | None:
         """The viewer; None if there is none."""
-        file = self._folder / "viewer.json"
-        try:
-            stat = file.stat()
-            stamp = (stat.st_mtime_ns, stat.st_ino)
-            if stamp != self._stamp:
-                self._package = msgspec.json.decode(file.read_bytes(), type=ViewerPackage)
-                self._stamp = stamp
-        except (OSError, msgspec.DecodeError):
-            self._stamp = self._package = None
-        return self._package
+        return self._package.now
 
     def find(self, name: str) -> Path | None:
         """The compressed file with this path; None if there is none."""

@@ -13,7 +13,7 @@ import trio
 from benchmarks.measurement import BenchmarkContext, Figure, Stopwatch
 from meshpacs.archive.archive import ROW_MOST
 from meshpacs.common.ids import SECOND, Digest, NodeId
-from meshpacs.common.json_file import write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.patient_id import PatientId
 from meshpacs.mesh.engine_driver import wall_us
 from meshpacs.mesh.protocol.messages import LeasedStudy
@@ -84,7 +84,7 @@ async def _fill(homes: list[Home], count: int, decided: int) -> None:
     await notes.close()
     patients = (PatientId(Study(decided + number).patient_id, "") for number in range(decided))
     restricted = Restricted(tuple(RestrictedPatient(each, "", 0) for each in patients))
-    write_json_file(home.restrictions_file, restricted)
+    JsonFile(home.restrictions_file, Restricted).write(restricted)
     home.backups.write_text(json.dumps({"/backup": wall_us()}), encoding="utf-8")
 
 

@@ -181,7 +181,7 @@ FEATURES = {
     H.migration_studies: migrates,
     H.collections_file: lambda node: node.service.collections.all() == (),
     H.history: recorded,
-    H.notified: lambda node: node.service.notifier._read_sent() == (),
+    H.notified: lambda node: node.service.notifier._file.read() == (),
     H.backups: lambda node: backups_made(node.home) == {},
 }
 """Uses a file in a running node. The result is true if the feature works, and has its data."""

@@ -17,7 +17,7 @@ from meshpacs.archive.s3.location import Location
 from meshpacs.common.disk import disk_faults, make_folder, read_secret, write_secret
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.home_layout import HomeLayout
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.structs import Frozen
 
 
@@ -34,6 +34,8 @@ class S3Files(HomeLayout):
     def __init__(self, home: Path) -> None:
         self.folder = home
         self._folder = self.s3_key.parent
+        self._credentials = JsonFile(self.s3_credentials, Credentials, "repeat `meshpacs s3 move`")
+        self._address = JsonFile(self.s3_address, BucketAddress, "repeat `meshpacs s3 move`")
 
     def _write(self, file: Path, text: str) -> None:
         with disk_faults(self._folder):
@@ -94,19 +96,19 @@ class S3Files(HomeLayout):
     def credentials(self) -> Credentials:
         if not self.has_credentials:
             raise LocalFault("The node has no credentials for S3.", "Run `meshpacs s3 move URL`.")
-        return read_json_file(self.s3_credentials, Credentials, "repeat `meshpacs s3 move`")
+        return self._credentials.read()
 
     def keep_credentials(self, login: Credentials) -> None:
         with disk_faults(self._folder):
             make_folder(self._folder)
-        write_json_file(self.s3_credentials, login)
+        self._credentials.write(login)
 
     def address(self) -> BucketAddress:
         """The bucket that has images of this archive. It stays until all have come back."""
-        return read_json_file(self.s3_address, BucketAddress, "repeat `meshpacs s3 move`")
+        return self._address.read()
 
     def keep_address(self, address: BucketAddress) -> None:
-        write_json_file(self.s3_address, address)
+        self._address.write(address)
 
     @property
     def needs_comparison(self) -> bool:

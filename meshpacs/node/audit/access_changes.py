@@ -17,7 +17,8 @@ from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import WRITE_S, AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.pending_changes import FILE, forget_changes, pending_changes
+from meshpacs.node.core.home import Home
+from meshpacs.node.core.pending_changes import forget_changes, pending_changes
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 log = structlog.get_logger()
@@ -36,7 +37,7 @@ class AccessChanges:
 
     async def _take_over(self) -> None:
         """Audit the pending changes. A crash before they are cleared logs them twice."""
-        if not (self._home / FILE).exists():
+        if not Home(self._home).pending_changes.exists():
             return
         changes = await trio.to_thread.run_sync(pending_changes, self._home)
         for each in changes:

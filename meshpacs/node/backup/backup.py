@@ -5,7 +5,6 @@ backup has every image that a database refers to. If images are deleted meanwhil
 copied again. An interrupted backup leaves the previous one intact, and the next one resumes.
 """
 
-import json
 import os
 import sqlite3
 import time
@@ -33,10 +32,10 @@ from meshpacs.common.disk import (
     sqlite_uri,
     sync_folder,
     unlock_file,
-    write_durably,
 )
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.home_layout import InBackup, home_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.mounts import absent_mount
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
@@ -148,11 +147,7 @@ def only_backup(home: Home) -> Iterator[None]:
 
 def backups_made(home: Home) -> dict[str, int]:
     """When the last backup in each folder was made, in microseconds of Unix time."""
-    try:
-        made = json.loads(home.backups.read_text(encoding="utf-8"))
-        return {str(folder): int(at_us) for folder, at_us in made.items()}
-    except (OSError, ValueError, AttributeError, TypeError):  # missing or damaged
-        return {}
+    return JsonFile(home.backups, dict[str, int]).read()
 
 
 def is_inherited(home: Home, folder: Path) -> bool:
@@ -162,8 +157,7 @@ def is_inherited(home: Home, folder: Path) -> bool:
 
 def note_made(home: Home, folder: Path, at_us: int) -> None:
     """Remember a backup, so that `health` reports its age."""
-    made = backups_made(home) | {str(folder): at_us}
-    write_durably(home.backups, json.dumps(made, indent=1).encode() + b"\n")
+    JsonFile(home.backups, dict[str, int]).write(backups_made(home) | {str(folder): at_us})
 
 
 def _prepare(home: Home, target: BackupFolder, *, new: bool) -> None:

@@ -11,6 +11,7 @@ from typing import Any, get_args, get_type_hints
 import msgspec
 
 from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.file_watch import FileWatch
 from meshpacs.common.ids import Micros
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, replace
@@ -142,12 +143,13 @@ class ConfigFile:
         """
         self.file = file
         self._flags = dict(flags or {})
+        self._watch = FileWatch(lambda: [file])
+        self._watch.note_reading()
         self.config = load_config(file, self._flags)
         self.started_with = self.config
         self._since_us = _now_us()
         self._fault: MeshError | None = None
         """Why the last change of the file was refused."""
-        self._time_and_size = self._stat()
         self.reverted = ""
         """Why the last restart wrote the previous values back; empty if it did not."""
 
@@ -188,12 +190,12 @@ class ConfigFile:
 
     @property
     def touched(self) -> bool:
-        """Whether the file has changed since it was last read, by its time and size."""
-        return self._stat() != self._time_and_size
+        """Whether the file has changed since it was last read."""
+        return self._watch.has_changed
 
     def reload(self) -> ConfigView:
         """Read the file again. If it has an error, keep the current values and store the error."""
-        self._time_and_size = self._stat()
+        self._watch.note_reading()
         try:
             config = load_config(self.file, self._flags)
         except LocalFault as fault:
@@ -204,13 +206,6 @@ class ConfigFile:
             self.config = config
             self._since_us = _now_us()
         return self.view
-
-    def _stat(self) -> tuple[int, int] | None:
-        try:
-            stat = self.file.stat()
-        except OSError:
-            return None
-        return stat.st_mtime_ns, stat.st_size
 
 
 def _now_us() -> int:

@@ -168,14 +168,14 @@ class Home(HomeLayout):
         # A wrong clock may have set it far ahead: two restores of one backup must still differ.
         step = 1 + secrets.randbelow(1000) if restored and stored > now_s + 3600 else 1
         boot = max(stored + step, now_s)
-        with self._disk_errors():
+        with disk_faults(self.folder):
             write_durably(path, f"{boot}\n".encode())
         return boot
 
     def write_running(self, addresses: Mapping[str, object]) -> None:
         """Write `running.json` with the id of this process and these addresses."""
         document = {"pid": os.getpid(), **addresses}
-        with self._disk_errors():
+        with disk_faults(self.folder):
             write_durably(self.running_file, json.dumps(document).encode() + b"\n")
 
     def running(self) -> dict[str, Any] | None:
@@ -195,7 +195,7 @@ class Home(HomeLayout):
         Raises:
             LocalFault: another process has locked it; the error contains its id.
         """
-        with self._disk_errors():
+        with disk_faults(self.folder):
             make_folder(self.folder)
             file = self.lock_path.open("a+b")
         keep_private(self.folder)
@@ -216,12 +216,6 @@ class Home(HomeLayout):
                 with suppress(OSError):  # e.g. a read-only disk; the next start replaces the file
                     remove_file(self.running_file, missing_ok=True)
                 unlock_file(file.fileno())
-
-    @contextmanager
-    def _disk_errors(self) -> Iterator[None]:
-        """Raise errors of the disk as errors that contain this home's folder."""
-        with disk_faults(self.folder):
-            yield
 
     def _in_use(self) -> LocalFault:
         running = self.running()

@@ -9,12 +9,11 @@ from collections.abc import Collection
 from pathlib import Path
 
 from meshpacs.common.acting_user import ActingUser, acting_user
-from meshpacs.common.disk import disk_faults, locked, remove_file
+from meshpacs.common.disk import disk_faults, remove_file
+from meshpacs.common.home_layout import HomeLayout
 from meshpacs.common.ids import Micros
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.structs import Frozen
-
-FILE = "pending-changes.json"
 
 
 class PendingChange(Frozen):
@@ -31,23 +30,28 @@ class _Document(Frozen):
     changes: tuple[PendingChange, ...] = ()
 
 
+def _file(home: Path) -> JsonFile[_Document]:
+    path = home / HomeLayout.pending_changes.name
+    return JsonFile(path, _Document, "check the users, tokens and AEs")
+
+
 def record_change(home: Path, detail: str, removed: str = "") -> None:
     """Record durably what the acting user has changed."""
     change = PendingChange(time.time_ns() // 1000, acting_user(), detail, removed)
-    with disk_faults(home), locked(home / FILE):
-        write_json_file(home / FILE, _Document((*pending_changes(home), change)))
+    with _file(home).locked() as document:
+        _file(home).write(_Document((*document.changes, change)))
 
 
 def pending_changes(home: Path) -> tuple[PendingChange, ...]:
     """The recorded changes, the oldest first."""
     with disk_faults(home):
-        return read_json_file(home / FILE, _Document, "check the users, tokens and AEs").changes
+        return _file(home).read().changes
 
 
 def forget_changes(home: Path, done: Collection[PendingChange]) -> None:
     """Remove changes that are in the audit log."""
-    with disk_faults(home), locked(home / FILE):
-        if rest := tuple(each for each in pending_changes(home) if each not in done):
-            write_json_file(home / FILE, _Document(rest))
+    with _file(home).locked() as document:
+        if rest := tuple(each for each in document.changes if each not in done):
+            _file(home).write(_Document(rest))
         else:
-            remove_file(home / FILE, missing_ok=True)
+            remove_file(_file(home).path, missing_ok=True)

@@ -16,7 +16,7 @@ from meshpacs.archive.writers.instance_writer import AnnouncedInstance
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.instances import InstanceEntry
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record
 from meshpacs.dataset.character_sets import default_codec
@@ -74,7 +74,7 @@ class SeriesMoves:
         self._restrictions = restrictions
         self._gate = gate
         self._audit = audit
-        self._file = context.home.moves_file
+        self._file = JsonFile(context.home.moves_file, _Document, "undo no earlier moves")
         self._moving = trio.Lock()
 
     async def move(self, source: str, part: StudyPart, target: str, *, confirmed: bool) -> MoveView:
@@ -232,12 +232,11 @@ class SeriesMoves:
             self._audit.note(Event.CHANGED, study_uid, detail=detail)
 
     async def _read(self) -> tuple[_Move, ...]:
-        remedy = "undo no earlier moves"
-        return (await trio.to_thread.run_sync(read_json_file, self._file, _Document, remedy)).moves
+        return (await trio.to_thread.run_sync(self._file.read)).moves
 
     async def _save(self, old: _Move, new: _Move | None) -> None:
         moves = (*(each for each in await self._read() if each != old), *filter(None, [new]))
-        await trio.to_thread.run_sync(write_json_file, self._file, _Document(moves))
+        await trio.to_thread.run_sync(self._file.write, _Document(moves))
 
 
 async def _data_set(study: OpenStudy, entry: InstanceEntry) -> bytes:

@@ -5,15 +5,14 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-import msgspec
 import structlog
 import trio
 
-from meshpacs.common.disk import write_durably
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import SECOND
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.workers import Worker
+from meshpacs.common.workers import Worker, logged
 from meshpacs.node.core.config import Config
 from meshpacs.node.health.channels import PartlyDelivered, post_webhook, send_mail
 from meshpacs.node.health.health_checks import SETTLED_US
@@ -52,7 +51,7 @@ class Notifier:
         names: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         """`file` keeps the sent problems over restarts. `names` returns those of all clinics."""
-        self._file = file
+        self._file = JsonFile(file, tuple[Problem, ...])
         self._names = names
         self._config = config
         self._health = health
@@ -91,7 +90,7 @@ class Notifier:
         if self._sent is None:
             # `health` reports some problems late, so their absence proves nothing yet.
             seen_s = now_s + SETTLED_US / SECOND
-            self._sent = {identity(old, names): (old, seen_s) for old in self._read_sent()}
+            self._sent = {identity(old, names): (old, seen_s) for old in self._file.read()}
         self._since_s = {key: self._since_s.get(key, now_s) for key in problems}
         for key in problems.keys() & self._sent.keys():
             self._sent[key] = (problems[key], now_s)
@@ -141,20 +140,11 @@ class Notifier:
         self._faults.pop(channel, None)
         return None
 
-    def _read_sent(self) -> tuple[Problem, ...]:
-        """Problems that an earlier process has sent. If that is unknown, they are sent again."""
-        try:
-            return msgspec.json.decode(self._file.read_bytes(), type=tuple[Problem, ...])
-        except (OSError, ValueError):
-            return ()
-
     async def _write_sent(self) -> None:
         """Write the sent problems. Errors are only logged: the disk may be the problem."""
         sent = [problem for problem, _ in (self._sent or {}).values()]
-        try:
-            await trio.to_thread.run_sync(write_durably, self._file, msgspec.json.encode(sent))
-        except OSError as error:
-            log.warning("notifications_not_written", cause=type(error).__name__)
+        with logged("notifications_not_written"):
+            await trio.to_thread.run_sync(self._file.write, tuple(sent))
 
     async def send(self, new: Iterable[Problem]) -> None:
         """Send these problems on all configured channels.

@@ -14,7 +14,7 @@ import trio
 
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId, short
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.node.core.context import NodeContext
@@ -75,6 +75,7 @@ class MeshHistory:
         self._seen_us: dict[NodeId, int] = {}
         self._traffic: deque[tuple[float, dict[NodeId, tuple[int, int]]]] = deque(maxlen=2)
         """The last two readings of all members' bytes in and out."""
+        self._file = JsonFile(context.home.history, _History)
         self._steps, self._is_written = 0, True
         self.worker = Worker(
             "history", self._record, LOOK_S, delay_s=LOOK_S, on_stop=self._write_last, stop_s=STOP_S
@@ -82,9 +83,7 @@ class MeshHistory:
 
     async def load(self) -> None:
         """Read the file. Call it before the worker runs, which would overwrite the file."""
-        with logged("history_begun_anew"):
-            file = self._context.home.history
-            self._history = await trio.to_thread.run_sync(read_json_file, file, _History, "go on")
+        self._history = await trio.to_thread.run_sync(lambda: self._file.now)
         # After a restart, this process still remembers events that the file has.
         stored = {(each.at_us, each.name) for each in self._history.events}
         taken = (each.number for each in recent_events(0) if (each.at_us, each.name) in stored)
@@ -110,9 +109,7 @@ class MeshHistory:
         members = {day: dict(some) for day, some in now.members.items()}
         copy = _History(members, dict(now.storage), list(now.events))
         try:
-            await trio.to_thread.run_sync(
-                write_json_file, self._context.home.history, copy, abandon_on_cancel=True
-            )
+            await trio.to_thread.run_sync(self._file.write, copy, abandon_on_cancel=True)
         except MeshError as fault:
             log.info("history_not_written", cause=fault.what)
             return False

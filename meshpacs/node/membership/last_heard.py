@@ -1,18 +1,18 @@
 """Stores when each member was last heard, so that absences are known after a restart."""
 
-import json
+from typing import Annotated
 
-import structlog
 import trio
+from msgspec import Meta
 
-from meshpacs.common.disk import write_durably
 from meshpacs.common.ids import Micros, NodeId
-from meshpacs.common.workers import Worker
+from meshpacs.common.json_file import JsonFile
+from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.node.core.context import NodeContext
 
-log = structlog.get_logger()
+NodeHex = Annotated[str, Meta(pattern="^([0-9a-f]{2})+$")]
 
 WRITE_S = 600.0
 """Seconds between two writes, and so the maximum error of the times after a crash."""
@@ -23,10 +23,9 @@ NEW_MEMBER_S = 10.0
 
 async def restore_last_heard(context: NodeContext) -> None:
     """Load the stored times into a new engine, if they can be read."""
-    try:
-        stored = json.loads(context.home.last_heard.read_text(encoding="ascii"))
-        times = {NodeId(bytes.fromhex(node)): int(unix_us) for node, unix_us in stored.items()}
-    except (OSError, ValueError, TypeError, AttributeError):
+    stored = JsonFile(context.home.last_heard, dict[NodeHex, Micros]).now
+    times = {NodeId(bytes.fromhex(node)): unix_us for node, unix_us in stored.items()}
+    if not times:
         return
 
     def restore(engine: Engine, now: Micros) -> list[Effect]:
@@ -73,10 +72,6 @@ async def _read_last_heard(context: NodeContext) -> dict[str, Micros]:
 
 
 async def _write(context: NodeContext, times: dict[str, Micros]) -> None:
-    data = json.dumps(times).encode()
-    try:
-        await trio.to_thread.run_sync(
-            write_durably, context.home.last_heard, data, abandon_on_cancel=True
-        )
-    except OSError as error:
-        log.warning("last_heard_not_written", cause=type(error).__name__)
+    file = JsonFile(context.home.last_heard, dict[NodeHex, Micros])
+    with logged("last_heard_not_written"):
+        await trio.to_thread.run_sync(file.write, times, abandon_on_cancel=True)

@@ -11,7 +11,7 @@ import trio
 from meshpacs.archive.writers.instance_writer import Admit
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import SECOND
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
@@ -66,8 +66,8 @@ class Migration:
         self._context = context
         self._unreleased = unreleased
         self._audit = audit
-        self._file = context.home.migration_file
-        self._progress = read_json_file(self._file, Progress, "start the migration again")
+        self._file = JsonFile(context.home.migration_file, Progress, "start the migration again")
+        self._progress = self._file.now
         self._arrivals = Arrivals(
             context, notes, ownership, unreleased, lambda: self.settings.release_new
         )
@@ -156,7 +156,7 @@ class Migration:
 
     async def _save(self) -> None:
         async with self._saving:
-            await trio.to_thread.run_sync(write_json_file, self._file, copy(self._progress))
+            await trio.to_thread.run_sync(self._file.write, copy(self._progress))
 
     async def _note_deleted(self, study: RemovedStudy) -> None:
         """The archive keeps no trace of a deleted study unless it has signed a manifest of it."""
@@ -242,7 +242,7 @@ class Migration:
 
     async def _replace(self, progress: Progress) -> None:
         with trio.CancelScope(shield=True):  # the client may hang up
-            await trio.to_thread.run_sync(write_json_file, self._file, progress)
+            await trio.to_thread.run_sync(self._file.write, progress)
         self._progress, self._fault = progress, ""
 
     async def release(self, study_uids: Collection[str] | None = None) -> int:

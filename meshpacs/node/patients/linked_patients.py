@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_IDS_OF_PERSON, MAX_PATIENT_LINKS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
@@ -50,25 +50,22 @@ class PatientLinks:
     """
 
     def __init__(self, file: Path) -> None:
-        self._file = file
+        self._file = JsonFile(file, _Document, "link the patients again")
         self._state: tuple[_Document, _Decisions, _Decisions] | None = None
 
     def _read(self) -> tuple[_Document, _Decisions, _Decisions]:
-        return self._state or self._use(
-            read_json_file(self._file, _Document, "link the patients again")
-        )
-
-    def _use(self, document: _Document) -> tuple[_Document, _Decisions, _Decisions]:
-        self._state = document, _Decisions(document.links), _Decisions(document.rejected)
-        return self._state
+        now, state = self._file.now, self._state
+        if state is None or state[0] is not now:
+            state = self._state = now, _Decisions(now.links), _Decisions(now.rejected)
+        return state
 
     def all(self) -> tuple[PatientLink, ...]:
         """All links, the oldest first."""
-        return self._read()[0].links
+        return self._file.now.links
 
     def rejected(self) -> tuple[PatientLink, ...]:
         """All rejected matches, the oldest first."""
-        return self._read()[0].rejected
+        return self._file.now.rejected
 
     def linked_ids(self, patient_id: PatientId) -> tuple[PatientId, ...]:
         """This Patient ID, and then all with an issuer that are linked with it, also indirectly."""
@@ -154,7 +151,7 @@ class PatientLinks:
             if same:
                 self._check_size(one, other, former)
             kept, rejected = ((*kept, new), rejected) if same else (kept, (*rejected, new))
-        self._write(_Document(kept, rejected))
+        self._file.write(_Document(kept, rejected))
 
     def _check_size(self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]) -> None:
         links = {link for each in (one, other) for link, _ in self.links_of(each)} - former
@@ -169,7 +166,9 @@ class PatientLinks:
         both = self.all(), self.rejected()
         removed = [each for decisions in both for each in decisions if is_wanted(each)]
         if removed:
-            self._write(_Document(*(tuple(e for e in each if not is_wanted(e)) for each in both)))
+            self._file.write(
+                _Document(*(tuple(e for e in each if not is_wanted(e)) for each in both))
+            )
         return removed
 
     def remove_names(self, decisions: Collection[PatientLink]) -> None:
@@ -182,8 +181,4 @@ class PatientLinks:
             return replace(link, patients=(one, other))
 
         rejected = tuple(each for each in self.rejected() if each not in decisions)
-        self._write(_Document(tuple(map(without_names, self.all())), rejected))
-
-    def _write(self, document: _Document) -> None:
-        write_json_file(self._file, document)
-        self._use(document)
+        self._file.write(_Document(tuple(map(without_names, self.all())), rejected))

@@ -18,7 +18,7 @@ from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.common.acting_user import NOBODY, ActingUser, act_for
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import GIB, MAX_PREFETCH_ARRIVALS
 from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.common.workers import Bug, Worker, logged
@@ -96,10 +96,8 @@ class Prefetcher:
         self._fetcher = fetcher
         self._links = links
         self._audit = audit
-        self._stored = _Stored()
-        with logged("prefetch_begun_anew"):
-            self._stored = read_json_file(context.home.prefetch_file, _Stored, "restart the node")
-        self._saved = deepcopy(self._stored)
+        self._file = JsonFile(context.home.prefetch_file, _Stored)
+        self._stored = deepcopy(self._file.now)
         self._saving = trio.Lock()
         self._arrivals: deque[str] = deque(maxlen=MAX_PREFETCH_ARRIVALS)
         self._scheduled: Sequence[Appointment] | None = None
@@ -273,10 +271,8 @@ class Prefetcher:
 
     async def _save(self) -> None:
         async with self._saving:
-            if self._stored != self._saved:
-                stored, file = deepcopy(self._stored), self._context.home.prefetch_file
-                await trio.to_thread.run_sync(write_json_file, file, stored)
-                self._saved = stored
+            if self._stored != self._file.now:
+                await trio.to_thread.run_sync(self._file.write, deepcopy(self._stored))
 
     async def _note_deleted(self, study: RemovedStudy) -> None:
         if study.uid in self._stored.kept:

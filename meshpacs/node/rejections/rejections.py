@@ -15,7 +15,7 @@ from meshpacs.archive.key_objects import KeyObject
 from meshpacs.common.acting_user import ActingUser
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Refused
 from meshpacs.common.ids import Micros
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_REJECTION_NOTE_BYTES
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
@@ -76,9 +76,10 @@ class Rejections:
         self._erasures = erasures
         self._gate = gate
         self._audit = audit
-        self._file = context.home.rejections_file
-        stored = read_json_file(self._file, _Document, "send the rejection notes again")
-        self._known = {each.note_uid: each for each in stored.rejections}
+        self._file = JsonFile(
+            context.home.rejections_file, _Document, "send the rejection notes again"
+        )
+        self._known = {each.note_uid: each for each in self._file.now.rejections}
         self._deciding = trio.Lock()
         self._may_reject: Callable[[str], bool] = lambda _title: False
         self._retry_s = 0.0
@@ -194,7 +195,7 @@ class Rejections:
         if self._known.get(rejection.note_uid) != rejection:
             known = self._known | {rejection.note_uid: rejection}
             document = _Document(tuple(known.values()))
-            await trio.to_thread.run_sync(write_json_file, self._file, document)
+            await trio.to_thread.run_sync(self._file.write, document)
             self._known = known
         return rejection
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Micros
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_RESTRICTED_PATIENTS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
@@ -66,18 +66,11 @@ class Restricted(Frozen):
         return found[0] if found else None
 
 
-class RestrictionTable:
+class RestrictionTable(JsonFile[Restricted]):
     """The open file, which the running node alone reads and writes."""
 
     def __init__(self, file: Path) -> None:
-        """Read the file.
-
-        Raises:
-            Damaged: it has been changed, and is wrong.
-        """
-        self._file = file
-        self.now = read_json_file(file, Restricted, "restrict the patients again")
-        """The present content. For any thread."""
+        super().__init__(file, Restricted, "restrict the patients again")
 
     def change(self, change: Callable[[Restricted], Restricted]) -> None:
         """Change the content; durable when this returns. Call it in a thread, one at a time.
@@ -93,5 +86,4 @@ class RestrictionTable:
                 "{n} patients are restricted, which is the limit.",
                 "`meshpacs restrict --list` shows them.",
             ).format(n=len(self.now.patients))
-        write_json_file(self._file, changed)
-        self.now = changed
+        self.write(changed)

@@ -5,9 +5,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 
-from meshpacs.common.disk import disk_faults, locked
+from meshpacs.common.disk import disk_faults
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_KEPT_FILTERS
 from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import Value, tag_of
@@ -179,7 +179,7 @@ class _Document(Frozen):
 def kept_filters(file: Path, user: str) -> dict[str, Filters]:
     """The filters that a user keeps, by name. Call it in a thread."""
     with disk_faults(file):
-        return read_json_file(file, _Document, "keep the filters again").users.get(user, {})
+        return JsonFile(file, _Document, "keep the filters again").read().users.get(user, {})
 
 
 def keep_filters(file: Path, user: str, name: str, filters: Filters | None) -> None:
@@ -193,11 +193,12 @@ def keep_filters(file: Path, user: str, name: str, filters: Filters | None) -> N
         raise LocalFault("The filter needs a name.", "Write up to {characters} characters.").format(
             characters=NAME_CHARACTERS
         )
-    with disk_faults(file), locked(file):
-        users = read_json_file(file, _Document, "keep the filters again").users
+    stored = JsonFile(file, _Document, "keep the filters again")
+    with stored.locked() as document:
+        users = document.users
         kept = {each: value for each, value in users.get(user, {}).items() if each != name}
         if filters is not None:
             if len(kept) >= MAX_KEPT_FILTERS:
                 raise LocalFault("You keep {n} filters.", "Remove one first.").format(n=len(kept))
             kept[name] = filters
-        write_json_file(file, _Document(users | {user: kept}))
+        stored.write(_Document(users | {user: kept}))

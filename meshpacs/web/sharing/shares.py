@@ -16,7 +16,7 @@ import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros, NodeId
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.web.sharing.sealed_channel import NODE_BYTES, LinkSecret, share_id
 
@@ -140,7 +140,7 @@ class Shares:
 
     def __init__(self, file: Path, clinic: NodeId, now_us: Now = _now_us) -> None:
         """The first use reads the file."""
-        self._file = file
+        self._file = JsonFile(file, _Document, "share the studies again")
         self._clinic = clinic
         self._now_us = now_us
         self._changing = trio.Lock()
@@ -258,10 +258,9 @@ class Shares:
 
     def _read(self) -> dict[str, Share]:
         if self._shares is None:
-            document = read_json_file(self._file, _Document, "share the studies again")
-            self._shares = {each.id: each for each in document.shares}
+            self._shares = {each.id: each for each in self._file.now.shares}
         return self._shares
 
     async def _write(self, shares: dict[str, Share]) -> None:
-        await trio.to_thread.run_sync(write_json_file, self._file, _Document((*shares.values(),)))
+        await trio.to_thread.run_sync(self._file.write, _Document((*shares.values(),)))
         self._shares = shares

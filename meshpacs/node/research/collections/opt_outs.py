@@ -8,7 +8,7 @@ import trio
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Micros
-from meshpacs.common.json_file import read_json_file, write_json_file
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_OPT_OUTS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
@@ -34,20 +34,13 @@ class OptOuts:
     def __init__(self, context: NodeContext, links: PatientLinks) -> None:
         self._context = context
         self._links = links
-        self._file = context.home.opt_outs_file
+        self._file = JsonFile(context.home.opt_outs_file, _Document, "enter the opt-outs again")
         self._lock = Lock()
-        self._all: tuple[OptOut, ...] | None = None
         self._studies: tuple[object, frozenset[str]] = None, frozenset()
 
     def all(self) -> tuple[OptOut, ...]:
         """All opt-outs. For worker threads."""
-        with self._lock:
-            return self._read()
-
-    def _read(self) -> tuple[OptOut, ...]:
-        if self._all is None:
-            self._all = read_json_file(self._file, _Document, "enter the opt-outs again").patients
-        return self._all
+        return self._file.now.patients
 
     async def change(self, patient: PatientId, *, is_on: bool) -> None:
         """Begin or end an opt-out, durably. The patient need not have a study yet."""
@@ -56,10 +49,10 @@ class OptOuts:
 
         def write() -> None:
             with self._lock:
-                others = tuple(each for each in self._read() if each.patient != patient)
+                others = tuple(each for each in self.all() if each.patient != patient)
                 if not is_on and not patient.issuer:
                     others = tuple(e for e in others if e.patient != replace(patient, issuer=own))
-                if not is_on and others == self._read():
+                if not is_on and others == self.all():
                     raise LocalFault(
                         "This patient has not opted out.",
                         "`meshpacs patient opt-out --list` shows who has.",
@@ -68,10 +61,8 @@ class OptOuts:
                     raise LocalFault("{n} patients have opted out.", "End an old one.").format(
                         n=len(others)
                     )
-                if is_on != (others != self._read()):
-                    changed = (*others, entry) if is_on else others
-                    write_json_file(self._file, _Document(changed))
-                    self._all = changed
+                if is_on != (others != self.all()):
+                    self._file.write(_Document((*others, entry) if is_on else others))
 
         await trio.to_thread.run_sync(write)
 
