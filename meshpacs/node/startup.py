@@ -36,7 +36,7 @@ ARCHIVE_CLOSE_S = 2.5
 STORE_CLOSE_S = 0.4
 """Seconds to close each SQLite file beside the archive; includes its own `CLOSE_S`."""
 
-Store = TypeVar("Store", bound=SqliteStore | WorkItems | UnreleasedStudies)
+Store = TypeVar("Store", bound=SqliteStore | UnreleasedStudies)
 
 
 @asynccontextmanager

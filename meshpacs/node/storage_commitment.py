@@ -10,7 +10,7 @@ bytes were read from the disk and hashed after the request.
 import hashlib
 import sqlite3
 import zlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from enum import StrEnum
 from pathlib import Path
 from typing import Any
@@ -32,7 +32,7 @@ from meshpacs.common.limits import (
 )
 from meshpacs.common.phrases import from_stored, to_stored
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
+from meshpacs.node.core.sqlite_store import SqliteStore
 
 RETRY_LEAST_US = 60 * SECOND
 """Wait after the first failed attempt to deliver a report. Doubles with each attempt."""
@@ -135,24 +135,18 @@ _COLUMNS = (
 class CommitmentStore(SqliteStore):
     """The requests of one node, in an SQLite file. All methods are for trio tasks."""
 
-    def __init__(self, path: Path, con: sqlite3.Connection, wall: Callable[[], Micros]) -> None:
-        """Use `open` instead. `wall` returns Unix microseconds."""
-        super().__init__(path, con)
+    def __init__(self, path: Path, wall: Callable[[], Micros]) -> None:
+        """For `open`. `wall` returns Unix microseconds."""
+        super().__init__(path, SCHEMA)
+        self.connect()
         self._wall = wall
         self.repaired = ""
         """The repair at the start, as a sentence."""
-
-    @classmethod
-    async def open(cls, path: Path, wall: Callable[[], Micros]) -> "CommitmentStore":
-        """Open or create the file. A damaged one is renamed."""
-        con, damaged = await trio.to_thread.run_sync(open_sqlite, path, SCHEMA)
-        commitments = cls(path, con, wall)
-        if damaged:
-            commitments.repaired = (
+        if self._was_damaged:
+            self.repaired = (
                 f"{path.name} was damaged and was replaced by an empty one; requests for "
                 f"storage commitment in it are not answered. It is kept as {path.name}.damaged."
             )
-        return commitments
 
     # ------------------------------------------------------------ from request to report
 
@@ -215,14 +209,8 @@ class CommitmentStore(SqliteStore):
 
     async def open_requests(self) -> tuple[CommitmentTransaction, ...]:
         """All requests that are not reported yet, oldest first."""
-        return await self.do(
-            lambda con: _transactions(
-                con.execute(
-                    f"SELECT {_COLUMNS} FROM transactions WHERE state = ? ORDER BY number",  # noqa: S608
-                    (OPEN,),
-                )
-            )
-        )
+        select = f"SELECT {_COLUMNS} FROM transactions WHERE state = ? ORDER BY number"  # noqa: S608
+        return tuple(map(_transaction, await self.execute(select, OPEN)))
 
     async def references(
         self, transaction: CommitmentTransaction
@@ -314,7 +302,7 @@ class CommitmentStore(SqliteStore):
             return CommitmentsView(
                 open=counted.get(OPEN, 0),
                 given_up=counted.get(GIVEN_UP, 0),
-                transactions=tuple(map(_view, _transactions(rows))),
+                transactions=tuple(_view(_transaction(row)) for row in rows),
                 repaired=self.repaired,
             )
 
@@ -361,10 +349,6 @@ def retry_at(attempts: int, asked_us: Micros, now: Micros) -> Micros | None:
         return None
     wait = RETRY_LEAST_US << min(attempts - 1, 16)
     return min(now + min(wait, RETRY_MOST_US), last)
-
-
-def _transactions(rows: Iterable[Sequence[Any]]) -> tuple[CommitmentTransaction, ...]:
-    return tuple(map(_transaction, rows))
 
 
 def _transaction(row: Sequence[Any]) -> CommitmentTransaction:

@@ -187,8 +187,10 @@ async def test_a_damaged_file_is_renamed_and_reported(tmp_path):
 async def test_a_request_on_a_full_disk_is_refused_as_a_whole(tmp_path):
     async with kept(tmp_path) as commitments:
         asked = await ask(commitments)
-        (pages,) = commitments._con.execute("PRAGMA page_count").fetchone()
-        commitments._con.execute(f"PRAGMA max_page_count = {pages}")  # what a full disk looks like
+        (pages,) = commitments.connect().execute("PRAGMA page_count").fetchone()
+        commitments.connect().execute(
+            f"PRAGMA max_page_count = {pages}"
+        )  # what a full disk looks like
         many = tuple(InstanceReference(f"1.{n}", f"{n * 7919}") for n in range(20_000))
         with pytest.raises(RequestNotAccepted, match="full"):
             await ask(commitments, *many, uid="1.8")
@@ -198,7 +200,7 @@ async def test_a_request_on_a_full_disk_is_refused_as_a_whole(tmp_path):
 async def test_a_failing_disk_is_not_reported_as_too_many_requests(tmp_path):
     async with kept(tmp_path) as commitments:
         asked = await ask(commitments)
-        commitments._con.execute("DROP TABLE transactions")
+        commitments.connect().execute("DROP TABLE transactions")
         with pytest.raises(Unavailable) as caught:
             await commitments.references(asked)
         assert not isinstance(caught.value, RequestNotAccepted)

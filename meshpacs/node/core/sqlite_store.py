@@ -6,10 +6,11 @@ disk.
 
 import sqlite3
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 import structlog
 import trio
@@ -19,30 +20,70 @@ from meshpacs.common.errors import Unavailable
 
 log = structlog.get_logger()
 
+P = ParamSpec("P")
 T = TypeVar("T")
+Store = TypeVar("Store", bound="SqliteStore")
 
 CLOSE_S = 0.2
 """Seconds that a write may take until the file is closed."""
 
 
 class SqliteStore:
-    """An open file. Its methods are for trio tasks."""
+    """A file that its first use opens or creates. Its methods are for trio tasks."""
 
-    def __init__(self, path: Path, con: sqlite3.Connection) -> None:
-        """`con` is the result of `open_sqlite`."""
+    def __init__(self, path: Path, schema: str, pragmas: str = "") -> None:
+        """`pragmas` run after the schema, outside of a transaction."""
         self._path = path
-        self._con = con
+        self.schema = schema
+        self._pragmas = pragmas
+        self._connection: sqlite3.Connection | None = None
         self._one_thread = trio.CapacityLimiter(1)
         self._closed = False
+        self._was_damaged = False
+        self.exists = path.exists()
+        """Whether the file was there at the start, or has been made since."""
+
+    @classmethod
+    async def open(cls: Callable[P, Store], *arguments: P.args, **keywords: P.kwargs) -> Store:
+        """Call the constructor in a thread, where it may use the file, and open that at once."""
+
+        def work() -> Store:
+            store = cls(*arguments, **keywords)
+            store.connect()
+            return store
+
+        return await trio.to_thread.run_sync(work)
+
+    def connect(self) -> sqlite3.Connection:
+        """The connection, for the one thread that uses the file."""
+        if self._connection is None:
+            con, self._was_damaged = open_sqlite(self._path, self.schema)
+            con.executescript(self._pragmas)
+            self._connection, self.exists = con, True
+        return self._connection
 
     async def close(self) -> None:
         """Wait up to `CLOSE_S` for a running write, then close. Call it shielded."""
         self._closed = True
         with trio.move_on_after(CLOSE_S):
-            async with self._one_thread:
-                await trio.to_thread.run_sync(self._con.close)
-                return
-        await trio.to_thread.run_sync(self._con.close)
+            async with self._one_thread:  # later transactions see `_closed`
+                pass
+        if self._connection is not None:
+            await trio.to_thread.run_sync(self._connection.close)
+
+    async def execute(self, statement: str, *values: object) -> list[Any]:
+        """Run one statement as `do` does, and return its rows."""
+        return await self.do(lambda con: con.execute(statement, values).fetchall())
+
+    async def execute_many(self, statement: str, rows: Iterable[Sequence[object]]) -> None:
+        """Run a statement for each row, in one transaction."""
+        await self.do(lambda con: con.executemany(statement, rows).close())
+
+    async def empty_log(self) -> None:
+        """Overwrite removed rows also in SQLite's log. Call it after `do`."""
+        checkpoint = partial(self.connect().executescript, "PRAGMA wal_checkpoint(TRUNCATE)")
+        with suppress(sqlite3.Error):  # the next checkpoint does it
+            await trio.to_thread.run_sync(checkpoint, limiter=self._one_thread)
 
     async def do(self, work: Callable[[sqlite3.Connection], T]) -> T:
         """Run work in a thread in one transaction, which is durable when this returns.
@@ -58,15 +99,16 @@ class SqliteStore:
                     name=self._path.name
                 )
             try:
-                self._con.execute("BEGIN IMMEDIATE")
-                changes = self._con.total_changes
+                con = self.connect()
+                con.execute("BEGIN IMMEDIATE")
+                changes = con.total_changes
                 try:
-                    result = work(self._con)
-                    self._con.execute("COMMIT")
+                    result = work(con)
+                    con.execute("COMMIT")
                 except BaseException:
                     with suppress(sqlite3.Error):
-                        self._con.execute("ROLLBACK")
-                    if self._con.total_changes != changes:
+                        con.execute("ROLLBACK")
+                    if con.total_changes != changes:
                         self._rolled_back()
                     raise
             except sqlite3.Error as error:

@@ -79,7 +79,7 @@ class Migration:
         """Why `_work` is None."""
         self._failed = 0
         self._deciding, self._working = trio.Lock(), trio.Lock()
-        self._opening, self._saving = trio.Lock(), trio.Lock()
+        self._saving = trio.Lock()
         context.events.deleted.add(self._note_deleted)
         self._worker = Worker(
             "migration", self._work_until_changed, RESTART_S, retry_s=(RESTART_S, RESTART_S),
@@ -109,13 +109,13 @@ class Migration:
     async def run(self, open_source: OpenSource) -> None:
         """Work until cancelled. The DICOM server must be up, as a C-MOVE sends to it."""
         self._open_source = open_source
+        store = self._store = MigrationStore(self._context.home.migration_studies)
         try:
             await self._context.workers.run(self._worker, self._releases)
         finally:
-            store, self._store, self._open_source = self._store, None, None
-            if store is not None:
-                with trio.move_on_after(STOP_S, shield=True):
-                    await store.close()
+            self._store = self._open_source = None
+            with trio.move_on_after(STOP_S, shield=True):
+                await store.close()
 
     async def _count_failed(self) -> None:
         with logged("migration_waits"):
@@ -138,7 +138,7 @@ class Migration:
     async def _work_once(self) -> None:
         if not self._is_active or self._open_source is None:
             return
-        store, source = await self._opened(), await self._open_source(self.settings)
+        store, source = self._running_store(), await self._open_source(self.settings)
         if not await store.totals():  # the file may have been lost
             self._progress.completeness = Completeness.UNKNOWN
         self._work = Work(self._context, store, source, self._arrivals, self._progress, self._save)
@@ -146,13 +146,10 @@ class Migration:
         await self._work.run()
         await self.view()
 
-    async def _opened(self) -> MigrationStore:
-        async with self._opening:
-            if self._open_source is None:
-                raise Unavailable("The node is starting or stopping.", "Try again in a moment.")
-            if self._store is None:
-                self._store = await MigrationStore.open(self._context.home.migration_studies)
-            return self._store
+    def _running_store(self) -> MigrationStore:
+        if self._store is None:
+            raise Unavailable("The node is starting or stopping.", "Try again in a moment.")
+        return self._store
 
     async def _save(self) -> None:
         async with self._saving:
@@ -162,7 +159,7 @@ class Migration:
         """The archive keeps no trace of a deleted study unless it has signed a manifest of it."""
         if self.settings.source:
             with logged("migration_waits"):
-                await (await self._opened()).note_deleted(study.uid, DELETED)
+                await self._running_store().note_deleted(study.uid, DELETED)
 
     async def _tell_replication(self) -> None:
         """Let replication evaluate released studies again, also after a crash."""
@@ -194,7 +191,7 @@ class Migration:
                     "The migration from {source} is running.",
                     "First stop it: `meshpacs migrate --stop`.",
                 ).format(source=before.settings.source)
-            store = await self._opened()
+            store = self._running_store()
             assert self._open_source is not None
             async with (await self._open_source(settings)).session() as session:
                 await check_answers(session.find)
@@ -270,7 +267,7 @@ class Migration:
         if not self.settings.source:
             return MigrationView(Phase.NONE, len(self._unreleased))
         # First the state, so that the counts are not older than a phase that says they are final.
-        progress, work, store = copy(self._progress), self._work, await self._opened()
+        progress, work, store = copy(self._progress), self._work, self._running_store()
         settings, totals = progress.settings, await store.totals()
         waiting, copied = totals[State.WAITING], totals[State.COPIED]
         every = Totals(*map(sum, zip(*totals.values(), strict=True)))
@@ -324,7 +321,7 @@ class Migration:
         if not self.settings.source:
             raise LocalFault("No migration was started.")
         clinic, now_us = self._context.config.config.name, self._context.clock.wall()
-        return report_text(await self._opened(), await self.view(), clinic, now_us)
+        return report_text(self._running_store(), await self.view(), clinic, now_us)
 
     def problems_of_status(self) -> Iterator[Problem]:
         """The problems without the notes, which only `health` shows."""

@@ -8,13 +8,11 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, NamedTuple, Self
-
-import trio
+from typing import NamedTuple
 
 from meshpacs.common.phrases import from_stored, to_stored
 from meshpacs.common.structs import Frozen
-from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
+from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.migration.listing import ListedStudy
 from meshpacs.node.migration.views import FailedStudy, Finding
 
@@ -104,16 +102,11 @@ class Totals(NamedTuple):
 
 
 class MigrationStore(SqliteStore):
-    @classmethod
-    async def open(cls, path: Path) -> Self:
-        con, _ = await trio.to_thread.run_sync(open_sqlite, path, SCHEMA)
-        return cls(path, con)
+    def __init__(self, path: Path) -> None:
+        super().__init__(path, SCHEMA)
 
     async def _run(self, *statements: str) -> None:
         await self.do(lambda con: [con.execute(each) for each in statements])
-
-    async def _select(self, query: str, *values: object) -> list[Any]:
-        return await self.do(lambda con: con.execute(query, values).fetchall())
 
     async def clear(self) -> None:
         tables = "studies", "totals", "findings", "finding_totals"
@@ -122,14 +115,12 @@ class MigrationStore(SqliteStore):
     async def add(self, studies: Sequence[ListedStudy], *, growing: bool = False) -> None:
         """Add studies. Queue one again if its count has changed, or is unknown and may grow."""
         rows = [(each.uid, each.moment, each.instances, growing) for each in studies]
-        await self.do(
-            lambda con: con.executemany(
-                "INSERT INTO studies (uid, moment, expected) VALUES (?1, ?2, ?3)"
-                " ON CONFLICT (uid) DO UPDATE SET state = 'waiting', expected = ?3"
-                " WHERE NOT deleted AND ((?3 IS NOT NULL AND expected IS NOT ?3)"
-                " OR (?3 IS NULL AND ?4 AND state = 'copied'))",
-                rows,
-            ).close()
+        await self.execute_many(
+            "INSERT INTO studies (uid, moment, expected) VALUES (?1, ?2, ?3)"
+            " ON CONFLICT (uid) DO UPDATE SET state = 'waiting', expected = ?3"
+            " WHERE NOT deleted AND ((?3 IS NOT NULL AND expected IS NOT ?3)"
+            " OR (?3 IS NULL AND ?4 AND state = 'copied'))",
+            rows,
         )
 
     async def try_again(self) -> None:
@@ -141,7 +132,7 @@ class MigrationStore(SqliteStore):
 
     async def note_deleted(self, uid: str, reason: str) -> None:
         """Leave a study out from now on."""
-        await self._select(
+        await self.execute(
             "UPDATE studies SET state = 'left_out', deleted = 1, instances = 0, bytes = 0,"
             " reason = ? WHERE uid = ?",
             reason,
@@ -151,7 +142,7 @@ class MigrationStore(SqliteStore):
     async def newest(self, but: Collection[str], *, unverified: bool = False) -> ListedStudy | None:
         """The next study to copy, or to verify."""
         condition = "NOT verified" if unverified else "state = 'waiting'"
-        rows = await self._select(
+        rows = await self.execute(
             f"SELECT uid, moment, expected FROM studies WHERE {condition}"  # noqa: S608
             " ORDER BY moment DESC LIMIT ?",
             len(but) + 1,
@@ -178,11 +169,11 @@ class MigrationStore(SqliteStore):
         return await self.do(store)
 
     async def totals(self) -> defaultdict[State, Totals]:
-        rows = await self._select("SELECT * FROM totals")
+        rows = await self.execute("SELECT * FROM totals")
         return defaultdict(Totals, {State(row[0]): Totals(*row[1:]) for row in rows})
 
     async def failures(self, limit: int) -> tuple[FailedStudy, ...]:
-        rows = await self._select(
+        rows = await self.execute(
             "SELECT uid, substr(moment, 1, 8), reason FROM studies WHERE state = 'failed'"
             " ORDER BY moment DESC LIMIT ?",
             limit,
@@ -191,7 +182,7 @@ class MigrationStore(SqliteStore):
 
     async def studies_after(self, uid: str) -> list[tuple[str, str, str, int, str]]:
         """UID, date, state, instances and reason of the next studies, in the order of UIDs."""
-        rows = await self._select(
+        rows = await self.execute(
             "SELECT uid, substr(moment, 1, 8), state, instances, reason FROM studies"
             " WHERE uid > ? ORDER BY uid LIMIT ?",
             uid,
@@ -233,12 +224,12 @@ class MigrationStore(SqliteStore):
         await self.do(note)
 
     async def finding_totals(self) -> dict[str, int]:
-        found = dict(await self._select("SELECT * FROM finding_totals"))
+        found = dict(await self.execute("SELECT * FROM finding_totals"))
         return {each.value: found.get(each, 0) for each in Finding}
 
     async def findings_after(self, number: int) -> list[tuple[int, str, str, str, int, str, str]]:
         """Number, Study Instance UID, date and the fields of `Compared` of the next findings."""
-        return await self._select(
+        return await self.execute(
             "SELECT f.rowid, uid, substr(moment, 1, 8), finding, f.instances, sop_uid, detail"
             " FROM findings f JOIN studies ON uid = study_uid WHERE f.rowid > ?"
             " ORDER BY f.rowid LIMIT ?",

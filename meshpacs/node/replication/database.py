@@ -3,20 +3,18 @@
 A damaged file is renamed, and the tables are filled again from the archive.
 """
 
-import sqlite3
 from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Any
 
 import msgspec
-import trio
 
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.replication.demand_table import DemandTable
 from meshpacs.mesh.replication.lease_table import LeaseTable
 from meshpacs.mesh.replication.offer_table import OfferTable
-from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
+from meshpacs.node.core.sqlite_store import SqliteStore
 
 SCHEMA = """
 -- Studies that a user here has fetched. They stay, as cached copies, when their leases end.
@@ -93,11 +91,10 @@ class OwnCopy(Frozen):
 class CopyStore(SqliteStore):
     """The open file. Call all methods but `do` and `close` within the work given to `do`."""
 
-    def __init__(
-        self, path: Path, con: sqlite3.Connection, node: NodeId, least: int, started_s: int
-    ) -> None:
-        """Use `open` instead."""
-        super().__init__(path, con)
+    def __init__(self, path: Path, node: NodeId, least: int, started_s: int) -> None:
+        """For `open`. `least` and `started_s` are those of `LeaseTable`."""
+        super().__init__(path, SCHEMA)
+        con = self._con = self.connect()
         self._node = node
         self.table = LeaseTable(con, node, least, started_s)
         self.offers = OfferTable(con, node, self.table)
@@ -106,16 +103,6 @@ class CopyStore(SqliteStore):
         """Cached copies whose data is being deleted."""
         self.resumed: set[str] = set()
         """Studies whose restriction or erasure has just ended."""
-
-    @classmethod
-    async def open(cls, path: Path, node: NodeId, least: int, started_s: int) -> "CopyStore":
-        """Open or create the file. `least` and `started_s` are those of `LeaseTable`."""
-
-        def work() -> CopyStore:
-            con, _ = open_sqlite(path, SCHEMA)
-            return cls(path, con, node, least, started_s)
-
-        return await trio.to_thread.run_sync(work)
 
     def fact(self, name: str, default: Any) -> Any:
         """The value last stored under this key."""

@@ -155,9 +155,7 @@ class CopyCache:
         for uid in study_uids:
             self._retries.pop(uid, None)
         rows = [(uid,) for uid in study_uids]
-        await self._store.do(
-            lambda con: con.executemany("DELETE FROM cache WHERE study_uid = ?", rows)
-        )
+        await self._store.execute_many("DELETE FROM cache WHERE study_uid = ?", rows)
 
     async def _note(self, since: Mapping[str, int]) -> None:
         """Add those of the studies to the cache table that are neither leased nor owned."""
@@ -176,9 +174,7 @@ class CopyCache:
             ]
 
         if rows := await self._context.executor.read(partial(changed, await store.do(unleased))):
-            await store.do(
-                lambda con: con.executemany("REPLACE INTO cache VALUES (?, ?, ?, ?)", rows)
-            )
+            await store.execute_many("REPLACE INTO cache VALUES (?, ?, ?, ?)", rows)
 
     # ------------------------------------------------------------ dropping
 
@@ -191,9 +187,7 @@ class CopyCache:
             return waits or uid in tried or self._is_needed(uid)
 
         while self._most_bytes < inf and (excess := (await self._size())[1] - self._most_bytes) > 0:
-            rows = await self._store.do(
-                lambda con: con.execute(f"{_CACHED} ORDER BY 1, 2", (context.node,)).fetchall()
-            )
+            rows = await self._store.execute(f"{_CACHED} ORDER BY 1, 2", context.node)
             copies = (CachedCopy(*row) for row in rows)
             chosen = choose_dropped(copies, ceil(excess), context.clock.wall_s(), must_stay)
             if not (chosen := chosen[:DROPPED_AT_ONCE]):

@@ -165,10 +165,8 @@ class CopyProofs:
 
         await self._context.executor.read(read)
         now_s = self._context.clock.wall_s()
-        await self._store.do(
-            lambda con: con.execute(
-                "INSERT OR REPLACE INTO proofs VALUES (?, ?, ?)", (study_uid, node, now_s)
-            )
+        await self._store.execute(
+            "INSERT OR REPLACE INTO proofs VALUES (?, ?, ?)", study_uid, node, now_s
         )
 
 

@@ -75,9 +75,7 @@ class CopyDemand:
         )
         if trio.current_time() >= self._repeat_s:
             self._repeat_s = trio.current_time() + times.hour_s
-            for (member,) in await self._store.do(
-                lambda con: con.execute("SELECT DISTINCT member FROM unreported").fetchall()
-            ):
+            for (member,) in await self._store.execute("SELECT DISTINCT member FROM unreported"):
                 contacts.contact_soon(member)
 
     async def update_wanted(self) -> None:
@@ -164,10 +162,8 @@ class CopyDemand:
         Raises:
             MeshError: the link is lost, the member broke the protocol, or the disk is failing.
         """
-        rows = await self._store.do(
-            lambda con: con.execute(
-                "SELECT * FROM unreported WHERE member = ? LIMIT ?", (peer, MAX_COPIES_PER_MESSAGE)
-            ).fetchall()
+        rows = await self._store.execute(
+            "SELECT * FROM unreported WHERE member = ? LIMIT ?", peer, MAX_COPIES_PER_MESSAGE
         )
         if rows:
             uses = tuple((uid, clinic, day) for _, uid, clinic, day, _ in rows)
@@ -177,7 +173,7 @@ class CopyDemand:
                 "DELETE FROM unreported"
                 " WHERE (member, study_uid, clinic, day, instances) = (?, ?, ?, ?, ?)"
             )
-            await self._store.do(lambda con: con.executemany(reported, rows))
+            await self._store.execute_many(reported, rows)
 
     # ------------------------------------------------------------ at the coordinator
 

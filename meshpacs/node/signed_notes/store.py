@@ -3,11 +3,8 @@
 A damaged file is renamed. Other members then send the notes again.
 """
 
-import sqlite3
 from collections.abc import Callable, Collection
 from pathlib import Path
-
-import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest, Micros, NodeId
@@ -28,47 +25,30 @@ from meshpacs.mesh.signed_notes.study_notes import (
     write_note,
 )
 from meshpacs.node.core.init_join import StoredIdentity
-from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
+from meshpacs.node.core.sqlite_store import SqliteStore
 
 
 class NoteStore(SqliteStore):
     def __init__(
         self,
         path: Path,
-        con: sqlite3.Connection,
         identity: StoredIdentity,
         wall: Callable[[], Micros],
-        borrowed: Callable[[], Collection[str]],
+        borrowed: Callable[[], Collection[str]] = tuple,
     ) -> None:
-        """Use `open` instead. `wall` returns Unix microseconds."""
-        super().__init__(path, con)
+        """For `open`. `wall` returns Unix microseconds.
+
+        `borrowed` returns the restricted studies that this node can have in an emergency.
+        """
+        super().__init__(path, SCHEMA)
         self._wall = wall
         self._identity = identity
         self._borrowed = borrowed
         self._crypto = RosterCrypto(identity.identity, identity.roster)
         self._key = notes_key(identity.secret, identity.mesh)
-        self.table = NoteTable(con, self._spares, self.has_left)
+        self.table = NoteTable(self.connect(), self._spares, self.has_left)
         self.withdrawals = 0
         """Erasures and restrictions that this node has signed since its start."""
-
-    @classmethod
-    async def open(
-        cls,
-        path: Path,
-        identity: StoredIdentity,
-        wall: Callable[[], Micros],
-        borrowed: Callable[[], Collection[str]] = tuple,
-    ) -> "NoteStore":
-        """Open or create the file.
-
-        `borrowed` returns the restricted studies that this node can have in an emergency.
-        """
-
-        def work() -> NoteStore:
-            con, _ = open_sqlite(path, SCHEMA)
-            return cls(path, con, identity, wall, borrowed)
-
-        return await trio.to_thread.run_sync(work)
 
     def _spares(self, restriction: StudyNote) -> bool:
         """Whether a restriction does not concern this node. For any thread."""

@@ -7,11 +7,9 @@ compared with the archive when they are shown, and a few seconds after a study h
 import json
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
-from functools import partial
-from sqlite3 import Connection, Error
+from sqlite3 import Connection
 
 import msgspec
-import trio
 
 from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.common.errors import LocalFault
@@ -22,7 +20,7 @@ from meshpacs.common.workers import Worker, logged
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
+from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
 from meshpacs.node.signed_notes.store import NoteStore
@@ -66,14 +64,6 @@ class PerformedView(Frozen):
     """Listed instances that the archive has for another patient, perhaps after a correction."""
 
 
-class _Store(SqliteStore):
-    async def empty_log(self) -> None:
-        """Overwrite removed steps also in SQLite's log."""
-        checkpoint = partial(self._con.executescript, "PRAGMA wal_checkpoint(TRUNCATE)")
-        with suppress(Error):  # the next checkpoint does it
-            await trio.to_thread.run_sync(checkpoint, limiter=self._one_thread)
-
-
 class PerformedSteps:
     """The performed procedure steps of a running node."""
 
@@ -89,33 +79,19 @@ class PerformedSteps:
         self._notes = notes
         self._audit = audit
         self._wait_hidden = wait_hidden
-        self._file = context.home.performed_steps
-        self._has_file = self._file.exists()
-        self._store: _Store | None = None
-        self._opening = trio.Lock()
+        self._store = SqliteStore(context.home.performed_steps, SCHEMA)
         self._changes = StudyChanges(context.executor, self._note_arrivals)
-        self.worker = Worker("performed_steps", self.look, LOOK_S, on_stop=self._close)
-
-    async def _close(self) -> None:
-        if self._store is not None:
-            await self._store.close()
+        self.worker = Worker("performed_steps", self.look, LOOK_S, on_stop=self._store.close)
 
     async def look(self) -> None:
         """Note arrivals, and remove expired steps."""
-        if self._has_file:
+        if self._store.exists:
             await self._changes.poll()
             oldest = self._now_s() - KEPT_S
             await self.remove(await self._select("changed_s < ? LIMIT 1000", oldest))
 
     def _now_s(self) -> float:
         return self._context.clock.wall() / SECOND
-
-    async def _opened(self) -> _Store:
-        async with self._opening:
-            if self._store is None:
-                con, _ = await trio.to_thread.run_sync(open_sqlite, self._file, SCHEMA)
-                self._store, self._has_file = _Store(self._file, con), True
-            return self._store
 
     # ------------------------------------------------------------ changes; durable on return
 
@@ -133,7 +109,7 @@ class PerformedSteps:
             )  # fmt: skip
             _check_limits(con)
 
-        await (await self._opened()).do(work)
+        await self._store.do(work)
         self._note(step)
 
     async def change(
@@ -163,7 +139,7 @@ class PerformedSteps:
                 _check_limits(con)
             return step
 
-        step = await (await self._opened()).do(work)
+        step = await self._store.do(work)
         if step.state.final:
             self._note(step)
         if listed:
@@ -193,9 +169,8 @@ class PerformedSteps:
             )
 
         if steps:
-            store = await self._opened()
-            await store.do(work)
-            await store.empty_log()
+            await self._store.do(work)
+            await self._store.empty_log()
 
     # ------------------------------------------------------------ reading
 
@@ -204,7 +179,7 @@ class PerformedSteps:
             rows = con.execute(f"SELECT document FROM steps WHERE {condition}", (value,))  # noqa: S608
             return [decode_step(document) for (document,) in rows]
 
-        return await (await self._opened()).do(work) if self._has_file else []
+        return await self._store.do(work) if self._store.exists else []
 
     async def of_day(self, day: str) -> list[PerformedStep]:
         """The steps that have begun on a day (DA)."""
@@ -219,7 +194,7 @@ class PerformedSteps:
 
     @property
     def may_have_steps(self) -> bool:
-        return self._has_file
+        return self._store.exists
 
     async def _note_arrivals(self, study_uids: Changed) -> None:
         for step in await self.of_studies(study_uids):
@@ -238,7 +213,7 @@ class PerformedSteps:
 
     async def _count(self, step: PerformedStep) -> tuple[int, int, int, int]:
         """The counts of `PerformedView`. Remembers which instances are in the archive."""
-        context, store = self._context, await self._opened()
+        context, store = self._context, self._store
 
         def read(con: Connection) -> tuple[set[str], set[str]]:
             row = con.execute("SELECT listed, seen FROM steps WHERE uid = ?", (step.uid,))

@@ -12,7 +12,7 @@ import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_WORK_ITEM_BYTES, MAX_WORK_ITEMS
-from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
+from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.worklist.work_item_rules import Event, Json, events_of_new, new_item, state_of
 
 KEEP_FINAL_S = 30 * 24 * 3600
@@ -56,26 +56,13 @@ def now() -> str:
     return time.strftime("%Y%m%d%H%M%S%z")
 
 
-class WorkItems:
-    """The work items of a running node, with the interface of `SqliteStore`."""
+class WorkItems(SqliteStore):
+    """The work items of a running node."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
-        self._store: SqliteStore | None = None
-        self._opening = trio.Lock()
+        super().__init__(path, SCHEMA)
         self._channels: dict[str, set[trio.MemorySendChannel[tuple[str, Event]]]] = {}
         """Open notification connections by AE title."""
-
-    async def close(self) -> None:
-        if self._store is not None:
-            await self._store.close()
-
-    async def _opened(self) -> SqliteStore:
-        async with self._opening:
-            if self._store is None:
-                con, _ = await trio.to_thread.run_sync(open_sqlite, self._path, SCHEMA)
-                self._store = SqliteStore(self._path, con)
-            return self._store
 
     # ------------------------------------------------------------ work items
 
@@ -104,12 +91,12 @@ class WorkItems:
                     _subscribe(con, title, uid, lock=lock)
             return _subscribers(con, uid)
 
-        titles = await (await self._opened()).do(work)
+        titles = await self.do(work)
         self._tell(titles, uid, events_of_new(added))
 
     async def get(self, uid: str) -> Json:
         """One work item. Raises `NoSuchWorkItem`."""
-        return await (await self._opened()).do(lambda con: _read(con, uid))
+        return await self.do(lambda con: _read(con, uid))
 
     async def find(
         self, matches: Callable[[Json], bool], offset: int = 0, limit: int = MAX_WORK_ITEMS
@@ -124,7 +111,7 @@ class WorkItems:
             found = filter(matches, every)
             return tuple(islice(found, first, last)), sum(1 for _ in found)
 
-        return await (await self._opened()).do(work)
+        return await self.do(work)
 
     async def change(self, uid: str, change: Change) -> None:
         """Change a work item durably, and tell its subscribers.
@@ -139,7 +126,7 @@ class WorkItems:
             _write(con, uid, changed)
             return _subscribers(con, uid), events
 
-        titles, events = await (await self._opened()).do(work)
+        titles, events = await self.do(work)
         self._tell(titles, uid, events)
 
     # ------------------------------------------------------------ subscribers
@@ -170,7 +157,7 @@ class WorkItems:
                 _subscribe(con, title, each, lock=lock)
             return found if lock or uid in found else {}
 
-        for each, item in (await (await self._opened()).do(work)).items():
+        for each, item in (await self.do(work)).items():
             self._tell([title], each, events_of_new(item))
 
     async def unsubscribe(self, title: str, uid: str, *, only_new: bool = False) -> None:
@@ -188,7 +175,7 @@ class WorkItems:
             if not ended.rowcount:
                 raise NoSuchWorkItem(f"{title} has no such subscription.", "Subscribe first.")
 
-        await (await self._opened()).do(work)
+        await self.do(work)
 
     @asynccontextmanager
     async def listen(self, title: str) -> AsyncIterator[AsyncIterator[tuple[str, Event]]]:

@@ -145,7 +145,7 @@ class Collection:
         row = msgspec.msgpack.encode(self.state), self.id
         update = "UPDATE collections SET state = ? WHERE collection = ?"
         try:
-            await self._store.do(lambda con: con.execute(update, row))
+            await self._store.execute(update, *row)
         except BaseException:
             if self.is_saved:
                 self.is_saved = False
@@ -269,7 +269,7 @@ class CollectionGate(Gate):
         """Remember durably that a reader may have these studies."""
         if new := {(uid, reader) for uid in study_uids} - self._sent:
             insert, name = "INSERT OR IGNORE INTO sent VALUES (?, ?, ?)", self._collection.id
-            await self._store.do(lambda con: con.executemany(insert, [(name, *e) for e in new]))
+            await self._store.execute_many(insert, [(name, *e) for e in new])
             self._sent |= new
 
 

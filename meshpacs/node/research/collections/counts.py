@@ -163,7 +163,7 @@ class Counts:
             raise LocalFault("Its administrator has not named this node in research.count_for.")
         words = check_terms(text)
         month = f"{datetime.fromtimestamp(context.clock.wall_s(), UTC):%Y-%m}"
-        left = await (await self._registry.open_store()).do(partial(_use_one, asker, month))
+        left = await self._registry.store.do(partial(_use_one, asker, month))
         secret = context.stored_identity.identity.sign(
             b"meshpacs/noise/1", context.roster.mesh, b""
         )

@@ -77,7 +77,7 @@ class Collections(Registry):
                 await self._context.workers.run(self._remover)
         finally:
             with trio.move_on_after(CLOSE_S, shield=True):
-                await self.close()
+                await self.store.close()
 
     async def look_again(self, _event: object = None) -> None:
         """Let each source check for studies that it must withdraw."""

@@ -16,7 +16,7 @@ from meshpacs.common.limits import MAX_COLLECTIONS
 from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.node.core.config import MIB
-from meshpacs.node.core.sqlite_store import SqliteStore, open_sqlite
+from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.research.collections.collection_archive import Collection, Shared, Withdrawn
 from meshpacs.node.research.collections.documents import read_definition
 from meshpacs.node.research.collections.state import SCHEMA, State
@@ -30,8 +30,9 @@ Handler = Callable[[Collection, NodeId, Any], Awaitable[Message]]
 class Registry(ABC):
     def __init__(self, shared: Shared) -> None:
         self.shared = shared
-        self.schemas = [SCHEMA]
-        """The schemas of `collections.sqlite`. Rows can be deleted with their collection."""
+        pragmas = "PRAGMA foreign_keys = ON; PRAGMA secure_delete = ON"
+        self.store = SqliteStore(shared.context.home.collections_file, SCHEMA, pragmas)
+        """Features add tables to its schema. Rows can be deleted with their collection."""
         self.on_withdrawn: list[Withdrawn] = []
         """Called before studies are deleted here."""
         self.handlers: dict[type, Handler] = {}
@@ -40,30 +41,7 @@ class Registry(ABC):
         self.by_id: dict[str, Collection] = {}
         self.unopened: set[str] = set()
         """The ids of folders whose collections could not be opened, or have lost their records."""
-        self._store: SqliteStore | None = None
         self._opening = trio.Lock()
-
-    @property
-    def store(self) -> SqliteStore:
-        assert self._store is not None, "it is open while there is a collection"
-        return self._store
-
-    async def open_store(self) -> SqliteStore:
-        def open_file() -> SqliteStore:
-            con, _ = open_sqlite(path, "\n".join(self.schemas))
-            con.execute("PRAGMA foreign_keys = ON")
-            con.execute("PRAGMA secure_delete = ON")
-            return SqliteStore(path, con)
-
-        path = self.shared.context.home.collections_file
-        async with self._opening:
-            if self._store is None:
-                self._store = await trio.to_thread.run_sync(open_file)
-        return self.store
-
-    async def execute(self, statement: str, *values: object) -> list[Any]:
-        """Run one statement durably, and return its rows."""
-        return await self.store.do(lambda con: con.execute(statement, values).fetchall())
 
     def all(self) -> tuple[Collection, ...]:
         """All collections, the newest first."""
@@ -95,8 +73,7 @@ class Registry(ABC):
             self.unopened = {each.name for each in await trio.Path(home.collections).glob("*/")}
         if not home.collections_file.exists():
             return
-        await self.open_store()
-        for (packed,) in await self.execute("SELECT state FROM collections"):
+        for (packed,) in await self.store.execute("SELECT state FROM collections"):
             with logged("collection_not_opened"):
                 await self._open(packed)
 
@@ -107,7 +84,6 @@ class Registry(ABC):
             LocalFault: there are too many.
         """
         collection, _ = read_definition(state.signed)
-        await self.open_store()
         async with self._opening:
             if collection in self.by_id:
                 return self.by_id[collection]
@@ -116,10 +92,10 @@ class Registry(ABC):
                     limit=MAX_COLLECTIONS
                 )
             row = collection, msgspec.msgpack.encode(state)
-            await self.execute("INSERT OR IGNORE INTO collections VALUES (?, ?)", *row)
+            await self.store.execute("INSERT OR IGNORE INTO collections VALUES (?, ?)", *row)
             # One that could not be opened at the start keeps its key and its offers.
             select = "SELECT state FROM collections WHERE collection = ?"
-            ((packed,),) = await self.execute(select, collection)
+            ((packed,),) = await self.store.execute(select, collection)
             return await self._open(packed)
 
     async def _open(self, packed: bytes) -> Collection:
@@ -173,10 +149,5 @@ class Registry(ABC):
                 await tell(collection, tuple(collection.offered))
             with disk_faults(collection.folder), suppress(FileNotFoundError):
                 await trio.to_thread.run_sync(remove_folder, collection.folder)
-            await self.execute("DELETE FROM collections WHERE collection = ?", collection.id)
+            await self.store.execute("DELETE FROM collections WHERE collection = ?", collection.id)
             self.by_id.pop(collection.id, None)
-
-    async def close(self) -> None:
-        """Close all collections. Call it shielded from cancellation."""
-        if self._store is not None:
-            await self._store.close()

@@ -97,7 +97,7 @@ class Reports:
     async def _sent(self, collection: Collection) -> list[tuple[Offer, NodeId, bool]]:
         """Each study that a reader has got bytes of, and whether it has confirmed a deletion."""
         select, state = "SELECT study_uid, reader FROM sent WHERE collection = ?", collection.state
-        rows = await self._registry.execute(select, collection.id)
+        rows = await self._registry.store.execute(select, collection.id)
         return [
             (offer, reader, 0 < offer.withdrawn <= state.receipts.get(reader.hex(), 0))
             for uid, reader in rows

@@ -272,7 +272,7 @@ class Sources:
         async with collection.releasing:
             if collection.definition.community:  # nothing continues a case after a restart
                 await self._forget_written(collection)
-            rows = await self._registry.execute(select, collection.id)
+            rows = await self._registry.store.execute(select, collection.id)
             offers = {uid: msgspec.msgpack.decode(offer, type=Offer) for uid, offer in rows}
             for done, subject in enumerate(subjects):
                 collection.progress, uid = (done, len(subjects)), pseudonyms.uid(subject.study_uid)
@@ -281,7 +281,7 @@ class Sources:
                 ):
                     offers[uid] = offer
                     row = collection.id, uid, msgspec.msgpack.encode(offer)
-                    await self._registry.execute("INSERT INTO written VALUES (?, ?, ?)", *row)
+                    await self._registry.store.execute("INSERT INTO written VALUES (?, ?, ?)", *row)
             async with collection.changing:
                 ended = await self._context.executor.read(
                     lambda: {
@@ -312,7 +312,9 @@ class Sources:
         return [uids[each] for each in self._context.archive.absent_studies(list(uids))]
 
     async def _forget_written(self, collection: Collection) -> None:
-        await self._registry.execute("DELETE FROM written WHERE collection = ?", collection.id)
+        await self._registry.store.execute(
+            "DELETE FROM written WHERE collection = ?", collection.id
+        )
 
     async def _write(
         self,

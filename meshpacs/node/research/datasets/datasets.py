@@ -27,7 +27,7 @@ NAMED = 10
 class Datasets:
     def __init__(self, collections: Collections) -> None:
         self._collections = collections
-        collections.schemas.append(SCHEMA)
+        collections.store.schema += SCHEMA
         collections.on_withdrawn.append(self._forget)
 
     def all(self) -> list[Collection]:
@@ -52,9 +52,7 @@ class Datasets:
     async def labels(self, collection: Collection) -> Labels:
         """The labels of all offered studies, by series."""
         select = "SELECT study_uid, series_uid, key, value FROM labels WHERE collection = ?"
-        rows = await self._collections.store.do(
-            lambda con: con.execute(select, (collection.id,)).fetchall()
-        )
+        rows = await self._collections.store.execute(select, collection.id)
         labels: Labels = {}
         for study_uid, series_uid, key, value in sorted(rows):
             if study_uid in collection.offered:
@@ -109,7 +107,7 @@ class Datasets:
     async def _forget(self, collection: Collection, study_uids: Some[str]) -> None:
         delete = "DELETE FROM labels WHERE collection = ? AND study_uid = ?"
         rows = [(collection.id, uid) for uid in study_uids]
-        await self._collections.store.do(lambda con: con.executemany(delete, rows))
+        await self._collections.store.execute_many(delete, rows)
 
 
 def _check_known(wanted: Labels, study_of: Mapping[str, str]) -> None:
