@@ -18,7 +18,6 @@ from meshpacs.dicom.protocol.association import ARTIM_US
 from meshpacs.dicom.protocol.negotiation import IMPLEMENTATION_VERSION
 from meshpacs.dicom.protocol.pdu import APPLICATION_CONTEXT
 from meshpacs.dicom.scp.c_find import FIND_WAIT_S
-from meshpacs.dicom.scp.mpps import MPPS_STATUSES
 from meshpacs.dicom.scu import requestor
 from meshpacs.dicom.tls_key_store import CIPHERS
 from meshpacs.query.matching import WILD_CARD_VRS
@@ -31,6 +30,23 @@ INSTANCE_PATH = "/studies/{study}/series/{series}/instances/{instance}"
 """The tables write `…` for these two, which most of their rows would repeat."""
 
 FIND, RETRIEVE, MPPS = "C-FIND", "C-GET, C-MOVE", "N-CREATE, N-SET"
+
+MPPS_STATUSES = {
+    s.SUCCESS: "The step is stored durably.",
+    s.INVALID_ATTRIBUTE_VALUE: "The data set is malformed, a status, UID, date or time is "
+    "invalid, or an N-SET has another Patient ID.",
+    s.PROCESSING_FAILURE: "The step is completed or discontinued (Error ID A710), or the "
+    "disk has failed.",
+    s.DUPLICATE_INSTANCE: "N-CREATE: the SOP Instance UID is in use.",
+    s.NO_SUCH_INSTANCE: "N-SET: there is no such step, or it has expired.",
+    s.INVALID_INSTANCE: "N-CREATE: the SOP Instance UID is no UID.",
+    s.NO_SUCH_CLASS: "The SOP class is not that of the presentation context.",
+    s.MISSING_ATTRIBUTE: "N-CREATE: the status, the Scheduled Step Attributes Sequence or "
+    "its Study Instance UID is missing.",
+    s.MISSING_ATTRIBUTE_VALUE: "N-CREATE: one of these is empty.",
+    s.NOT_AUTHORIZED: "N-SET: another AE title has created the step.",
+    s.RESOURCE_LIMITATION: "The request is too large, or there are too many steps.",
+}
 
 STATUSES = (
     ("all", s.UNRECOGNIZED_OPERATION, "not an operation of this presentation context or role"),

@@ -18,6 +18,7 @@ import trio
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.limits import MAX_PDU_BYTES
+from meshpacs.common.structs import Mutable
 from meshpacs.dicom.protocol.association import (
     INVALID_PARAMETER,
     UNRECOGNIZED_PDU,
@@ -30,7 +31,7 @@ from meshpacs.dicom.protocol.association import (
     SendPdu,
     State,
 )
-from meshpacs.dicom.protocol.messages import Command, command_pdus, data_pdus
+from meshpacs.dicom.protocol.messages import Command, MessageReader, command_pdus, data_pdus
 from meshpacs.dicom.protocol.negotiation import Agreement
 from meshpacs.dicom.protocol.pdu import (
     AssociateAccept,
@@ -42,7 +43,7 @@ from meshpacs.dicom.protocol.pdu import (
     max_fragment_bytes,
 )
 from meshpacs.dicom.protocol.statuses import UnknownPdu
-from meshpacs.dicom.tcp_transport import ReceiveBuffer, Transport, quick_ack
+from meshpacs.dicom.tcp_transport import ReceiveBuffer, TcpTransport, quick_ack
 
 SEND_S = 60.0
 """Seconds without progress until a peer that does not read is disconnected: a workstation may write
@@ -63,19 +64,19 @@ takes 1.5 s and 30 MB (measured)."""
 class DicomConnection:
     """The connection and the state of one association."""
 
-    def __init__(self, transport: Transport) -> None:
+    def __init__(self, transport: TcpTransport) -> None:
         """`transport` is connected; the caller closes it."""
         self.association = Association()
         self.agreement = Agreement({}, 0, {})
-        """The result of the negotiation, set by the acceptor or requestor."""
+        """The result of the negotiation."""
+        self.messages = MessageReader(())
+        """Assembles the messages on the accepted presentation contexts."""
         self.fault: PeerFault | None = None
         """How the peer has broken the protocol, if that ended the association."""
         self.timed_out = False
         """Whether the association was ended because the peer was silent."""
         self.peer_waits = False
         """Whether the peer waits for a response of ours, so that it may be silent."""
-        self.mid_message = False
-        """Whether the peer has sent only a part of a message, so that `SILENCE_S` applies."""
         self._transport = transport
         self._reading = ReceiveBuffer()
         self._indicated: deque[Pdu | PdvFragment] = deque()
@@ -88,6 +89,10 @@ class DicomConnection:
         """Whether only a part of a PDU was sent: the peer would take anything else for its rest."""
         with contextlib.suppress(OSError):  # the peer has hung up already
             transport.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+    def agree(self, agreement: Agreement) -> None:
+        """Use the result of the negotiation from now on."""
+        self.agreement, self.messages = agreement, MessageReader(agreement.contexts)
 
     # ------------------------------------------------------------ the association's primitives
 
@@ -126,7 +131,7 @@ class DicomConnection:
             match effect:
                 case SendPdu(pdu):
                     with contextlib.suppress(Unavailable):
-                        async with self._sending():
+                        async with self.sending():
                             if not self._incomplete:
                                 await self._write(encode(pdu))
                 case Indicate(what):
@@ -194,7 +199,7 @@ class DicomConnection:
     async def _wait_for_data(self) -> None:
         """Read, or end the association if the peer is silent for too long."""
         artim = self.association.deadline
-        until_s = trio.current_time() + (SILENCE_S if self.mid_message else IDLE_S)
+        until_s = trio.current_time() + (SILENCE_S if self.messages.mid_message else IDLE_S)
         if artim is not None:
             until_s = min(until_s, artim / SECOND)
         with trio.move_on_at(until_s) as scope:
@@ -242,7 +247,7 @@ class DicomConnection:
         Raises:
             Unavailable: the association has ended.
         """
-        async with self._sending():
+        async with self.sending():
             await self._send_data(*parts)
 
     @asynccontextmanager
@@ -252,25 +257,19 @@ class DicomConnection:
         Each call takes any number of parts and sends them together. A message that was begun must
         be completed, or the association aborted.
         """
-        async with self._sending():
-            yield self._send_data
-
-    async def _send_data(self, *parts: bytes | memoryview) -> None:
-        if not self.association.may_send(_now()):
-            raise Unavailable("The association has ended.")
-        await self._write(*parts)
-
-    @asynccontextmanager
-    async def _sending(self) -> AsyncIterator[None]:
-        """Exclude other senders. Without contention this does not yield to other tasks."""
         try:
-            self._send_lock.acquire_nowait()
+            self._send_lock.acquire_nowait()  # which does not yield to other tasks
         except trio.WouldBlock:
             await self._send_lock.acquire()
         try:
-            yield
+            yield self._send_data
         finally:
             self._send_lock.release()
+
+    async def _send_data(self, *parts: bytes | memoryview) -> None:
+        if not self.association.may_send():
+            raise Unavailable("The association has ended.")
+        await self._write(*parts)
 
     async def _write(self, *parts: bytes | memoryview) -> None:
         self._incomplete = True
@@ -299,10 +298,10 @@ class DicomConnection:
     @asynccontextmanager
     async def used_by_thread(self, for_s: float) -> AsyncIterator["ThreadConnection"]:
         """Let a thread receive and send for at most `for_s`; no task may receive meanwhile."""
-        async with self._sending():
+        async with self.sending():
             until_s = monotonic() + for_s
             in_thread = ThreadConnection(
-                self.association, self._transport, self._reading, self.max_fragment, _now(), until_s
+                self.association, self._transport, self._reading, self.max_fragment, until_s
             )
             try:
                 yield in_thread
@@ -312,30 +311,20 @@ class DicomConnection:
                 await self._write(in_thread.unsent)
 
 
-class ThreadConnection:
+class ThreadConnection(Mutable):
     """An association that a worker thread reads from and answers, without the event loop.
 
     The thread receives data only. Anything else that the peer sends is left to the event loop.
     """
 
-    def __init__(
-        self,
-        association: Association,
-        transport: Transport,
-        reading: ReceiveBuffer,
-        max_fragment: int,
-        since: Micros,
-        until_s: float,
-    ) -> None:
-        """`max_fragment` is that of the connection; `until_s` is a time of `time.monotonic`."""
-        self._association = association
-        self._transport = transport
-        self._reading = reading
-        self._room = max_fragment
-        self._since = since
-        self._until_s = until_s
-        self.unsent = memoryview(b"")
-        """The rest of a response that could not be sent without waiting: the thread must end."""
+    _association: Association
+    _transport: TcpTransport
+    _reading: ReceiveBuffer
+    _max_fragment: int
+    _until_s: float
+    """When the thread must end, by `time.monotonic`."""
+    unsent: bytes | memoryview = b""
+    """The rest of a response that could not be sent without waiting: the thread must end."""
 
     def receive(self, wait_s: float) -> PdvFragment | None:
         """Return the next fragment; None if the thread must end.
@@ -388,9 +377,9 @@ class ThreadConnection:
         Raises:
             Unavailable: the association has ended.
         """
-        if not self._association.may_send(self._since):
+        if not self._association.may_send():
             raise Unavailable("The association has ended.")
-        view = memoryview(command_pdus(context, command, self._room))
+        view = memoryview(command_pdus(context, command, self._max_fragment))
         try:
             self.unsent = view[self._transport.send_nowait(view) :]
         except OSError as error:

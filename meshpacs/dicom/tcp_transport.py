@@ -13,7 +13,6 @@ import socket
 import sys
 from collections.abc import Iterator
 from itertools import chain
-from typing import Protocol
 
 import trio
 
@@ -41,42 +40,14 @@ thread before it waits. Measured with DCMTK's storescu and instances of 0.5 MB: 
 a second without it, 600 to 1,270 with it."""
 
 
-class Transport(Protocol):
-    """A connection as an association uses it: `TcpTransport`, or `TlsTransport` for TLS.
+class TcpTransport:
+    """A connection as an association uses it. `TlsTransport` adds encryption.
 
     All methods that read or write raise OSError if the connection is broken.
     """
 
-    def recv_nowait(self, buffer: memoryview, /) -> int | None:
-        """Read without waiting; 0 at the end, None if there is nothing to read yet."""
-
-    def send_nowait(self, *parts: bytes | memoryview) -> int:
-        """Write as much as is possible without waiting; return its size, which may be 0."""
-
-    async def recv_into(self, buffer: memoryview, /) -> int:
-        """Wait until there is data, and read it; 0 at the end."""
-
-    async def send(self, data: memoryview, /) -> int:
-        """Wait until something can be written, and write it; return its size."""
-
-    @property
-    def usable_by_thread(self) -> bool:
-        """Whether a thread can read from this transport, by `recv_within`."""
-
-    def recv_within(self, buffer: memoryview, wait_s: float, /) -> int | None:
-        """Read in a thread, waiting up to `wait_s`; 0 at the end, None if nothing came."""
-
-    def setsockopt(self, level: int, option: int, value: int, /) -> None:
-        """Set an option of the TCP connection."""
-
-    def shutdown(self, how: int, /) -> None:
-        """Shut down the TCP connection."""
-
-
-class TcpTransport:
-    """A TCP connection without TLS."""
-
     usable_by_thread = sys.platform != "win32"
+    """Whether a thread can read from this transport, by `recv_within`."""
 
     def __init__(self, sock: trio.socket.SocketType) -> None:
         """The caller closes `sock`."""
@@ -135,7 +106,7 @@ class TcpTransport:
         self._sock.shutdown(how)
 
 
-def quick_ack(transport: Transport) -> None:
+def quick_ack(transport: TcpTransport) -> None:
     """Have received data acknowledged at once (`QUICKACK`)."""
     if QUICKACK is not None:
         with contextlib.suppress(OSError):  # the peer has hung up

@@ -32,6 +32,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, field
 from meshpacs.common.workers import Worker
 from meshpacs.dicom.ae_registry import RemoteAe
+from meshpacs.dicom.scu.requestor import AeEndpoint
 from meshpacs.dicom.x509_certificates import (
     Certificate,
     KeyAndCertificate,
@@ -301,17 +302,16 @@ def _context(protocol: int, chain: Path, key: Path) -> ssl.SSLContext:
     return context
 
 
-def tls_context_for(known: RemoteAe, credentials: TlsCredentials | None) -> ssl.SSLContext | None:
-    """Return the TLS context for an entry of the AE registry; None if it is used without TLS.
+def endpoint_of(known: RemoteAe, calling: str, credentials: TlsCredentials | None) -> AeEndpoint:
+    """How this node, with the AE title `calling`, calls an entry of the AE registry.
 
     Raises:
-        LocalFault: this node has no key.
+        LocalFault: the entry needs TLS, and this node has no key.
     """
-    if not known.tls:
-        return None
-    if credentials is None:
+    if known.tls and credentials is None:
         raise missing_key_error()
-    return credentials.client_context(known.title)
+    tls = credentials.client_context(known.title) if known.tls and credentials else None
+    return AeEndpoint(known.host, known.port, known.title, calling, tls, known.prefer)
 
 
 def missing_key_error() -> LocalFault:

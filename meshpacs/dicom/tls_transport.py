@@ -1,4 +1,4 @@
-"""TLS for an association: the `Transport` of an encrypted connection.
+"""TLS for an association: the transport of an encrypted connection.
 
 It uses `ssl.SSLObject` and not trio's SSLStream, because that one sends no alert when a handshake
 fails: the peer would never learn that its certificate is not trusted. Also, data is decrypted
@@ -13,6 +13,7 @@ import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.limits import MAX_TLS_HANDSHAKES
+from meshpacs.dicom.tcp_transport import TcpTransport
 
 CHUNK_BYTES = 64 * 1024
 """Bytes that are read from the socket, or encrypted, at once: four TLS records."""
@@ -31,16 +32,16 @@ HANDSHAKE, ALERT = 0x16, 0x15
 """First bytes of TLS records (RFC 8446 5.1)."""
 
 
-class TlsTransport:
+class TlsTransport(TcpTransport):
     """An encrypted connection. One task reads, and one writes at a time."""
 
     def __init__(
         self, sock: trio.socket.SocketType, context: ssl.SSLContext, *, host: str | None = None
     ) -> None:
         """`sock` is connected; `host` is the host that this node has dialled, None as a server."""
+        super().__init__(sock)
         self.fault: MeshError | None = None
         """Why TLS has failed."""
-        self._sock = sock
         self._is_client = host is not None
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(
@@ -113,7 +114,7 @@ class TlsTransport:
         with contextlib.suppress(OSError):
             await self._flush()
 
-    # ------------------------------------------------------------ `Transport`
+    # ------------------------------------------------------------ reading and writing
 
     usable_by_thread = False
     """A TLS connection can be read only by tasks of the event loop."""
@@ -121,11 +122,6 @@ class TlsTransport:
     def recv_nowait(self, buffer: memoryview, /) -> int | None:
         """Return None: `recv_into` decrypts."""
         del buffer
-        return None
-
-    def recv_within(self, buffer: memoryview, wait_s: float, /) -> int | None:
-        """Return None: a thread cannot read it."""
-        del buffer, wait_s
         return None
 
     def send_nowait(self, *parts: bytes | memoryview) -> int:
@@ -186,12 +182,6 @@ class TlsTransport:
         if not self._reading:  # otherwise the reading task receives it
             with contextlib.suppress(OSError), trio.move_on_after(DRAIN_S):
                 await self.recv_into(memoryview(bytearray(1)))
-
-    def setsockopt(self, level: int, option: int, value: int, /) -> None:
-        self._sock.setsockopt(level, option, value)
-
-    def shutdown(self, how: int, /) -> None:
-        self._sock.shutdown(how)
 
     # ------------------------------------------------------------ encrypted bytes
 

@@ -13,6 +13,7 @@ from meshpacs.dataset.attributes import Level
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.study_sender import send_studies
 from meshpacs.dicom.scp.worklist_day import day_json
+from meshpacs.dicom.scu.requestor import AeEndpoint
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests, request_commitment
 from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
@@ -196,9 +197,8 @@ async def _commit(
             raise missing_key_error()
         context = own.client_context(title)
     unique = tuple(dict.fromkeys(instances))
-    uid, report = await request_commitment(
-        requests, host, port, title, calling, unique, wait_s=wait_s, tls=context
-    )
+    endpoint = AeEndpoint(host, port, title, calling, context)
+    uid, report = await request_commitment(requests, endpoint, unique, wait_s=wait_s)
     return commitment_json(title, uid, report)
 
 

@@ -14,7 +14,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dicom.protocol.messages import StoreRequest
 from meshpacs.dicom.protocol.statuses import SUCCESS
-from meshpacs.dicom.scu.requestor import AssociationProposal, open_association
+from meshpacs.dicom.scu.requestor import AeEndpoint, open_association
 from testbed.images import CT, data_set
 from testbed.nodes import Broken, Json, NodeProcess, local_addresses
 from tests.campaigns.acknowledged import Acknowledged, StudyFiles, write_study
@@ -95,11 +95,11 @@ class TwoNodes:
         port = node.dicom_port
 
         async def send_some(sender: int) -> None:
-            proposal = AssociationProposal(
-                "MESHPACS", f"SENDER{sender}", ((CT, (EXPLICIT_LITTLE,)),)
-            )
             try:
-                async with open_association("127.0.0.1", port, proposal) as requestor:
+                async with open_association(
+                    AeEndpoint("127.0.0.1", port, "MESHPACS", f"SENDER{sender}"),
+                    (CT, (EXPLICIT_LITTLE,)),
+                ) as requestor:
                     (context,) = requestor.agreement.of(CT)
                     while waiting:
                         name = waiting.popleft()

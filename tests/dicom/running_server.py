@@ -25,7 +25,7 @@ from meshpacs.dicom.protocol.pdu import RoleSelection
 from meshpacs.dicom.scp.acceptor import ScpContext
 from meshpacs.dicom.scp.commitment_reporter import CommitmentReporter
 from meshpacs.dicom.scp.modality_worklist import Worklist
-from meshpacs.dicom.scu.requestor import AssociationProposal, Requestor, open_association
+from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, open_association
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests
 from meshpacs.dicom.server import DicomServer
 from meshpacs.dicom.tls_key_store import read_credentials
@@ -75,8 +75,9 @@ class RunningServer:
         roles: tuple[RoleSelection, ...] = (),
     ) -> AsyncIterator[Requestor]:
         """Open an association with it."""
-        wish = AssociationProposal(called, calling, pairs or self.pairs, roles)
-        async with open_association(self.host, self.port, wish) as requestor:
+        async with open_association(
+            AeEndpoint(self.host, self.port, called, calling), *(pairs or self.pairs), roles=roles
+        ) as requestor:
             yield requestor
 
     @asynccontextmanager

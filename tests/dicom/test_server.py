@@ -39,7 +39,7 @@ from meshpacs.dicom.protocol.pdu import (
 )
 from meshpacs.dicom.protocol.pdu_reader import PduReader
 from meshpacs.dicom.scp.accepted_association import NO_ROOM, NOT_STORED
-from meshpacs.dicom.scu.requestor import AssociationProposal, Requestor, open_association
+from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, open_association
 from tests.dicom.running_server import (
     CT,
     MR,
@@ -186,9 +186,10 @@ async def test_a_release_that_both_sides_request_at_once_is_answered() -> None:
         serve = functools.partial(trio.serve_tcp, answer, 0, host="127.0.0.1")
         (listener,) = await nursery.start(serve)
         _, port = listener.socket.getsockname()
-        wish = AssociationProposal("A", "B", ((VERIFICATION, PLAIN),))
         with trio.fail_after(30):
-            async with open_association("127.0.0.1", port, wish):
+            async with open_association(
+                AeEndpoint("127.0.0.1", port, "A", "B"), (VERIFICATION, PLAIN)
+            ):
                 pass
             while len(received) < 4:
                 await trio.sleep(0.01)
@@ -208,9 +209,10 @@ async def test_an_acceptor_with_a_tiny_maximum_length_is_not_used() -> None:
         serve = functools.partial(trio.serve_tcp, answer, 0, host="127.0.0.1")
         (listener,) = await nursery.start(serve)
         _, port = listener.socket.getsockname()
-        wish = AssociationProposal("A", "B", ((VERIFICATION, PLAIN),))
         with pytest.raises(Unavailable, match="takes 6 bytes"):
-            async with open_association("127.0.0.1", port, wish):
+            async with open_association(
+                AeEndpoint("127.0.0.1", port, "A", "B"), (VERIFICATION, PLAIN)
+            ):
                 pass
         nursery.cancel_scope.cancel()
 

@@ -21,8 +21,8 @@ from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.tls_key_store import (
     CredentialsWatcher,
     credential_problems,
+    endpoint_of,
     read_credentials,
-    tls_context_for,
     trusted_file,
 )
 from meshpacs.dicom.x509_certificates import (
@@ -64,9 +64,9 @@ def test_a_home_without_a_key_is_an_error_only_where_tls_is_used(tmp_path: Path)
     assert list(credential_problems(home, listening=False)) == []
     (trouble,) = credential_problems(home, listening=True)
     assert "meshpacs dicom tls init" in trouble.mend
-    assert tls_context_for(RemoteAe("A", "h", 1), None) is None
+    assert endpoint_of(RemoteAe("A", "h", 1), "US", None).tls is None
     with pytest.raises(LocalFault, match="no key"):
-        tls_context_for(RemoteAe("A", "h", 1, tls=True), None)
+        endpoint_of(RemoteAe("A", "h", 1, tls=True), "US", None)
 
 
 @pytest.mark.parametrize(

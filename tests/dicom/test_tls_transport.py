@@ -22,7 +22,7 @@ from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.protocol.pdu import AssociateRequest, ProposedContext, UserInformation, encode
 from meshpacs.dicom.scu import requestor as requestor_module
 from meshpacs.dicom.scu.requestor import (
-    AssociationProposal,
+    AeEndpoint,
     NotAnswered,
     Requestor,
     explain_missing_answer,
@@ -67,8 +67,9 @@ async def associated_by(
     server: RunningServer, context: ssl.SSLContext, *, calling: str = "TEST"
 ) -> AsyncIterator[Requestor]:
     """An association over TLS with this context."""
-    wish = AssociationProposal("MESHPACS", calling, server.pairs)
-    async with open_association(server.host, server.port, wish, tls=context) as requestor:
+    async with open_association(
+        AeEndpoint(server.host, server.port, "MESHPACS", calling, context), *server.pairs
+    ) as requestor:
         yield requestor
 
 
@@ -443,11 +444,11 @@ async def test_the_error_says_why_an_ae_cannot_be_used_over_tls(files: TlsFiles)
         return context
 
     async def error(context: ssl.SSLContext, title: str, host: str = HOST) -> str:
-        wish = AssociationProposal(title, "US", ((VERIFICATION, PLAIN),))
         async with tls_machine(context) as port:
             with pytest.raises(Unavailable) as caught:
                 async with open_association(
-                    host, port, wish, tls=credentials.client_context(title)
+                    AeEndpoint(host, port, title, "US", credentials.client_context(title)),
+                    (VERIFICATION, PLAIN),
                 ):
                     pass
         assert caught.value.mend
@@ -479,18 +480,37 @@ async def test_an_ae_that_does_not_answer_is_probed_for_the_other_protocol(
     files: TlsFiles,
 ) -> None:
     fault = NotAnswered("It has hung up.")
-    wish = AssociationProposal("MESHPACS", "US", ((VERIFICATION, PLAIN),))
     async with (
         running_server(FakeNodeService(), tls=files.home) as tls,
         running_server(FakeNodeService()) as plain,
     ):
-        found = await explain_missing_answer(fault, tls.host, tls.port, wish, tls=False)
+        found = await explain_missing_answer(
+            fault, AeEndpoint(tls.host, tls.port, "MESHPACS", "US")
+        )
         assert "speaks TLS on that port" in found.what
-        found = await explain_missing_answer(fault, plain.host, plain.port, wish, tls=True)
+        found = await explain_missing_answer(
+            fault,
+            AeEndpoint(
+                plain.host, plain.port, "MESHPACS", "US", ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            ),
+        )
         assert "speaks DICOM without TLS" in found.what
-        assert await explain_missing_answer(fault, tls.host, tls.port, wish, tls=True) is fault
-        assert await explain_missing_answer(fault, plain.host, plain.port, wish, tls=False) is fault
-    assert await explain_missing_answer(fault, HOST, 1, wish, tls=False) is fault
+        assert (
+            await explain_missing_answer(
+                fault,
+                AeEndpoint(
+                    tls.host, tls.port, "MESHPACS", "US", ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+                ),
+            )
+            is fault
+        )
+        assert (
+            await explain_missing_answer(
+                fault, AeEndpoint(plain.host, plain.port, "MESHPACS", "US")
+            )
+            is fault
+        )
+    assert await explain_missing_answer(fault, AeEndpoint(HOST, 1, "MESHPACS", "US")) is fault
 
 
 async def test_a_peer_that_does_not_read_does_not_delay_a_stop(

@@ -15,6 +15,7 @@ from meshpacs.common.limits import MAX_HTTP_BODY_BYTES
 from meshpacs.common.members import Role
 from meshpacs.dataset.attributes import Level
 from meshpacs.dicom.protocol.storage_commitment import CommitmentReport
+from meshpacs.dicom.scu.requestor import AeEndpoint
 from meshpacs.node.health.views import PeerView, StatusView
 from meshpacs.node.storage_commitment import CommitmentResult
 from meshpacs.query.query import Ball, Everyone, Query
@@ -361,11 +362,9 @@ async def test_commit_asks_about_the_given_references_and_the_study_here(
 ) -> None:
     asked: list[object] = []
 
-    async def fake_ask(
-        _: object, host: str, port: int, *words: object, wait_s: float, tls: object
-    ) -> object:
+    async def fake_ask(_: object, *words: object, wait_s: float) -> object:
         await trio.lowlevel.checkpoint()
-        asked.append((host, port, *words, wait_s, tls))
+        asked.append((*words, wait_s))
         return "2.25.1", CommitmentReport("2.25.1", (ONE,), ((TWO, 0x0112),))
 
     monkeypatch.setattr(admin_node_routes, "request_commitment", fake_ask)
@@ -381,7 +380,7 @@ async def test_commit_asks_about_the_given_references_and_the_study_here(
         "committed": 1,
         "failed": [{"sop_uid": "1.2.2", "reason": "0112"}],
     }
-    assert asked == [("h", 104, "FAR", "NEAR", (TWO, ONE), 3.0, None)]
+    assert asked == [(AeEndpoint("h", 104, "FAR", "NEAR"), (TWO, ONE), 3.0)]
     # The last one: over TLS, by a node that has no key.
     for wrong in ({}, {**more, "wait_s": 0}, {**more, "wait_s": 10**6}, {**more, "tls": True}):
         reply = await ask(app_of(node), "POST", "/v1/dicom/commit", {**body, **wrong})

@@ -260,12 +260,9 @@ class Association:
         """A-ASSOCIATE response that rejects."""
         return self._handle(Event.REJECT, answer, now)
 
-    def may_send(self, now: Micros) -> bool:
-        """P-DATA request: whether data may be sent, which the caller then does itself."""
-        if self.state not in TABLE[Event.DATA]:
-            return False
-        self._handle(Event.DATA, None, now)
-        return True
+    def may_send(self) -> bool:
+        """P-DATA request, which changes no state: whether the caller may send data."""
+        return self.state in TABLE[Event.DATA]
 
     def release(self, now: Micros) -> list[Effect]:
         """A-RELEASE request."""

@@ -13,7 +13,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from meshpacs.common.limits import MAX_PDU_BYTES
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, IMPLICIT_LITTLE, UNCOMPRESSED_SYNTAXES
+from meshpacs.dataset.uids import (
+    EXPLICIT_LITTLE,
+    IMPLEMENTATION_CLASS,
+    IMPLICIT_LITTLE,
+    UNCOMPRESSED_SYNTAXES,
+)
 from meshpacs.dicom.protocol.pdu import (
     AssociateAccept,
     AssociateRequest,
@@ -63,6 +68,11 @@ class Context(Frozen):
     """Whether the requestor has the SCU role."""
     scp: bool = False
     """Whether the requestor has the SCP role."""
+
+    @property
+    def explicit(self) -> bool:
+        """Whether identifiers and other data sets without pixels have explicit VRs."""
+        return self.transfer_syntax == EXPLICIT_LITTLE
 
 
 class Agreement(Frozen):
@@ -143,9 +153,6 @@ def negotiate(
             )
             for one in extended
         ),
-        # An answer would confirm the user's identity, which this node does not check (PS3.7
-        # D.3.3.7).
-        identity_answer=None,
     )
     accept = AssociateAccept(request.called, request.calling, tuple(results), user)
     return accept, Agreement(contexts, request.user.max_length, rules, fuzzy)

@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import assert_never
 
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Frozen, Secret
+from meshpacs.common.structs import Frozen
 
 APPLICATION_CONTEXT = "1.2.840.10008.3.1.1.1"
 """The DICOM application context name (PS3.7 A.2.1)."""
@@ -52,9 +52,6 @@ class ItemType(IntEnum):
     ROLE_SELECTION = 0x54
     IMPLEMENTATION_VERSION = 0x55
     EXTENDED = 0x56
-    COMMON_EXTENDED = 0x57
-    IDENTITY_RQ = 0x58
-    IDENTITY_AC = 0x59
 
 
 class Result(IntEnum):
@@ -100,26 +97,12 @@ class ExtendedNegotiation(Frozen):
     information: bytes
 
 
-class CommonExtendedNegotiation(Frozen):
-    """SOP class common extended negotiation (PS3.7 D.3.3.6), which has no answer."""
-
-    sop_class: str
-    service_class: str
-    related: tuple[str, ...]
-
-
-class UserIdentity(Frozen):
-    """A requestor's user identity (PS3.7 D.3.3.7.1)."""
-
-    kind: int
-    """1 user name, 2 user name and passcode, 3 Kerberos, 4 SAML, 5 JSON web token."""
-    answer_wanted: bool
-    primary: Secret[bytes]
-    secondary: Secret[bytes] = b""
-
-
 class UserInformation(Frozen):
-    """The user information item (PS3.8 9.3.2.3, PS3.7 D.3.3)."""
+    """The user information item (PS3.8 9.3.2.3, PS3.7 D.3.3).
+
+    Common extended negotiation, which has no answer, is ignored. So is a user identity: an answer
+    would confirm it, and this node does not check it (D.3.3.6, D.3.3.7).
+    """
 
     max_length: int
     """Maximum length of a P-DATA-TF that the sender of this item accepts (PS3.8 D.1), without the
@@ -130,11 +113,6 @@ class UserInformation(Frozen):
     """Asynchronous operations window: invoked, performed. None is one each, without an answer."""
     roles: tuple[RoleSelection, ...] = ()
     extended: tuple[ExtendedNegotiation, ...] = ()
-    common_extended: tuple[CommonExtendedNegotiation, ...] = ()
-    identity: UserIdentity | None = None
-    """The user identity; only in a request."""
-    identity_answer: bytes | None = None
-    """The response to the user identity; only in an acceptance, if the requestor wants one."""
 
 
 class AssociateRequest(Frozen):
@@ -333,22 +311,8 @@ def _user_information(user: UserInformation) -> bytes:
         _item(ItemType.EXTENDED, _sized_uid(extended.sop_class) + extended.information)
         for extended in user.extended
     )
-    for common in user.common_extended:
-        related = b"".join(map(_sized_uid, common.related))
-        body = _sized_uid(common.sop_class) + _sized_uid(common.service_class) + _sized(related)
-        parts.append(_item(ItemType.COMMON_EXTENDED, body))
-    if user.identity is not None:
-        body = bytes((user.identity.kind, user.identity.answer_wanted))
-        body += _sized(user.identity.primary) + _sized(user.identity.secondary)
-        parts.append(_item(ItemType.IDENTITY_RQ, body))
-    if user.identity_answer is not None:
-        parts.append(_item(ItemType.IDENTITY_AC, _sized(user.identity_answer)))
     return _item(ItemType.USER_INFORMATION, b"".join(parts))
 
 
-def _sized(data: bytes) -> bytes:
-    return struct.pack(">H", len(data)) + data
-
-
 def _sized_uid(uid: str) -> bytes:
-    return _sized(uid.encode("ascii"))
+    return struct.pack(">H", len(uid)) + uid.encode("ascii")

@@ -6,7 +6,7 @@ of unknown type and reserved bytes are ignored, as PS3.8 9.3.1 requires.
 """
 
 import struct
-from collections.abc import Iterator, Sized
+from collections.abc import Callable, Iterator, Sized
 from typing import TypeVar
 
 from meshpacs.common.errors import PeerFault
@@ -18,14 +18,12 @@ from meshpacs.common.limits import (
     MAX_TRANSFER_SYNTAXES,
 )
 from meshpacs.dicom.protocol.pdu import (
-    APPLICATION_CONTEXT,
     PDV_HEADER_BYTES,
     TITLE_BYTES,
     Abort,
     AssociateAccept,
     AssociateReject,
     AssociateRequest,
-    CommonExtendedNegotiation,
     ContextResult,
     ExtendedNegotiation,
     ItemType,
@@ -36,7 +34,6 @@ from meshpacs.dicom.protocol.pdu import (
     ReleaseReply,
     ReleaseRequest,
     RoleSelection,
-    UserIdentity,
     UserInformation,
 )
 from meshpacs.dicom.protocol.statuses import MalformedPdu, PduTooLarge, UnexpectedTls, UnknownPdu
@@ -193,9 +190,13 @@ class PduReader:
 def _pdu(kind: PduType, body: memoryview) -> Pdu:
     match kind:
         case PduType.ASSOCIATE_RQ:
-            return _associate_request(body)
+            request = AssociateRequest(*_associate(body, ItemType.CONTEXT_RQ, _proposed_context))
+            if not 0 < len(request.contexts) == len({each.id for each in request.contexts}):
+                what = "An A-ASSOCIATE-RQ has no presentation contexts, or two with one ID."
+                raise MalformedPdu(what)
+            return request
         case PduType.ASSOCIATE_AC:
-            return _associate_accept(body)
+            return AssociateAccept(*_associate(body, ItemType.CONTEXT_AC, _context_result))
         case PduType.ASSOCIATE_RJ:
             return AssociateReject(body[1], body[2], body[3])
         case PduType.RELEASE_RQ:
@@ -210,63 +211,36 @@ def _pdu(kind: PduType, body: memoryview) -> Pdu:
 # ---------------------------------------------------------------- A-ASSOCIATE-RQ and -AC
 
 
-def _associate_request(body: memoryview) -> AssociateRequest:
-    version, called, calling, items = _fixed_part(body)
-    application: str | None = None
-    user: UserInformation | None = None
-    contexts: list[ProposedContext] = []
-    for kind, item in _items(items, "A-ASSOCIATE-RQ"):
-        if kind == ItemType.APPLICATION_CONTEXT:
-            application = _once(application, _uid(item, "application context"), "application")
-        elif kind == ItemType.CONTEXT_RQ:
-            _check_count(contexts, MAX_PRESENTATION_CONTEXTS, "presentation contexts")
-            contexts.append(_proposed_context(item))
-        elif kind == ItemType.USER_INFORMATION:
-            user = _once(user, _user_information(item), "user information")
-    if not contexts or len({context.id for context in contexts}) != len(contexts):
-        raise MalformedPdu("An A-ASSOCIATE-RQ has no presentation contexts, or two with one ID.")
-    if user is None:
-        raise MalformedPdu("An associate PDU has no user information.")
-    return AssociateRequest(called, calling, tuple(contexts), user, application or "", version)
-
-
-def _associate_accept(body: memoryview) -> AssociateAccept:
-    version, called, calling, items = _fixed_part(body)
-    application: str | None = None
-    user: UserInformation | None = None
-    contexts: list[ContextResult] = []
-    for kind, item in _items(items, "A-ASSOCIATE-AC"):
-        if kind == ItemType.APPLICATION_CONTEXT:
-            application = _once(application, _uid(item, "application context"), "application")
-        elif kind == ItemType.CONTEXT_AC:
-            _check_count(contexts, MAX_PRESENTATION_CONTEXTS, "presentation contexts")
-            contexts.append(_context_result(item))
-        elif kind == ItemType.USER_INFORMATION:
-            user = _once(user, _user_information(item), "user information")
-    if user is None:
-        raise MalformedPdu("An associate PDU has no user information.")
-    return AssociateAccept(
-        called, calling, tuple(contexts), user, application or APPLICATION_CONTEXT, version
-    )
-
-
-def _fixed_part(body: memoryview) -> tuple[int, str, str, memoryview]:
-    """Return version, called and calling AE title, and the items after them."""
+def _associate(
+    body: memoryview, context_type: ItemType, read_context: Callable[[memoryview], T]
+) -> tuple[str, str, tuple[T, ...], UserInformation, str, int]:
+    """Return the fields of a request or an acceptance, which differ only in their contexts."""
     if len(body) < FIXED_BYTES:
         raise MalformedPdu("An associate PDU ends within its fixed part.")
-    (version,) = struct.unpack_from(">H", body)
-    called = _title(body[4 : 4 + TITLE_BYTES])
-    calling = _title(body[20 : 20 + TITLE_BYTES])
-    return version, called, calling, body[FIXED_BYTES:]
+    version, called, calling = struct.unpack_from(">H2x16s16s", body)
+    application: str | None = None
+    user: UserInformation | None = None
+    contexts: list[T] = []
+    for kind, item in _items(body[FIXED_BYTES:], "an associate PDU"):
+        if kind == ItemType.APPLICATION_CONTEXT:
+            application = _once(application, _uid(item, "application context"), "application")
+        elif kind == context_type:
+            _check_count(contexts, MAX_PRESENTATION_CONTEXTS, "presentation contexts")
+            contexts.append(read_context(item))
+        elif kind == ItemType.USER_INFORMATION:
+            user = _once(user, _user_information(item), "user information")
+    if user is None:
+        raise MalformedPdu("An associate PDU has no user information.")
+    return _title(called), _title(calling), tuple(contexts), user, application or "", version
 
 
-def _title(raw: memoryview) -> str:
+def _title(raw: bytes) -> str:
     """Decode an AE title without its padding, which should be spaces (PS3.8 9.3.2).
 
     Some programs end it with a null, after which any bytes may follow. An invalid title is no
     malformed PDU: no AE has it, so the acceptor rejects it.
     """
-    text = bytes(raw).partition(b"\0")[0].decode("latin_1")
+    text = raw.partition(b"\0")[0].decode("latin_1")
     return "".join(c if c.isascii() and c.isprintable() else "\ufffd" for c in text).strip(" ")
 
 
@@ -314,9 +288,6 @@ def _user_information(body: memoryview) -> UserInformation:
     window: tuple[int, int] | None = None
     roles: list[RoleSelection] = []
     extended: list[ExtendedNegotiation] = []
-    common: list[CommonExtendedNegotiation] = []
-    identity: UserIdentity | None = None
-    identity_answer: bytes | None = None
     for kind, item in _items(body, "the user information"):
         if kind == ItemType.MAXIMUM_LENGTH:
             (length,) = _unpack(">L", item, "maximum length")
@@ -335,13 +306,6 @@ def _user_information(body: memoryview) -> UserInformation:
             _check_count(extended, MAX_NEGOTIATION_ITEMS, "extended negotiations")
             sop_class, information = _sized(item, "extended negotiation")
             extended.append(ExtendedNegotiation(_uid(sop_class, "SOP class"), bytes(information)))
-        elif kind == ItemType.COMMON_EXTENDED:
-            _check_count(common, MAX_NEGOTIATION_ITEMS, "common extended negotiations")
-            common.append(_common_extended_negotiation(item))
-        elif kind == ItemType.IDENTITY_RQ:
-            identity = _once(identity, _user_identity(item), "user identity")
-        elif kind == ItemType.IDENTITY_AC:
-            identity_answer = bytes(_sized(item, "user identity")[0])
     return UserInformation(
         # The item is mandatory; without it there is no limit (PS3.8 D.1).
         max_length=max_length or 0,
@@ -350,9 +314,6 @@ def _user_information(body: memoryview) -> UserInformation:
         async_operations=window,
         roles=tuple(roles),
         extended=tuple(extended),
-        common_extended=tuple(common),
-        identity=identity,
-        identity_answer=identity_answer,
     )
 
 
@@ -360,29 +321,6 @@ def _role_selection(item: memoryview) -> RoleSelection:
     sop_class, roles = _sized(item, "role selection")
     scu, scp = _unpack(">BB", roles, "role selection")
     return RoleSelection(_uid(sop_class, "SOP class"), scu == 1, scp == 1)
-
-
-def _common_extended_negotiation(item: memoryview) -> CommonExtendedNegotiation:
-    what = "common extended negotiation"
-    sop_class, rest = _sized(item, what)
-    service_class, rest = _sized(rest, what)
-    listed, _ = _sized(rest, what)
-    related: list[str] = []
-    while listed:
-        _check_count(related, MAX_NEGOTIATION_ITEMS, "related SOP classes")
-        uid, listed = _sized(listed, what)
-        related.append(_uid(uid, "related SOP class"))
-    return CommonExtendedNegotiation(
-        _uid(sop_class, "SOP class"), _uid(service_class, "service class"), tuple(related)
-    )
-
-
-def _user_identity(item: memoryview) -> UserIdentity:
-    if len(item) < 2:
-        raise MalformedPdu("The user identity item of an associate PDU is cut off.")
-    primary, rest = _sized(item[2:], "user identity")
-    secondary, _ = _sized(rest, "user identity")
-    return UserIdentity(item[0], item[1] == 1, bytes(primary), bytes(secondary))
 
 
 # ---------------------------------------------------------------- items and their values

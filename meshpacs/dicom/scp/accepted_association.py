@@ -15,18 +15,19 @@ import trio
 
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import MAX_IDENTIFIER_BYTES
-from meshpacs.common.structs import Mutable, field
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.dataset.character_sets import default_codec
-from meshpacs.dataset.encoding import OversizedIdentifier
+from meshpacs.dataset.encoding import (
+    DataSet,
+    MalformedIdentifier,
+    OversizedIdentifier,
+    read_data_set,
+    vr_of,
+)
 from meshpacs.dataset.uids import Service, service_of
 from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.association_driver import DicomConnection, ThreadConnection
-from meshpacs.dicom.protocol.messages import (
-    DataSetFragment,
-    MessageReader,
-    ReceivedCommand,
-    Response,
-)
+from meshpacs.dicom.protocol.messages import DataSetFragment, ReceivedCommand, Response
 from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.pdu import Pdu, PdvFragment
 from meshpacs.dicom.scu.requestor import NotReached
@@ -98,7 +99,7 @@ class SentRequests(Mutable):
         self.responded.set()
 
 
-class AcceptedAssociation(Mutable, dict=True):
+class AcceptedAssociation(Mutable):
     """One association, from its acceptance to its end."""
 
     connection: DicomConnection
@@ -137,10 +138,6 @@ class AcceptedAssociation(Mutable, dict=True):
     _unread: ReceivedCommand | None = None
     """A command that `unread` has put back."""
 
-    def __post_init__(self) -> None:
-        """Assemble messages on the accepted presentation contexts."""
-        self._assembly = MessageReader(self.connection.agreement.contexts)
-
     @property
     def default_codec(self) -> str:
         """The codec for identifiers that have text and declare no character set."""
@@ -159,7 +156,7 @@ class AcceptedAssociation(Mutable, dict=True):
     @property
     def idle(self) -> bool:
         """Whether every request of the peer was answered and no message is on its way."""
-        return self.operation is None and not self.serving and not self.connection.mid_message
+        return not (self.operation or self.serving or self.connection.messages.mid_message)
 
     async def receive_part(self) -> ReceivedCommand | DataSetFragment | None:
         """The next command or part of a data set; None when the association ends.
@@ -176,7 +173,7 @@ class AcceptedAssociation(Mutable, dict=True):
             if not isinstance(received, PdvFragment):
                 self.last_pdu = received
                 return None
-            if (found := self._assemble(received)) is not None:
+            if (found := self.connection.messages.take(received)) is not None:
                 return found
 
     def receive_part_in_thread(
@@ -188,14 +185,9 @@ class AcceptedAssociation(Mutable, dict=True):
             MalformedMessage: the association is to be aborted.
         """
         while (fragment := thread.receive(wait_s)) is not None:
-            if (found := self._assemble(fragment)) is not None:
+            if (found := self.connection.messages.take(fragment)) is not None:
                 return found
         return None
-
-    def _assemble(self, fragment: PdvFragment) -> ReceivedCommand | DataSetFragment | None:
-        found = self._assembly.take(fragment)
-        self.connection.mid_message = self._assembly.mid_message
-        return found
 
     def unread(self, begun: ReceivedCommand) -> None:
         """Put a command back: `receive_part` returns it next."""
@@ -228,6 +220,23 @@ class AcceptedAssociation(Mutable, dict=True):
                 while not (await self.receive_piece()).last:
                     pass
                 raise OversizedIdentifier(f"More than {limit} bytes of identifier.")
+
+
+class ReceivedQuery(Frozen):
+    """A C-FIND, C-GET or C-MOVE that has arrived with its identifier."""
+
+    association: AcceptedAssociation
+    context: Context
+    operation: Operation
+    _identifier: bytes | None
+    """None if it was too large."""
+
+    def identifier(self, known: Callable[[int], str] = vr_of) -> DataSet:
+        """Decode the identifier; `known` gives the VRs. Raises `MalformedIdentifier`."""
+        if self._identifier is None:
+            raise MalformedIdentifier("The identifier is too large.")
+        explicit, codec = self.context.explicit, self.association.default_codec
+        return read_data_set(self._identifier, explicit=explicit, default=codec, known=known)
 
 
 # ---------------------------------------------------------------- Error Comments

@@ -8,6 +8,7 @@ message is read.
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from typing import TypeVar
 
 import structlog
 import trio
@@ -45,7 +46,6 @@ from meshpacs.dicom.protocol.messages import (
     UnknownResponse,
 )
 from meshpacs.dicom.protocol.negotiation import (
-    Agreement,
     Capability,
     Context,
     negotiate,
@@ -53,9 +53,9 @@ from meshpacs.dicom.protocol.negotiation import (
 )
 from meshpacs.dicom.protocol.pdu import LOCAL_LIMIT_EXCEEDED, AssociateRequest, ReleaseRequest
 from meshpacs.dicom.protocol.statuses import SUCCESS, UNRECOGNIZED_OPERATION, MalformedMessage
-from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, Operation
+from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, Operation, ReceivedQuery
 from meshpacs.dicom.scp.c_find import serve_find
-from meshpacs.dicom.scp.c_get_move import serve_get, serve_move
+from meshpacs.dicom.scp.c_get_move import serve_retrieval
 from meshpacs.dicom.scp.c_store import StoreService
 from meshpacs.dicom.scp.commitment_reporter import CommitmentReporter
 from meshpacs.dicom.scp.modality_worklist import Worklist, serve_worklist_find
@@ -66,6 +66,8 @@ from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.service import NodeService
 
 log = structlog.get_logger()
+
+R = TypeVar("R", bound=Request)
 
 
 class ScpContext(Frozen):
@@ -118,7 +120,8 @@ async def serve_association(
     act_for(ActingUser(request.calling, host))
     private_classes = scp.private_classes()
     offer = _offers(scp, request, host, private_classes)
-    answer, connection.agreement = negotiate(request, offer, has_extended_negotiation)
+    answer, agreement = negotiate(request, offer, has_extended_negotiation)
+    connection.agree(agreement)
     proposed = {context.abstract_syntax for context in request.contexts}
     unknown = sorted(uid for uid in proposed if service_of(uid, private_classes) is None)
     if unknown:
@@ -129,6 +132,12 @@ async def serve_association(
             classes=unknown,
             mend="If they are a maker's own classes of images, add them to dicom.private_classes.",
         )
+    allowed = scp.access_control.services(request.calling, host)
+    refused = {
+        service_of(context.abstract_syntax, private_classes)
+        for context in request.contexts
+        if context.id not in agreement.contexts
+    }
     association = AcceptedAssociation(
         connection,
         scp.node_service,
@@ -140,28 +149,11 @@ async def serve_association(
         private_classes,
         scp.credentials,
         scp.issuer,
-        _refused_services(scp, request, host, connection.agreement, private_classes),
+        tuple(sorted(service.value for service in refused if service and service not in allowed)),
     )
     scp.access_control.recent.note(request.calling, host, services=association.refused)
     await connection.accept(answer)
     await _Dispatcher(scp, association).run()
-
-
-def _refused_services(
-    scp: ScpContext,
-    request: AssociateRequest,
-    host: str,
-    agreement: Agreement,
-    private_classes: tuple[str, ...],
-) -> tuple[str, ...]:
-    """Services that were proposed and that the AE registry does not allow this caller."""
-    allowed = scp.access_control.services(request.calling, host)
-    refused = {
-        service_of(context.abstract_syntax, private_classes)
-        for context in request.contexts
-        if context.id not in agreement.contexts
-    }
-    return tuple(sorted(service.value for service in refused if service and service not in allowed))
 
 
 def _offers(
@@ -264,17 +256,14 @@ class _Dispatcher:
                 await self._end_of_operation()
                 await self._store_service.serve(context, request)
             case FindRequest() as request, Service.FIND:
-                await self._start(request, partial(serve_find, association, context, request))
+                await self._start(context, request, serve_find)
             case (CreateRequest() | SetRequest()) as request, Service.WORKLIST if is_mpps:
                 await self._end_of_operation()
                 await serve_mpps(association, context, request)
             case FindRequest() as request, Service.WORKLIST if not is_mpps:
-                serve = partial(serve_worklist_find, association, scp.worklist, context, request)
-                await self._start(request, serve)
-            case GetRequest() as request, Service.GET:
-                await self._start(request, partial(serve_get, association, context, request))
-            case MoveRequest() as request, Service.MOVE:
-                await self._start(request, partial(serve_move, association, context, request))
+                await self._start(context, request, partial(serve_worklist_find, scp.worklist))
+            case (GetRequest() as request, Service.GET) | (MoveRequest() as request, Service.MOVE):
+                await self._start(context, request, serve_retrieval)
             case ActionRequest() as request, Service.COMMIT:
                 await self._end_of_operation()
                 await serve_commitment_request(
@@ -324,9 +313,9 @@ class _Dispatcher:
         return operation
 
     async def _start(
-        self, request: Request, serve: Callable[[bytes | None, Operation], Awaitable[None]]
+        self, context: Context, request: R, serve: Callable[[ReceivedQuery, R], Awaitable[None]]
     ) -> None:
-        """Read the identifier and run an operation in a task. An oversized identifier is None."""
+        """Read the identifier and run an operation in a task."""
         association = self._association
         identifier: bytes | None = None
         with suppress(OversizedIdentifier):
@@ -343,7 +332,7 @@ class _Dispatcher:
                     # Not awaited by the reader: a cancelled C-GET may wait for a response.
                     await before.ended.wait()
                 operation.begun.set()
-                await serve(identifier, operation)
+                await serve(ReceivedQuery(association, context, operation, identifier), request)
             finally:
                 if association.operation is operation:
                     association.operation = None

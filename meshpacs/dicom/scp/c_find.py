@@ -12,12 +12,11 @@ from meshpacs.dataset.attributes import (
     Record,
     stripped_text,
 )
-from meshpacs.dataset.encoding import MalformedIdentifier, read_data_set
-from meshpacs.dataset.uids import EXPLICIT_LITTLE, QUERY_RETRIEVE
+from meshpacs.dataset.encoding import MalformedIdentifier
+from meshpacs.dataset.uids import QUERY_RETRIEVE
 from meshpacs.dicom.association_driver import encode_message
 from meshpacs.dicom.protocol.identifiers import FindIdentifier, read_find_identifier, write_match
 from meshpacs.dicom.protocol.messages import FindRequest, FindResponse
-from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.statuses import (
     CANCELLED,
     IDENTIFIER_MISMATCH,
@@ -29,7 +28,12 @@ from meshpacs.dicom.protocol.statuses import (
     UNABLE_TO_PROCESS,
     IdentifierMismatch,
 )
-from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, Operation, error_comment
+from meshpacs.dicom.scp.accepted_association import (
+    AcceptedAssociation,
+    Operation,
+    ReceivedQuery,
+    error_comment,
+)
 from meshpacs.node.core.init_join import is_default_issuer
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import universal
@@ -49,20 +53,15 @@ ONLINE, NEARLINE = "ONLINE", "NEARLINE"
 member."""
 
 
-async def serve_find(
-    association: AcceptedAssociation,
-    context: Context,
-    request: FindRequest,
-    identifier: bytes | None,
-    operation: Operation,
-) -> None:
-    """Answer a C-FIND. `identifier` is None if it was too large."""
-    final = FindResponse(
-        responded_id=request.message_id, sop_class=context.abstract_syntax, status=SUCCESS
-    )
+async def serve_find(received: ReceivedQuery, request: FindRequest) -> None:
+    """Answer a C-FIND."""
+    association, context, operation = received.association, received.context, received.operation
+    final = FindResponse(responded_id=request.message_id, sop_class=context.abstract_syntax)
+    levels = QUERY_RETRIEVE[context.abstract_syntax].levels
+    rules = association.connection.agreement.rules.get(context.abstract_syntax, Rules())
     unsent, status, comment = b"", SUCCESS, ""
     try:
-        asked = _read_identifier(association, context, identifier)
+        asked = read_find_identifier(received.identifier(), levels, rules)
         query, selects = asked.query, None
         if context.abstract_syntax in association.connection.agreement.fuzzy:
             query, selects = fuzzy_query(query)
@@ -71,9 +70,7 @@ async def serve_find(
             nonlocal unsent, status, comment
             if selects is not None:
                 page = replace(page, matches=tuple(m for m in page.matches if selects(m.record)))
-            unsent = await _send_matches(
-                association, operation, context, asked, page, final, unsent
-            )
+            unsent = await _send_matches(received, asked, page, final, unsent)
             status, comment = _final_status(association, page)
 
         await _search(association, query, operation, send)
@@ -150,17 +147,6 @@ def find_failure(response: FindResponse, fault: MeshError, calling_title: str) -
             return replace(response, status=OUT_OF_RESOURCES, comment=comment)
 
 
-def _read_identifier(
-    association: AcceptedAssociation, context: Context, identifier: bytes | None
-) -> FindIdentifier:
-    if identifier is None:
-        raise MalformedIdentifier("The identifier is too large.")
-    explicit = context.transfer_syntax == EXPLICIT_LITTLE
-    data_set = read_data_set(identifier, explicit=explicit, default=association.default_codec)
-    rules = association.connection.agreement.rules.get(context.abstract_syntax, Rules())
-    return read_find_identifier(data_set, QUERY_RETRIEVE[context.abstract_syntax].levels, rules)
-
-
 def _with_default_issuer(query: Query, issuer: str) -> tuple[Query, bool]:
     """The query for the mesh, and whether it is for this archive alone.
 
@@ -188,25 +174,23 @@ async def search(
 
 
 async def _send_matches(
-    association: AcceptedAssociation,
-    operation: Operation,
-    context: Context,
+    received: ReceivedQuery,
     asked: FindIdentifier,
     result: QueryResult,
     response: FindResponse,
     before: bytes,
 ) -> bytes:
     """Send `before` and the matches, except for the last ones: these are returned."""
+    association, context = received.association, received.context
     connection = association.connection
     status = PENDING_IGNORED_KEYS if asked.unsupported else PENDING
     pending = replace(response, has_data=True, status=status)
-    explicit = context.transfer_syntax == EXPLICIT_LITTLE
     entries = association.ae_registry.entries_for(association.calling_title, association.host)
     availability_elsewhere = ONLINE if any(entry.online for entry in entries) else NEARLINE
     unsent = [before]
     size = len(before)
     for match in result.matches:
-        if operation.cancelled:
+        if received.operation.cancelled:
             return b""
         node = association.node_service.node
         local, whole = node in match.holders, node not in match.partial
@@ -215,7 +199,7 @@ async def _send_matches(
             with_issuer(match, result, node),
             title=association.called_title,
             availability=ONLINE if local and whole else availability_elsewhere,
-            explicit=explicit,
+            explicit=context.explicit,
             charset=association.default_charset,
         )
         unsent.append(encode_message(context.id, pending, row, connection.max_fragment))

@@ -12,6 +12,7 @@ Responses have the Number of Remaining Sub-operations only while pending and aft
 import unicodedata
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from typing import Generic, TypeVar
 
 import structlog
 import trio
@@ -23,8 +24,8 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
-from meshpacs.dataset.encoding import MalformedIdentifier, read_data_set
-from meshpacs.dataset.uids import EXPLICIT_LITTLE, QUERY_RETRIEVE
+from meshpacs.dataset.encoding import MalformedIdentifier
+from meshpacs.dataset.uids import QUERY_RETRIEVE
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.protocol.identifiers import (
     RetrieveIdentifier,
@@ -36,9 +37,9 @@ from meshpacs.dicom.protocol.messages import (
     GetResponse,
     MoveRequest,
     MoveResponse,
+    RetrieveResponse,
     StoreRequest,
 )
-from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.statuses import (
     CANCELLED,
     CANNOT_COUNT_MATCHES,
@@ -51,11 +52,7 @@ from meshpacs.dicom.protocol.statuses import (
     UNABLE_TO_PROCESS,
     IdentifierMismatch,
 )
-from meshpacs.dicom.scp.accepted_association import (
-    AcceptedAssociation,
-    Operation,
-    destination_comment,
-)
+from meshpacs.dicom.scp.accepted_association import ReceivedQuery, destination_comment
 from meshpacs.dicom.scp.retrieved_studies import find_studies
 from meshpacs.dicom.scp.sub_operations import (
     OpenDestination,
@@ -66,8 +63,7 @@ from meshpacs.dicom.scp.sub_operations import (
     log_failures,
 )
 from meshpacs.dicom.scu.c_store import SUB_OPERATION_S, Originator, context_for, send_instance
-from meshpacs.dicom.scu.requestor import AeEndpoint
-from meshpacs.dicom.tls_key_store import tls_context_for
+from meshpacs.dicom.tls_key_store import endpoint_of
 from meshpacs.node.delivery import DeliveryInterrupted, DeliveryRefused
 from meshpacs.node.outgoing.gate import sending_to
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
@@ -92,44 +88,27 @@ DELIVERY_FAILURES = frozenset(
 )
 """Statuses of a failed C-MOVE that are taken over from the member that sends."""
 
-
-async def serve_get(
-    association: AcceptedAssociation,
-    context: Context,
-    request: GetRequest,
-    identifier: bytes | None,
-    operation: Operation,
-) -> None:
-    """Answer a C-GET. `identifier` is None if it was too large."""
-    await _Get(association, context, request, operation).run(identifier)
+R = TypeVar("R", bound=GetRequest | MoveRequest)
 
 
-async def serve_move(
-    association: AcceptedAssociation,
-    context: Context,
-    request: MoveRequest,
-    identifier: bytes | None,
-    operation: Operation,
-) -> None:
-    """Answer a C-MOVE. `identifier` is None if it was too large."""
-    await _Move(association, context, request, operation).run(identifier)
+async def serve_retrieval(received: ReceivedQuery, request: GetRequest | MoveRequest) -> None:
+    """Answer a C-GET or C-MOVE."""
+    if isinstance(request, GetRequest):
+        await _Get(received, request, GetResponse).run()
+    else:
+        await _Move(received, request, MoveResponse).run()
 
 
-class _Retrieval:
+class _Retrieval(Generic[R]):
     """The common part of C-GET and C-MOVE: identifier, pending responses, final response."""
 
-    def __init__(
-        self,
-        association: AcceptedAssociation,
-        context: Context,
-        response: GetResponse | MoveResponse,
-        operation: Operation,
-    ) -> None:
-        self._association = association
-        self._context = context
-        self._explicit = context.transfer_syntax == EXPLICIT_LITTLE
-        self._response = response
-        self._operation = operation
+    def __init__(self, received: ReceivedQuery, request: R, kind: type[RetrieveResponse]) -> None:
+        self._received = received
+        self._association = received.association
+        self._context = received.context
+        self._operation = received.operation
+        self._request = request
+        self._response = kind(responded_id=request.message_id, sop_class=request.sop_class)
         self._tally = SubOperationCounts(0)
         self._may_lack = False
         """Whether a lost study may belong to the selected patient."""
@@ -142,7 +121,7 @@ class _Retrieval:
         """
         raise NotImplementedError
 
-    async def run(self, identifier: bytes | None) -> None:
+    async def run(self) -> None:
         """Perform the retrieval and send all responses."""
         association, tally = self._association, self._tally
         final = self._response
@@ -150,7 +129,7 @@ class _Retrieval:
             performed = trio.Event()
             nursery.start_soon(self._send_pending, performed)
             try:
-                await self._perform(self._read_identifier(identifier))
+                await self._perform(self._read_identifier())
             except RetrievalFailed as failure:
                 final = replace(
                     final,
@@ -168,19 +147,15 @@ class _Retrieval:
         self._operation.finishing = True
         failed = b""
         if tally.failed and final.status != SUCCESS:
-            failed = write_failed_uids(tally.failed, explicit=self._explicit)
+            failed = write_failed_uids(tally.failed, explicit=self._context.explicit)
         final = self._with_counts(final, remaining=final.status == CANCELLED)
         final = replace(final, has_data=bool(failed))
         await association.connection.send(self._context.id, final, failed)
 
-    def _read_identifier(self, identifier: bytes | None) -> RetrieveIdentifier:
-        if identifier is None:
-            raise RetrievalFailed(UNABLE_TO_PROCESS, "The identifier is too large.")
-        codec = self._association.default_codec
+    def _read_identifier(self) -> RetrieveIdentifier:
         levels = QUERY_RETRIEVE[self._context.abstract_syntax].levels
         try:
-            data_set = read_data_set(identifier, explicit=self._explicit, default=codec)
-            return read_retrieve_identifier(data_set, levels)
+            return read_retrieve_identifier(self._received.identifier(), levels)
         except IdentifierMismatch as fault:
             raise RetrievalFailed(IDENTIFIER_MISMATCH, fault.what, fault.offending) from fault
         except MalformedIdentifier as fault:
@@ -198,9 +173,7 @@ class _Retrieval:
                 pending = replace(pending, remaining=1)
             await self._association.connection.send(self._context.id, pending)
 
-    def _with_counts(
-        self, response: GetResponse | MoveResponse, *, remaining: bool
-    ) -> GetResponse | MoveResponse:
+    def _with_counts(self, response: RetrieveResponse, *, remaining: bool) -> RetrieveResponse:
         tally = self._tally
         return replace(
             response,
@@ -249,19 +222,8 @@ def _series_and_instances(selected: RetrieveIdentifier) -> tuple[tuple[str, ...]
 # ---------------------------------------------------------------- C-GET
 
 
-class _Get(_Retrieval):
+class _Get(_Retrieval[GetRequest]):
     """Sends on the association that the C-GET came on."""
-
-    def __init__(
-        self,
-        association: AcceptedAssociation,
-        context: Context,
-        request: GetRequest,
-        operation: Operation,
-    ) -> None:
-        response = GetResponse(responded_id=request.message_id, sop_class=request.sop_class)
-        super().__init__(association, context, response, operation)
-        self._priority = request.priority
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
         @asynccontextmanager
@@ -286,7 +248,7 @@ class _Get(_Retrieval):
             message_id=sub_operations.next_id(),
             sop_class=entry.sop_class,
             sop_uid=entry.sop_uid,
-            priority=self._priority,
+            priority=self._request.priority,
         )
         await send_instance(association.connection, context, request, source, entry)
         with trio.move_on_after(SUB_OPERATION_S):
@@ -299,19 +261,8 @@ class _Get(_Retrieval):
 # ---------------------------------------------------------------- C-MOVE
 
 
-class _Move(_Retrieval):
+class _Move(_Retrieval[MoveRequest]):
     """Sends to an entry of the AE registry, or to a destination that another member shares."""
-
-    def __init__(
-        self,
-        association: AcceptedAssociation,
-        context: Context,
-        request: MoveRequest,
-        operation: Operation,
-    ) -> None:
-        response = MoveResponse(responded_id=request.message_id, sop_class=request.sop_class)
-        super().__init__(association, context, response, operation)
-        self._request = request
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
         node_service, title = self._association.node_service, self._request.destination
@@ -339,13 +290,10 @@ class _Move(_Retrieval):
     async def _send_to(self, known: RemoteAe, selected: RetrieveIdentifier) -> None:
         association, request = self._association, self._request
         try:
-            tls = tls_context_for(known, association.credentials())
+            endpoint = endpoint_of(known, association.called_title, association.credentials())
         except LocalFault as fault:
             comment = destination_comment(fault, known.title, known.host)
             raise RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
-        endpoint = AeEndpoint(
-            known.host, known.port, known.title, association.called_title, tls, known.prefer
-        )
         originator = Originator(association.calling_title, request.message_id)
         destination = connect_to(
             endpoint, request.priority, originator, association.node_service.decodable

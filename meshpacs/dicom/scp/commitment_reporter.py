@@ -18,13 +18,7 @@ from meshpacs.common.instances import InstanceReference
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
-from meshpacs.dataset.uids import (
-    EXPLICIT_LITTLE,
-    LITTLE_ENDIAN_SYNTAXES,
-    STORAGE_COMMITMENT,
-    Service,
-    service_of,
-)
+from meshpacs.dataset.uids import STORAGE_COMMITMENT, Service, service_of
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
 from meshpacs.dicom.protocol.messages import Response
 from meshpacs.dicom.protocol.pdu import RoleSelection
@@ -43,8 +37,8 @@ from meshpacs.dicom.protocol.storage_commitment import (
     event_report_request,
     write_commitment_report,
 )
-from meshpacs.dicom.scu.requestor import AssociationProposal, Requestor, open_association
-from meshpacs.dicom.tls_key_store import TlsCredentials, tls_context_for
+from meshpacs.dicom.scu.requestor import Requestor, open_association
+from meshpacs.dicom.tls_key_store import TlsCredentials, endpoint_of
 from meshpacs.node.service import NodeService
 from meshpacs.node.storage_commitment import GIVEN_UP, CommitmentResult, CommitmentTransaction
 
@@ -347,14 +341,11 @@ async def deliver_report(
         PeerFault: it breaks the protocol.
     """
     try:
-        tls = tls_context_for(entry, credentials)
+        endpoint = endpoint_of(entry, calling_title, credentials)
     except LocalFault as fault:
         raise Unavailable(fault.what, fault.mend) from fault
     for roles in ((SCP_ROLE,), ()):
-        proposal = AssociationProposal(
-            entry.title, calling_title, ((STORAGE_COMMITMENT, LITTLE_ENDIAN_SYNTAXES),), roles
-        )
-        async with open_association(entry.host, entry.port, proposal, tls=tls) as requestor:
+        async with open_association(endpoint, STORAGE_COMMITMENT, roles=roles) as requestor:
             if requestor.agreement.of(STORAGE_COMMITMENT):
                 await _send_report(requestor, report)
                 return
@@ -366,9 +357,8 @@ async def deliver_report(
 
 async def _send_report(requestor: Requestor, report: CommitmentReport) -> None:
     context = requestor.agreement.of(STORAGE_COMMITMENT)[0]
-    explicit = context.transfer_syntax == EXPLICIT_LITTLE
     data = await trio.to_thread.run_sync(
-        partial(write_commitment_report, report, explicit=explicit)
+        partial(write_commitment_report, report, explicit=context.explicit)
     )
     request = event_report_request(requestor.next_id(), report.event_type)
     response: Response | None = None

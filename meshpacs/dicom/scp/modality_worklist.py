@@ -22,14 +22,8 @@ from meshpacs.common.disk import unreadable_source
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import MAX_WORKLIST_STEPS
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import (
-    Frozen,
-    Mutable,
-    field,
-    replace,
-)
-from meshpacs.dataset.encoding import MalformedIdentifier, read_data_set
-from meshpacs.dataset.uids import EXPLICIT_LITTLE
+from meshpacs.common.structs import Frozen, Mutable, field, replace
+from meshpacs.dataset.encoding import MalformedIdentifier
 from meshpacs.dicom.protocol.identifiers import (
     SCHEDULED_STEPS,
     WorklistIdentifier,
@@ -37,9 +31,8 @@ from meshpacs.dicom.protocol.identifiers import (
     write_worklist_match,
 )
 from meshpacs.dicom.protocol.messages import FindRequest, FindResponse
-from meshpacs.dicom.protocol.negotiation import Context
-from meshpacs.dicom.protocol.statuses import CANCELLED, PENDING, PENDING_IGNORED_KEYS, SUCCESS
-from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, Operation
+from meshpacs.dicom.protocol.statuses import CANCELLED, PENDING, PENDING_IGNORED_KEYS
+from meshpacs.dicom.scp.accepted_association import ReceivedQuery
 from meshpacs.dicom.scp.c_find import find_failure
 from meshpacs.dicom.scp.worklist_files import (
     START_DATE,
@@ -89,23 +82,14 @@ STEP_STATUS = 0x0040_0020
 
 
 async def serve_worklist_find(
-    association: AcceptedAssociation,
-    worklist: "Worklist",
-    context: Context,
-    request: FindRequest,
-    identifier: bytes | None,
-    operation: Operation,
+    worklist: "Worklist", received: ReceivedQuery, request: FindRequest
 ) -> None:
-    """Answer a C-FIND. `identifier` is None if it was too large."""
+    """Answer a C-FIND."""
+    association, context, operation = received.association, received.context, received.operation
     connection = association.connection
-    explicit = context.transfer_syntax == EXPLICIT_LITTLE
-    final = FindResponse(
-        responded_id=request.message_id, sop_class=request.sop_class, status=SUCCESS
-    )
+    final = FindResponse(responded_id=request.message_id, sop_class=request.sop_class)
     try:
-        wanted, steps = await with_timeout(
-            partial(_search, association, worklist, identifier, explicit=explicit)
-        )
+        wanted, steps = await with_timeout(partial(_search, worklist, received))
     except MeshError as fault:
         final = find_failure(final, fault, association.calling_title)
     else:
@@ -119,16 +103,13 @@ async def serve_worklist_find(
                 wanted,
                 step.record,
                 dictionary_entry,
-                explicit=explicit,
+                explicit=context.explicit,
                 charset=association.default_charset,
             )
             await connection.send(context.id, pending, row)
     association.counts["scheduled"] += 1
     operation.finishing = True
     await connection.send(context.id, final)
-
-
-SearchResult = tuple[WorklistIdentifier, list["Step"]]
 
 
 async def with_timeout(search: Callable[[], T]) -> T:
@@ -141,16 +122,10 @@ async def with_timeout(search: Callable[[], T]) -> T:
     ).format(seconds=SEARCH_S)
 
 
-def _search(
-    association: AcceptedAssociation, worklist: "Worklist", data: bytes | None, *, explicit: bool
-) -> SearchResult:
-    if data is None:
-        raise MalformedIdentifier("The identifier is too large.")
-    codec = association.default_codec
-    identifier = read_data_set(data, explicit=explicit, default=codec, known=vr_of)
-    wanted = read_worklist_identifier(identifier, dictionary_entry)
+def _search(worklist: "Worklist", received: ReceivedQuery) -> tuple[WorklistIdentifier, list[Step]]:
+    wanted = read_worklist_identifier(received.identifier(vr_of), dictionary_entry)
     matches = flat_matcher(wanted.keys, RULES, dictionary_entry)
-    steps = worklist.to_do(worklist.listing(association.called_title).steps)
+    steps = worklist.to_do(worklist.listing(received.association.called_title).steps)
     return wanted, [step for step in steps if matches(step.record)]
 
 

@@ -19,7 +19,7 @@ from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Record, stripp
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID as STUDY_UID
 from meshpacs.dataset.dates import PARSERS, parse_da
 from meshpacs.dataset.encoding import MalformedIdentifier, OversizedIdentifier, read_data_set, vr_of
-from meshpacs.dataset.uids import EXPLICIT_LITTLE, PERFORMED_PROCEDURE_STEP, new_uid
+from meshpacs.dataset.uids import PERFORMED_PROCEDURE_STEP, new_uid
 from meshpacs.dicom.association_driver import COMMITMENT_DECODERS
 from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.messages import CreateRequest, CreateResponse, SetRequest, SetResponse
@@ -47,24 +47,6 @@ WRONG_ENTRY = ("110514", "DCM")
 
 NO_LONGER_UPDATED = 0xA710
 """Error ID of an N-SET for a step that has ended (PS3.4 table F.7.2-2)."""
-
-MPPS_STATUSES = {
-    statuses.SUCCESS: "The step is stored durably.",
-    statuses.INVALID_ATTRIBUTE_VALUE: "The data set is malformed, a status, UID, date or time is "
-    "invalid, or an N-SET has another Patient ID.",
-    statuses.PROCESSING_FAILURE: "The step is completed or discontinued (Error ID A710), or the "
-    "disk has failed.",
-    statuses.DUPLICATE_INSTANCE: "N-CREATE: the SOP Instance UID is in use.",
-    statuses.NO_SUCH_INSTANCE: "N-SET: there is no such step, or it has expired.",
-    statuses.INVALID_INSTANCE: "N-CREATE: the SOP Instance UID is no UID.",
-    statuses.NO_SUCH_CLASS: "The SOP class is not that of the presentation context.",
-    statuses.MISSING_ATTRIBUTE: "N-CREATE: the status, the Scheduled Step Attributes Sequence or "
-    "its Study Instance UID is missing.",
-    statuses.MISSING_ATTRIBUTE_VALUE: "N-CREATE: one of these is empty.",
-    statuses.NOT_AUTHORIZED: "N-SET: another AE title has created the step.",
-    statuses.RESOURCE_LIMITATION: "The request is too large, or there are too many steps.",
-}
-"""The meaning of each status of a response."""
 
 _STATUS_OF_FAULT: dict[type[MeshError], int] = {
     StepExists: statuses.DUPLICATE_INSTANCE,
@@ -136,7 +118,7 @@ def _read(data: bytes, context: Context, codec: str) -> tuple[Record, list[str] 
     """The attributes, and the instances that they list; None without Performed Series Sequence."""
     record = read_data_set(
         data,
-        explicit=context.transfer_syntax == EXPLICIT_LITTLE,
+        explicit=context.explicit,
         default=codec,
         known=lambda tag: VRS.get(tag) or vr_of(tag),
         bounds=BOUNDS,

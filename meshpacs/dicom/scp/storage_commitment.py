@@ -13,7 +13,7 @@ import trio
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.limits import MAX_COMMITMENT_BYTES
 from meshpacs.dataset.encoding import MalformedIdentifier, OversizedIdentifier
-from meshpacs.dataset.uids import EXPLICIT_LITTLE, STORAGE_COMMITMENT
+from meshpacs.dataset.uids import STORAGE_COMMITMENT
 from meshpacs.dicom.association_driver import COMMITMENT_DECODERS
 from meshpacs.dicom.protocol.messages import ActionRequest, ActionResponse, EventReportRequest
 from meshpacs.dicom.protocol.negotiation import Context
@@ -111,9 +111,7 @@ async def _read_request(
         refused = check_action(request, context.abstract_syntax)
         if refused is not None:
             return refused, "", None
-        read = partial(
-            read_commitment_request, data, explicit=context.transfer_syntax == EXPLICIT_LITTLE
-        )
+        read = partial(read_commitment_request, data, explicit=context.explicit)
         return SUCCESS, "", await trio.to_thread.run_sync(read, limiter=COMMITMENT_DECODERS)
     except OversizedIdentifier as fault:
         return RESOURCE_LIMITATION, fault.what, None
@@ -129,9 +127,8 @@ async def _report_on(
     Raises:
         Unavailable: it has ended or stays in use, or the report was not acknowledged.
     """
-    explicit = context.transfer_syntax == EXPLICIT_LITTLE
     data = await trio.to_thread.run_sync(
-        partial(write_commitment_report, report, explicit=explicit)
+        partial(write_commitment_report, report, explicit=context.explicit)
     )
     reports = association.event_reports
     async with reports.lock:

@@ -18,7 +18,8 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.fetch_results import NoHolderFound, StudyLost
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_DELIVERY_INSTANCES
-from meshpacs.dataset.uids import LITTLE_ENDIAN_SYNTAXES, VERIFICATION
+from meshpacs.common.structs import Frozen
+from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
 from meshpacs.dicom.protocol.statuses import (
     CANCELLED,
@@ -30,8 +31,8 @@ from meshpacs.dicom.protocol.statuses import (
 )
 from meshpacs.dicom.scp.accepted_association import Operation, destination_comment, error_comment
 from meshpacs.dicom.scu.c_store import CannotSend, InstanceSender, Originator
-from meshpacs.dicom.scu.requestor import AeEndpoint, AssociationProposal, open_association, verify
-from meshpacs.dicom.tls_key_store import TlsCredentials, tls_context_for
+from meshpacs.dicom.scu.requestor import AeEndpoint, open_association, verify
+from meshpacs.dicom.tls_key_store import TlsCredentials, endpoint_of
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
@@ -69,21 +70,14 @@ def not_found_yet(silent: int) -> RetrievalFailed:
     return RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, comment)
 
 
-class SubOperations:
-    """All sub-operations of one retrieval, counted in `tally`."""
+class SubOperations(Frozen):
+    """All sub-operations of one retrieval."""
 
-    def __init__(
-        self,
-        node_service: NodeService,
-        operation: Operation,
-        tally: SubOperationCounts,
-        calling_title: str,
-    ) -> None:
-        """`calling_title` has requested the retrieval."""
-        self._node_service = node_service
-        self._operation = operation
-        self._tally = tally
-        self._calling_title = calling_title
+    _node_service: NodeService
+    _operation: Operation
+    _tally: SubOperationCounts
+    _calling_title: str
+    """The AE that has requested the retrieval."""
 
     async def run(
         self,
@@ -282,8 +276,7 @@ async def deliver_to_ae(
 ) -> DeliveryResult:
     """Send what is ordered to one of this node's own AEs. Raises no `MeshError`."""
     try:
-        tls = tls_context_for(known, credentials)
-        endpoint = AeEndpoint(known.host, known.port, known.title, calling_title, tls, known.prefer)
+        endpoint = endpoint_of(known, calling_title, credentials)
         if order.studies:
             originator = Originator(order.originator, order.originator_id)
             destination = connect_to(
@@ -292,12 +285,7 @@ async def deliver_to_ae(
             sub_operations = SubOperations(node_service, operation, tally, order.originator)
             await sub_operations.run(order.studies, order.series, order.instances, destination)
         else:  # the destination is only tested
-            proposal = AssociationProposal(
-                endpoint.called, endpoint.calling, ((VERIFICATION, LITTLE_ENDIAN_SYNTAXES),)
-            )
-            async with open_association(
-                endpoint.host, endpoint.port, proposal, tls=tls
-            ) as requestor:
+            async with open_association(endpoint, VERIFICATION) as requestor:
                 await verify(requestor)
     except RetrievalFailed as failure:
         log.warning("delivery_refused_there", destination=known.title, what=failure.comment)

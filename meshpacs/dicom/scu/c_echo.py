@@ -3,10 +3,9 @@
 import time
 
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.uids import EXPLICIT_LITTLE, IMPLICIT_LITTLE, VERIFICATION
+from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.scu.requestor import (
     AeEndpoint,
-    AssociationProposal,
     NotAnswered,
     explain_missing_answer,
     open_association,
@@ -29,19 +28,13 @@ async def measure_echo(endpoint: AeEndpoint, times: int = 1) -> EchoAnswers:
         Unavailable: the AE cannot be reached or does not answer; the error says why.
         PeerFault: the AE breaks the protocol.
     """
-    contexts = ((VERIFICATION, (EXPLICIT_LITTLE, IMPLICIT_LITTLE)),)
-    proposal = AssociationProposal(endpoint.called, endpoint.calling, contexts)
     took_us = []
     try:
-        async with open_association(
-            endpoint.host, endpoint.port, proposal, tls=endpoint.tls
-        ) as requestor:
+        async with open_association(endpoint, VERIFICATION) as requestor:
             for _ in range(times):
                 began_s = time.perf_counter()
                 await verify(requestor)
                 took_us.append(round((time.perf_counter() - began_s) * 1_000_000))
             return EchoAnswers(tuple(took_us), requestor.tls)
     except NotAnswered as fault:
-        raise await explain_missing_answer(
-            fault, endpoint.host, endpoint.port, proposal, tls=endpoint.tls is not None
-        ) from fault
+        raise await explain_missing_answer(fault, endpoint) from fault

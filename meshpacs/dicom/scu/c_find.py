@@ -10,16 +10,11 @@ from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level, Record, Value, levels_to
 from meshpacs.dataset.encoding import UTF_8, read_data_set
-from meshpacs.dataset.uids import EXPLICIT_LITTLE, LITTLE_ENDIAN_SYNTAXES, STUDY_ROOT_FIND
+from meshpacs.dataset.uids import STUDY_ROOT_FIND
 from meshpacs.dicom.protocol.identifiers import NON_KEY_TAGS, write_request_identifier
 from meshpacs.dicom.protocol.messages import CancelRequest, FindRequest, FindResponse
 from meshpacs.dicom.protocol.statuses import PENDING, MalformedMessage, is_pending
-from meshpacs.dicom.scu.requestor import (
-    AeEndpoint,
-    AssociationProposal,
-    Requestor,
-    open_association,
-)
+from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, open_association
 
 RESPONSE_S = 60.0
 """Maximum seconds between two responses. Some archives search for long."""
@@ -60,21 +55,14 @@ async def ask(
         Unavailable: the peer does not support it, or has ended the association.
         PeerFault: the peer breaks the protocol.
     """
-    contexts = requestor.agreement.of(sop_class)
-    if not contexts:
-        raise Unavailable(
-            "It accepts the association, but no C-FIND on it.",
-            "Check that it allows this node to send queries.",
-        )
-    context = contexts[0]
-    explicit = context.transfer_syntax == EXPLICIT_LITTLE
+    context = requestor.context_for(sop_class, "C-FIND")
     wanted = dict(keys)
     for above in levels_to(level):
         if above is level or UNIQUE_KEYS[above] in wanted:
             wanted.setdefault(UNIQUE_KEYS[above], ())
     request = FindRequest(has_data=True, message_id=requestor.next_id(), sop_class=sop_class)
     identifier = write_request_identifier(
-        level, tuple(wanted.items()), explicit=explicit, terms=UTF_8
+        level, tuple(wanted.items()), explicit=context.explicit, terms=UTF_8
     )
     await requestor.connection.send(context.id, request, identifier)
     rows: list[Record] = []
@@ -91,7 +79,7 @@ async def ask(
             if not is_pending(response.status) or trio.current_time() >= until_s:
                 return FindResult(tuple(rows), response.status, response.comment, cut)
             if len(rows) < limit:
-                record = read_data_set(data, explicit=explicit, default="latin_1").record
+                record = read_data_set(data, explicit=context.explicit, default="latin_1").record
                 rows.append(
                     {tag: value for tag, value in record.items() if tag not in NON_KEY_TAGS}
                 )
@@ -117,13 +105,9 @@ async def sop_classes_of(
     Raises:
         Unavailable: it cannot be reached. The error says what is wrong.
     """
-    proposed = ((STUDY_ROOT_FIND, LITTLE_ENDIAN_SYNTAXES), (other_class, LITTLE_ENDIAN_SYNTAXES))
-    proposal = AssociationProposal(endpoint.called, endpoint.calling, proposed)
     wanted = (*keys, (SOP_CLASSES_IN_STUDY, ()))
     rows: tuple[Record, ...] = ()
-    async with open_association(
-        endpoint.host, endpoint.port, proposal, tls=endpoint.tls
-    ) as requestor:
+    async with open_association(endpoint, STUDY_ROOT_FIND, other_class) as requestor:
         with trio.move_on_after(CLASSES_S), suppress(Unavailable, PeerFault):
             answer = await ask(
                 requestor, STUDY_ROOT_FIND, Level.STUDY, wanted, limit=CLASSES_STUDIES

@@ -28,7 +28,6 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.encoding import read_data_set
 from meshpacs.dataset.uids import (
-    EXPLICIT_LITTLE,
     LITTLE_ENDIAN_SYNTAXES,
     PATIENT_ROOT_GET,
     PATIENT_ROOT_MOVE,
@@ -51,13 +50,7 @@ from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.pdu import RoleSelection
 from meshpacs.dicom.protocol.statuses import STORE_STATUSES, SUCCESS, MalformedMessage, is_pending
 from meshpacs.dicom.scu.c_find import sop_classes_of
-from meshpacs.dicom.scu.c_store import Pair
-from meshpacs.dicom.scu.requestor import (
-    AeEndpoint,
-    AssociationProposal,
-    Requestor,
-    open_association,
-)
+from meshpacs.dicom.scu.requestor import AeEndpoint, Pair, Requestor, open_association
 from meshpacs.node.incoming.views import InstanceNotStored
 
 if TYPE_CHECKING:
@@ -143,13 +136,8 @@ async def move(
         PeerFault: it breaks the protocol.
     """
     sop_class = PATIENT_ROOT_MOVE if order.of_patient else STUDY_ROOT_MOVE
-    proposal = AssociationProposal(
-        endpoint.called, endpoint.calling, ((sop_class, LITTLE_ENDIAN_SYNTAXES),)
-    )
-    async with open_association(
-        endpoint.host, endpoint.port, proposal, tls=endpoint.tls
-    ) as requestor:
-        context = _context(requestor, sop_class, "C-MOVE")
+    async with open_association(endpoint, sop_class) as requestor:
+        context = requestor.context_for(sop_class, "C-MOVE")
         request = MoveRequest(
             has_data=True,
             message_id=requestor.next_id(),
@@ -182,13 +170,8 @@ async def get(
     for pairs in proposals(await sop_classes_of(endpoint, study_keys, sop_class)):
         storage_classes = dict.fromkeys(abstract_syntax for abstract_syntax, _ in pairs)
         roles = tuple(RoleSelection(uid, scu=False, scp=True) for uid in storage_classes)
-        proposal = AssociationProposal(
-            endpoint.called, endpoint.calling, ((sop_class, LITTLE_ENDIAN_SYNTAXES), *pairs), roles
-        )
-        async with open_association(
-            endpoint.host, endpoint.port, proposal, tls=endpoint.tls
-        ) as requestor:
-            context = _context(requestor, sop_class, "C-GET")
+        async with open_association(endpoint, sop_class, *pairs, roles=roles) as requestor:
+            context = requestor.context_for(sop_class, "C-GET")
             storage = [
                 accepted
                 for accepted in requestor.agreement.contexts.values()
@@ -216,33 +199,15 @@ async def get(
     return delivered
 
 
-def _context(requestor: Requestor, sop_class: str, operation: str) -> Context:
-    contexts = requestor.agreement.of(sop_class)
-    if not contexts:
-        raise Unavailable(
-            "It accepts the association, but no {operation} on it.",
-            "Check that it supports this and allows it to this node.",
-        ).format(operation=operation)
-    return contexts[0]
-
-
-class _Retrieval:
+class _Retrieval(Frozen):
     """One C-GET or C-MOVE request, to its final response."""
 
-    def __init__(
-        self,
-        requestor: Requestor,
-        delivered: RetrieveResult,
-        open_receiver: OpenReceiver | None,
-        called_title: str,
-        report: ReportProgress,
-    ) -> None:
-        """`open_receiver` is None for a C-MOVE."""
-        self._requestor = requestor
-        self._delivered = delivered
-        self._open_receiver = open_receiver
-        self._called_title = called_title
-        self._report = report
+    _requestor: Requestor
+    _delivered: RetrieveResult
+    _open_receiver: OpenReceiver | None
+    """None for a C-MOVE."""
+    _called_title: str
+    _report: ReportProgress
 
     async def run(
         self,
@@ -253,8 +218,7 @@ class _Retrieval:
     ) -> None:
         """Send the request and handle all messages; send a C-CANCEL when `cancel` is set."""
         connection = self._requestor.connection
-        explicit = context.transfer_syntax == EXPLICIT_LITTLE
-        identifier = write_request_identifier(order.level, order.keys, explicit=explicit)
+        identifier = write_request_identifier(order.level, order.keys, explicit=context.explicit)
         await connection.send(context.id, request, identifier)
         async with trio.open_nursery() as nursery:
 
@@ -265,7 +229,7 @@ class _Retrieval:
                 nursery.cancel_scope.cancel()  # it continues nevertheless: end the association
 
             nursery.start_soon(send_cancel)
-            await self._receive_responses(request.message_id, explicit=explicit)
+            await self._receive_responses(request.message_id, explicit=context.explicit)
             nursery.cancel_scope.cancel()
 
     async def _receive_responses(self, message_id: int, *, explicit: bool) -> None:

@@ -33,12 +33,7 @@ from meshpacs.dicom.protocol.messages import (
 )
 from meshpacs.dicom.protocol.negotiation import Agreement, Context
 from meshpacs.dicom.protocol.statuses import MalformedMessage
-from meshpacs.dicom.scu.requestor import (
-    AeEndpoint,
-    AssociationProposal,
-    Requestor,
-    open_association,
-)
+from meshpacs.dicom.scu.requestor import AeEndpoint, Pair, Requestor, open_association
 
 if TYPE_CHECKING:
     from meshpacs.node.outgoing.data_set import Piece
@@ -56,9 +51,6 @@ mesh. Orthanc does so by default after 30 s without a message."""
 FAILED_ASSOCIATIONS = 4
 """Associations in a row that fail before an instance is answered, until the receiver is given up:
 two instances."""
-
-Pair: TypeAlias = tuple[str, tuple[str, ...]]
-"""A presentation context to propose: abstract syntax and transfer syntaxes."""
 
 InstanceSource: TypeAlias = "RetrievedInstances | FileInstances"
 
@@ -150,10 +142,8 @@ class InstanceSender:
 
     async def _association(self, batch: int) -> Requestor:
         if batch not in self._open:
-            endpoint = self._endpoint
-            proposal = AssociationProposal(endpoint.called, endpoint.calling, self._batches[batch])
             stack = await self._stack.enter_async_context(AsyncExitStack())
-            association = open_association(endpoint.host, endpoint.port, proposal, tls=endpoint.tls)
+            association = open_association(self._endpoint, *self._batches[batch])
             self._open[batch] = await stack.enter_async_context(association), stack
         return self._open[batch][0]
 

@@ -16,7 +16,7 @@ from meshpacs.dataset.attributes import (
     Value,
     first_text,
 )
-from meshpacs.dataset.uids import LITTLE_ENDIAN_SYNTAXES, STUDY_ROOT_FIND
+from meshpacs.dataset.uids import STUDY_ROOT_FIND
 from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.protocol.statuses import (
     CANNOT_PERFORM_SUB_OPERATIONS,
@@ -25,13 +25,8 @@ from meshpacs.dicom.protocol.statuses import (
 )
 from meshpacs.dicom.scu.c_find import FindResult, ask
 from meshpacs.dicom.scu.c_get_move import RetrieveOrder, get, move
-from meshpacs.dicom.scu.requestor import (
-    AeEndpoint,
-    AssociationProposal,
-    Requestor,
-    open_association,
-)
-from meshpacs.dicom.tls_key_store import TlsCredentials, tls_context_for
+from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, open_association
+from meshpacs.dicom.tls_key_store import TlsCredentials, endpoint_of
 from meshpacs.node.migration.settings import Settings
 from meshpacs.node.migration.source import Answer, Keys, Part, Sink
 
@@ -53,9 +48,7 @@ class AeSource:
                 "The list of AEs must have exactly one entry {title} with a port.",
                 "Add it with `meshpacs dicom ae add {title} HOST:PORT`.",
             ).format(title=title)
-        (known,) = listed
-        tls = tls_context_for(known, credentials)
-        self._endpoint = AeEndpoint(known.host, known.port, title, own_title, tls)
+        self._endpoint = endpoint_of(listed[0], own_title, credentials)
         # C-MOVE is first: its sender proposes what it has stored, so nothing is converted.
         self.methods: tuple[str, ...] = ("move", "get")
         if settings.method != "auto":
@@ -82,10 +75,8 @@ class _Session:
     async def find(self, level: Level, keys: Keys) -> Answer:
         to = self._endpoint
         if self._requestor is None:
-            pairs = ((STUDY_ROOT_FIND, LITTLE_ENDIAN_SYNTAXES),)
-            proposal = AssociationProposal(to.called, to.calling, pairs)
             self._requestor = await self._associations.enter_async_context(
-                open_association(to.host, to.port, proposal, tls=to.tls)
+                open_association(to, STUDY_ROOT_FIND)
             )
         values = [(tag, tuple(text.split("\\")) if text else ()) for tag, text in keys.items()]
         found: FindResult | MeshError

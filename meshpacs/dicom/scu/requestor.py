@@ -17,13 +17,12 @@ from meshpacs.common.limits import (
 )
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, Mutable
-from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, VERIFICATION
+from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, LITTLE_ENDIAN_SYNTAXES, VERIFICATION
 from meshpacs.dicom.association_driver import DicomConnection
 from meshpacs.dicom.protocol.messages import (
     Command,
     DataSetFragment,
     EchoRequest,
-    MessageReader,
     ReceivedCommand,
     Request,
     Response,
@@ -31,6 +30,7 @@ from meshpacs.dicom.protocol.messages import (
 from meshpacs.dicom.protocol.negotiation import (
     IMPLEMENTATION_VERSION,
     Agreement,
+    Context,
     propose,
     read_acceptance,
 )
@@ -47,7 +47,7 @@ from meshpacs.dicom.protocol.pdu import (
     encode,
 )
 from meshpacs.dicom.protocol.statuses import SUCCESS, MalformedMessage, UnexpectedTls
-from meshpacs.dicom.tcp_transport import TcpTransport, Transport
+from meshpacs.dicom.tcp_transport import TcpTransport
 from meshpacs.dicom.tls_transport import ALERT, HANDSHAKE, TlsTransport
 
 CONNECT_S = 10.0
@@ -84,14 +84,8 @@ class AeEndpoint(Frozen):
     """The transfer syntax to send if possible, by UID or name; empty: as stored."""
 
 
-class AssociationProposal(Frozen):
-    """The contents of an A-ASSOCIATE-RQ."""
-
-    called: str
-    calling: str
-    pairs: tuple[tuple[str, tuple[str, ...]], ...]
-    """Presentation contexts: abstract syntax and transfer syntaxes of each, 128 at most."""
-    roles: tuple[RoleSelection, ...] = ()
+Pair = tuple[str, tuple[str, ...]]
+"""A presentation context to propose: abstract syntax and transfer syntaxes."""
 
 
 class NotReached(Unavailable):
@@ -102,7 +96,7 @@ class NotAnswered(Unavailable):
     """An AE accepted the connection, but gave no answer: TLS may be missing, or unexpected."""
 
 
-class Requestor(Mutable, dict=True):
+class Requestor(Mutable):
     """An association that this node has opened."""
 
     connection: DicomConnection
@@ -111,14 +105,19 @@ class Requestor(Mutable, dict=True):
     message_id: int = 0
     """Message ID of the last request."""
 
-    def __post_init__(self) -> None:
-        """Assemble messages on the accepted presentation contexts."""
-        self._assembly = MessageReader(self.connection.agreement.contexts)
-
     @property
     def agreement(self) -> Agreement:
         """The result of the negotiation."""
         return self.connection.agreement
+
+    def context_for(self, sop_class: str, operation: str) -> Context:
+        """The presentation context for an operation. Raises `Unavailable` if none was accepted."""
+        for context in self.agreement.of(sop_class):
+            return context
+        raise Unavailable(
+            "It accepts the association, but no {operation} on it.",
+            "Check that it supports this and allows it to this node.",
+        ).format(operation=operation)
 
     def next_id(self) -> int:
         """The message ID for the next request."""
@@ -137,9 +136,7 @@ class Requestor(Mutable, dict=True):
             if not isinstance(received, PdvFragment):
                 fault = self.connection.fault
                 raise fault or Unavailable("The other side has ended the association.")
-            found = self._assembly.take(received)
-            self.connection.mid_message = self._assembly.mid_message
-            if found is not None:
+            if (found := self.connection.messages.take(received)) is not None:
                 return found
 
     async def receive_piece(self) -> DataSetFragment:
@@ -190,28 +187,29 @@ class Requestor(Mutable, dict=True):
 
 @asynccontextmanager
 async def open_association(
-    host: str, port: int, proposal: AssociationProposal, *, tls: ssl.SSLContext | None = None
+    endpoint: AeEndpoint, *contexts: Pair | str, roles: tuple[RoleSelection, ...] = ()
 ) -> AsyncIterator[Requestor]:
     """Open an association; release it at the end of the context, or abort it after an error.
+
+    Up to 128 `contexts` are proposed; a SOP class alone with both little-endian syntaxes.
 
     Raises (on entering):
         Unavailable: the AE cannot be reached or rejects the association. The error says which.
     """
-    stream = await _connect(host, port, proposal.called)
+    stream = await _connect(endpoint.host, endpoint.port, endpoint.called)
     try:
         secured: TlsTransport | None = None
-        if tls is not None:
-            secured = await _handshake(stream.socket, tls, host, proposal.called)
-        transport: Transport = secured or TcpTransport(stream.socket)
-        connection = DicomConnection(transport)
+        if endpoint.tls is not None:
+            secured = await _handshake(stream.socket, endpoint.tls, endpoint.host, endpoint.called)
+        connection = DicomConnection(secured or TcpTransport(stream.socket))
         try:
             try:
-                await _associate(connection, proposal)
+                await _associate(connection, _request(endpoint, *contexts, roles=roles))
             except Unavailable as fault:
                 # With TLS 1.3 a peer checks our certificate after our side of the handshake.
                 if secured is None or secured.fault is None:
                     raise
-                raise _no_tls(proposal.called, secured.fault) from fault
+                raise _no_tls(endpoint.called, secured.fault) from fault
             yield Requestor(connection, secured.version if secured is not None else "")
             with trio.move_on_after(RELEASE_S):
                 await connection.release()
@@ -275,12 +273,16 @@ async def _handshake(
     ).format(title=title, seconds=TLS_HANDSHAKE_TIMEOUT_S)
 
 
-async def _associate(connection: DicomConnection, proposal: AssociationProposal) -> None:
+def _request(
+    endpoint: AeEndpoint, *contexts: Pair | str, roles: tuple[RoleSelection, ...] = ()
+) -> AssociateRequest:
+    pairs = ((each, LITTLE_ENDIAN_SYNTAXES) if isinstance(each, str) else each for each in contexts)
+    user = UserInformation(MAX_PDU_BYTES, IMPLEMENTATION_CLASS, IMPLEMENTATION_VERSION, roles=roles)
+    return AssociateRequest(endpoint.called, endpoint.calling, propose(pairs), user)
+
+
+async def _associate(connection: DicomConnection, request: AssociateRequest) -> None:
     """Send the A-ASSOCIATE-RQ and set what was negotiated."""
-    user = UserInformation(
-        MAX_PDU_BYTES, IMPLEMENTATION_CLASS, IMPLEMENTATION_VERSION, roles=proposal.roles
-    )
-    request = AssociateRequest(proposal.called, proposal.calling, propose(proposal.pairs), user)
     await connection.request(request)
     with trio.move_on_after(ANSWER_S):
         answer = await connection.receive()
@@ -289,15 +291,15 @@ async def _associate(connection: DicomConnection, proposal: AssociationProposal)
                 raise Unavailable(
                     "{called} takes {length} bytes in a PDU, too few.",
                     "Set its maximum PDU length to at least {bytes}, or 0 for no limit.",
-                ).format(called=proposal.called, length=answer.user.max_length, bytes=MIN_PDU_BYTES)
-            connection.agreement = read_acceptance(request, answer)
+                ).format(called=request.called, length=answer.user.max_length, bytes=MIN_PDU_BYTES)
+            connection.agree(read_acceptance(request, answer))
             return
         if isinstance(answer, AssociateReject):
             raise Unavailable(
-                "{called} rejects the association: {reject}.", _rejection_remedy(answer, proposal)
-            ).format(called=proposal.called, reject=describe_reject(answer))
+                "{called} rejects the association: {reject}.", _rejection_remedy(answer, request)
+            ).format(called=request.called, reject=describe_reject(answer))
         if isinstance(connection.fault, UnexpectedTls):
-            raise _speaks_tls(proposal.called)
+            raise _speaks_tls(request.called)
         if connection.fault is not None:
             raise Unavailable(
                 "What answers there does not speak DICOM: {cause}",
@@ -307,23 +309,23 @@ async def _associate(connection: DicomConnection, proposal: AssociationProposal)
             "{called} has hung up instead of answering.",
             "Its own log may say why. Some AEs hang up on unknown AE titles or addresses, or on "
             "connections without TLS.",
-        ).format(called=proposal.called)
+        ).format(called=request.called)
     raise NotAnswered(
         "{called} has not answered within {seconds:.0f} s.",
         "Check the port, and whether the AE expects TLS.",
-    ).format(called=proposal.called, seconds=ANSWER_S)
+    ).format(called=request.called, seconds=ANSWER_S)
 
 
-def _rejection_remedy(answer: AssociateReject, proposal: AssociationProposal) -> str:
+def _rejection_remedy(answer: AssociateReject, request: AssociateRequest) -> str:
     if answer == CALLED_TITLE_NOT_RECOGNIZED:
         return phrase(
             "The title of that AE is not {called}. Upper and lower case matter.",
-            called=proposal.called,
+            called=request.called,
         )
     if answer == CALLING_TITLE_NOT_RECOGNIZED:
         return phrase(
             "That AE must be told that {calling} may call, and from which address.",
-            calling=proposal.calling,
+            calling=request.calling,
         )
     return "Try again later." if answer.result != 1 else "Its own log may say why."
 
@@ -360,23 +362,17 @@ async def verify(requestor: Requestor) -> None:
 # ---------------------------------------------------------------- With or without TLS
 
 
-async def explain_missing_answer(
-    fault: NotAnswered, host: str, port: int, proposal: AssociationProposal, *, tls: bool
-) -> Unavailable:
-    """A better explanation of `fault`, if the AE expects TLS or does not know it.
-
-    `tls`: whether the failed association was over TLS.
-    """
-    if tls:
-        user = UserInformation(MAX_PDU_BYTES, IMPLEMENTATION_CLASS)
-        request = AssociateRequest(proposal.called, proposal.calling, propose(proposal.pairs), user)
-        if await _first_byte(host, port, encode(request)) in ASSOCIATION_PDU_TYPES:
+async def explain_missing_answer(fault: NotAnswered, endpoint: AeEndpoint) -> Unavailable:
+    """A better explanation of `fault`, if the AE expects TLS or does not know it."""
+    if endpoint.tls is not None:
+        request = encode(_request(endpoint, VERIFICATION))
+        if await _first_byte(endpoint, request) in ASSOCIATION_PDU_TYPES:
             return Unavailable(
                 "{called} speaks DICOM without TLS on that port.",
                 "Use its port for TLS, or call it without --tls.",
-            ).format(called=proposal.called)
-    elif await _first_byte(host, port, _client_hello()) in (HANDSHAKE, ALERT):
-        return _speaks_tls(proposal.called)
+            ).format(called=endpoint.called)
+    elif await _first_byte(endpoint, _client_hello()) in (HANDSHAKE, ALERT):
+        return _speaks_tls(endpoint.called)
     return fault
 
 
@@ -397,11 +393,11 @@ def _client_hello() -> bytes:
     return outgoing.read()
 
 
-async def _first_byte(host: str, port: int, data: bytes) -> int | None:
+async def _first_byte(endpoint: AeEndpoint, data: bytes) -> int | None:
     """The first byte of an AE's answer to this data on a new connection."""
     with trio.move_on_after(PROBE_S):
         try:
-            async with await trio.open_tcp_stream(host, port) as stream:
+            async with await trio.open_tcp_stream(endpoint.host, endpoint.port) as stream:
                 await stream.send_all(data)
                 answer = await stream.receive_some(1)
                 return answer[0] if answer else None

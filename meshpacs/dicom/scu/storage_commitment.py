@@ -4,7 +4,6 @@ The archive reports on the association of the request, or opens one with this no
 `scp/storage_commitment.py` receives the report.
 """
 
-import ssl
 from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -18,12 +17,7 @@ from meshpacs.common.instances import InstanceReference
 from meshpacs.common.limits import MAX_COMMITMENT_BYTES
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.encoding import MalformedIdentifier
-from meshpacs.dataset.uids import (
-    EXPLICIT_LITTLE,
-    LITTLE_ENDIAN_SYNTAXES,
-    STORAGE_COMMITMENT,
-    new_uid,
-)
+from meshpacs.dataset.uids import STORAGE_COMMITMENT, new_uid
 from meshpacs.dicom.association_driver import COMMITMENT_DECODERS
 from meshpacs.dicom.protocol.messages import EventReportRequest, EventReportResponse, Response
 from meshpacs.dicom.protocol.negotiation import Context
@@ -37,7 +31,7 @@ from meshpacs.dicom.protocol.storage_commitment import (
     read_commitment_report,
     write_commitment_request,
 )
-from meshpacs.dicom.scu.requestor import AssociationProposal, Requestor, open_association
+from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, open_association
 
 log = structlog.get_logger()
 
@@ -104,14 +98,10 @@ class CommitmentRequests:
 
 async def request_commitment(
     requests: CommitmentRequests,
-    host: str,
-    port: int,
-    called: str,
-    calling: str,
+    endpoint: AeEndpoint,
     references: tuple[InstanceReference, ...],
     *,
     wait_s: float,
-    tls: ssl.SSLContext | None = None,
 ) -> tuple[str, CommitmentReport | None]:
     """Send a request and wait for the report, on any association.
 
@@ -122,19 +112,13 @@ async def request_commitment(
         PeerFault: it breaks the protocol before it has accepted the request.
     """
     until_s = trio.current_time() + wait_s
-    proposal = AssociationProposal(called, calling, ((STORAGE_COMMITMENT, LITTLE_ENDIAN_SYNTAXES),))
     with requests.begin() as awaited:
-        async with open_association(host, port, proposal, tls=tls) as requestor:
-            contexts = requestor.agreement.of(STORAGE_COMMITMENT)
-            if not contexts:
-                raise Unavailable(
-                    "It accepts the association, but no storage commitment on it.",
-                    "Check that it supports this and allows it to this node.",
-                )
-            await _send_request(requestor, contexts[0], CommitmentRequest(awaited.uid, references))
+        async with open_association(endpoint, STORAGE_COMMITMENT) as requestor:
+            context = requestor.context_for(STORAGE_COMMITMENT, "storage commitment")
+            await _send_request(requestor, context, CommitmentRequest(awaited.uid, references))
             with trio.move_on_at(min(until_s, trio.current_time() + SAME_ASSOCIATION_S)):
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(_receive_reports, requests, requestor, contexts[0])
+                    nursery.start_soon(_receive_reports, requests, requestor, context)
                     await awaited.reported.wait()
                     nursery.cancel_scope.cancel()
         with trio.move_on_at(until_s):
@@ -143,9 +127,8 @@ async def request_commitment(
 
 
 async def _send_request(requestor: Requestor, context: Context, asked: CommitmentRequest) -> None:
-    explicit = context.transfer_syntax == EXPLICIT_LITTLE
     data = await trio.to_thread.run_sync(
-        partial(write_commitment_request, asked, explicit=explicit)
+        partial(write_commitment_request, asked, explicit=context.explicit)
     )
     response: Response | None = None
     with trio.move_on_after(RESPONSE_S):
@@ -185,9 +168,7 @@ async def take_report(
     refused = check_event_report(request, context.abstract_syntax)
     if refused is not None:
         return event_report_response(request, refused, "")
-    read = partial(
-        read_commitment_report, data, explicit=context.transfer_syntax == EXPLICIT_LITTLE
-    )
+    read = partial(read_commitment_report, data, explicit=context.explicit)
     try:
         report = await trio.to_thread.run_sync(read, limiter=COMMITMENT_DECODERS)
     except MalformedIdentifier as fault:

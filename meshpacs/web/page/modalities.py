@@ -11,18 +11,11 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.dicom.ae_registry import SERVICES, RemoteAe, add_ae, read_ae_registry, remove_ae
 from meshpacs.dicom.scu.c_echo import measure_echo
 from meshpacs.dicom.scu.requestor import AeEndpoint
-from meshpacs.dicom.tls_key_store import read_credentials, tls_context_for
+from meshpacs.dicom.tls_key_store import endpoint_of, read_credentials
 from meshpacs.node.core.own_addresses import advertised
 from meshpacs.node.incoming.recent_callers import RecentCaller
 from meshpacs.web.page.setup import LAST_STEP, Step
-from meshpacs.web.page.view_base import (
-    HEADERS,
-    PageWriter,
-    View,
-    read_form,
-    redirect,
-    texts_of,
-)
+from meshpacs.web.page.view_base import HEADERS, PageWriter, View, read_form, redirect, texts_of
 from meshpacs.web.users import UserRole
 
 SENDS = ("echo", "store", "commit")
@@ -148,9 +141,8 @@ class ModalityViews:
             raise LocalFault(
                 "No AE {title!r} with a port is listed.", "Add it with the port, then test it."
             ).format(title=title)
-        tls = tls_context_for(entry, read_credentials(home) if entry.tls else None)
         own = self._node.context.config.config.ae_titles[0]
-        return AeEndpoint(entry.host, entry.port, title, own, tls, entry.prefer)
+        return endpoint_of(entry, own, read_credentials(home) if entry.tls else None)
 
 
 def _is_approved(caller: RecentCaller, aes: tuple[RemoteAe, ...]) -> bool:

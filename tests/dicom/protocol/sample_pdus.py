@@ -9,7 +9,6 @@ from meshpacs.dicom.protocol.pdu import (
     AssociateAccept,
     AssociateReject,
     AssociateRequest,
-    CommonExtendedNegotiation,
     ContextResult,
     ExtendedNegotiation,
     Pdu,
@@ -18,7 +17,6 @@ from meshpacs.dicom.protocol.pdu import (
     ReleaseReply,
     ReleaseRequest,
     RoleSelection,
-    UserIdentity,
     UserInformation,
     data_pdu_header,
 )
@@ -40,19 +38,6 @@ users = st.builds(
     extended=st.lists(st.builds(ExtendedNegotiation, uids, st.binary(max_size=9)), max_size=3).map(
         tuple
     ),
-    common_extended=st.lists(
-        st.builds(CommonExtendedNegotiation, uids, uids, st.lists(uids, max_size=2).map(tuple)),
-        max_size=2,
-    ).map(tuple),
-    identity=st.none()
-    | st.builds(
-        UserIdentity,
-        st.integers(1, 5),
-        st.booleans(),
-        st.binary(max_size=20),
-        st.binary(max_size=9),
-    ),
-    identity_answer=st.none() | st.binary(max_size=20),
 )
 
 requests = st.builds(

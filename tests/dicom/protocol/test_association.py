@@ -126,7 +126,7 @@ def handle(association: Association, event: Event, now: int) -> list[Effect]:
         case Event.REJECT:
             return association.reject(REJECT, now)
         case Event.DATA:
-            assert association.may_send(now)
+            assert association.may_send()
             return []
         case Event.RELEASE:
             return association.release(now)
@@ -267,7 +267,7 @@ def test_events_after_the_end_have_no_effect() -> None:
     assert association.transport_closed(0) == []
     assert association.receive_invalid(INVALID_PARAMETER, 0) == []
     assert association.abort(0) == []
-    assert not association.may_send(0)
+    assert not association.may_send()
     assert association.state is State.IDLE
 
 

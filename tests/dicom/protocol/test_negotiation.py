@@ -21,7 +21,6 @@ from meshpacs.dicom.protocol.pdu import (
     ExtendedNegotiation,
     ProposedContext,
     RoleSelection,
-    UserIdentity,
     UserInformation,
 )
 from meshpacs.query.query import Rules
@@ -96,7 +95,6 @@ def test_items_that_were_not_proposed_are_not_answered() -> None:
     assert user.async_operations is None
     assert user.roles == ()
     assert user.extended == ()
-    assert user.identity_answer is None
 
 
 def test_the_asynchronous_operations_window_is_one_in_each_direction() -> None:
@@ -106,16 +104,6 @@ def test_the_asynchronous_operations_window_is_one_in_each_direction() -> None:
         lambda _: True,
     )
     assert answer.user.async_operations == (1, 1)
-
-
-@pytest.mark.parametrize("wanted", [True, False])
-def test_a_user_identity_is_never_confirmed_as_nobody_checks_it(wanted: bool) -> None:
-    found, _ = negotiate(
-        request(ProposedContext(1, CT, (JPEG,)), identity=UserIdentity(1, wanted, b"anna")),
-        OFFERS.get,
-        lambda _: True,
-    )
-    assert found.user.identity_answer is None
 
 
 @pytest.mark.parametrize(

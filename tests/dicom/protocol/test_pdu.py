@@ -29,7 +29,6 @@ from meshpacs.dicom.protocol.pdu import (
     ProposedContext,
     ReleaseRequest,
     RoleSelection,
-    UserIdentity,
     UserInformation,
     data_pdu_header,
     describe_reject,
@@ -294,7 +293,7 @@ def test_a_role_selection_of_a_wrong_length_is_refused() -> None:
         read(encode(pdu).replace(b"\x54\0\0\x09\0\x05", b"\x54\0\0\x09\0\x0a"))
 
 
-@pytest.mark.parametrize("kind", [0x54, 0x58, 0x59])
+@pytest.mark.parametrize("kind", [0x54, 0x56])
 def test_a_user_information_item_that_is_cut_off_is_refused(kind: int) -> None:
     data = patched(REQUEST, b"\x50\0\0\x11", b"\x50\0\0\x16")
     data += bytes((kind, 0, 0, 1, 7))
@@ -338,10 +337,10 @@ def test_an_accepted_context_needs_its_transfer_syntax() -> None:
         read(data)
 
 
-def test_a_user_identity_is_not_in_the_repr() -> None:
-    assert "secret" not in repr(
-        UserInformation(0, "1", identity=UserIdentity(2, True, b"anna", b"secret"))
-    )
+def test_a_user_identity_is_neither_kept_nor_confirmed_as_nobody_checks_it() -> None:
+    data = patched(REQUEST, b"\x50\0\0\x11", b"\x50\0\0\x25")
+    data += b"\x58\0\0\x10\2\1\0\4anna\0\6secret"
+    assert read(data[:2] + (len(data) - 6).to_bytes(4, "big") + data[6:]) == read(encode(REQUEST))
 
 
 def test_a_rejection_is_described_in_the_terms_of_the_standard() -> None:

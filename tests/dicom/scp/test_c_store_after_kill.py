@@ -12,7 +12,7 @@ from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import MeshError
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dicom.protocol.messages import StoreRequest
-from meshpacs.dicom.scu.requestor import AssociationProposal, open_association
+from meshpacs.dicom.scu.requestor import AeEndpoint, open_association
 from tests.cli.installed_program import ANYWHERE, Live, meshpacs, up
 from tests.dicom.scp.test_c_store import data_set_of
 from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
@@ -35,9 +35,10 @@ async def send_until_killed(node: Live, seed: int) -> dict[str, None]:
     enough = random.Random(seed).randint(20, 60)
 
     async def send(first: int) -> None:
-        proposal = AssociationProposal("MESHPACS", f"SENDER{first}", ((CT, (EXPLICIT_LITTLE,)),))
         try:
-            async with open_association(host, port, proposal) as requestor:
+            async with open_association(
+                AeEndpoint(host, port, "MESHPACS", f"SENDER{first}"), (CT, (EXPLICIT_LITTLE,))
+            ) as requestor:
                 for number in range(first, 100_000, SENDERS):
                     uid = f"{STUDY}.1.{number}"
                     request = StoreRequest(

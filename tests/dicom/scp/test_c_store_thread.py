@@ -345,9 +345,7 @@ async def test_a_cancelled_thread_ends_although_data_continues_to_arrive() -> No
         transport = TricklingTransport(ours, scope)
         association = Association()
         association.state = State.ESTABLISHED
-        thread = ThreadConnection(
-            association, transport, ReceiveBuffer(), ROOM, 0, monotonic() + 60
-        )
+        thread = ThreadConnection(association, transport, ReceiveBuffer(), ROOM, monotonic() + 60)
         await trio.to_thread.run_sync(thread.receive, 60.0)
     assert scope.cancelled_caught
     assert len(transport.left) == 499

@@ -16,7 +16,7 @@ from meshpacs.dicom.protocol.storage_commitment import (
     action_request,
     write_commitment_request,
 )
-from meshpacs.dicom.scu.requestor import AssociationProposal, open_association
+from meshpacs.dicom.scu.requestor import AeEndpoint, open_association
 from testbed.nodes import free_ports
 from tests.cli.installed_program import ANYWHERE, Live, meshpacs, up
 from tests.interop.commitment_scu import Modality
@@ -43,11 +43,12 @@ def make_home(folder: Path) -> Path:
 def request_and_kill(node: Live, after_s: float) -> None:
     """Send a request and kill the node after its response, while the association is open."""
     host, port = parse_address(node.ready["dicom"][0])
-    proposal = AssociationProposal("MESHPACS", "PYNET", ((STORAGE_COMMITMENT, (EXPLICIT_LITTLE,)),))
     data = write_commitment_request(CommitmentRequest("1.2.1", (ONE, TWO, THREE)), explicit=True)
 
     async def work() -> None:
-        async with open_association(host, port, proposal) as requestor:
+        async with open_association(
+            AeEndpoint(host, port, "MESHPACS", "PYNET"), (STORAGE_COMMITMENT, (EXPLICIT_LITTLE,))
+        ) as requestor:
             assert (await requestor.ask(1, action_request(1), data)).status == 0
             await trio.sleep(after_s)
             node.process.kill()

@@ -20,7 +20,7 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.uids import LITTLE_ENDIAN_SYNTAXES, PATIENT_ROOT_FIND, STUDY_ROOT_FIND
 from meshpacs.dicom.scu import c_find as module
 from meshpacs.dicom.scu.c_find import ask
-from meshpacs.dicom.scu.requestor import AssociationProposal, Requestor, open_association
+from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, open_association
 from tests.dicom.running_server import RunningServer, run_dcmtk, running_server
 from tests.dicom.scp.test_c_find import find
 from tests.node.clinics import clinics
@@ -145,11 +145,11 @@ async def test_an_archive_that_ignores_a_cancel_is_left(
     server = ae.start_server(("127.0.0.1", 0), block=False, evt_handlers=[(evt.EVT_C_FIND, rows)])
     assert server is not None
     assert server.socket is not None
-    proposal = AssociationProposal("MESHPACS", "TEST", ((STUDY_ROOT_FIND, LITTLE_ENDIAN_SYNTAXES),))
     try:
         with trio.fail_after(30):
             async with open_association(
-                "127.0.0.1", server.socket.getsockname()[1], proposal
+                AeEndpoint("127.0.0.1", server.socket.getsockname()[1], "MESHPACS", "TEST"),
+                (STUDY_ROOT_FIND, LITTLE_ENDIAN_SYNTAXES),
             ) as requestor:
                 found = await ask(requestor, STUDY_ROOT_FIND, Level.STUDY, (), limit=3)
                 ended.set()

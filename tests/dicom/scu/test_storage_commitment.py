@@ -19,6 +19,7 @@ from meshpacs.dicom.protocol.storage_commitment import (
     write_commitment_report,
 )
 from meshpacs.dicom.scu import storage_commitment
+from meshpacs.dicom.scu.requestor import AeEndpoint
 from meshpacs.dicom.scu.storage_commitment import Awaited, CommitmentRequests, request_commitment
 from meshpacs.node.storage_commitment import CommitmentResult
 from tests.dicom.running_server import CT, PLAIN, FakeAeRegistry, running_server
@@ -61,7 +62,7 @@ async def test_a_node_requests_commitment_from_another_node(
         registry.port = near.port
         with trio.fail_after(30):
             uid, report = await request_commitment(
-                requests, far.host, far.port, "FAR", "NEAR", (ONE, TWO), wait_s=20
+                requests, AeEndpoint(far.host, far.port, "FAR", "NEAR"), (ONE, TWO), wait_s=20
             )
         assert report == CommitmentReport(uid, (ONE,), ((TWO, 0x0112),), "FAR")
         with trio.fail_after(60):
@@ -74,7 +75,7 @@ async def test_a_missing_report_is_none() -> None:
         FakeNodeService(), "FAR"
     ) as far:  # its registry has no port for the report
         _, report = await request_commitment(
-            CommitmentRequests(), far.host, far.port, "FAR", "NEAR", (ONE,), wait_s=0.2
+            CommitmentRequests(), AeEndpoint(far.host, far.port, "FAR", "NEAR"), (ONE,), wait_s=0.2
         )
         assert report is None
 
@@ -97,7 +98,10 @@ async def test_a_refused_request_is_an_error() -> None:
         try:
             with pytest.raises(Unavailable, match=words):
                 await request_commitment(
-                    CommitmentRequests(), "127.0.0.1", port, "FAR", "NEAR", (ONE,), wait_s=5
+                    CommitmentRequests(),
+                    AeEndpoint("127.0.0.1", port, "FAR", "NEAR"),
+                    (ONE,),
+                    wait_s=5,
                 )
         finally:
             with trio.move_on_after(60, shield=True):
@@ -147,10 +151,12 @@ async def test_finished_requests_keep_only_their_transaction_uid() -> None:
     archive, requests = FakeNodeService(), CommitmentRequests()
     async with running_server(archive, "FAR") as far:
         uid, report = await request_commitment(
-            requests, far.host, far.port, "FAR", "NEAR", (ONE,), wait_s=20
+            requests, AeEndpoint(far.host, far.port, "FAR", "NEAR"), (ONE,), wait_s=20
         )
         with pytest.raises(Unavailable):  # neither does a failed one
-            await request_commitment(requests, far.host, 1, "FAR", "NEAR", (ONE,), wait_s=20)
+            await request_commitment(
+                requests, AeEndpoint(far.host, 1, "FAR", "NEAR"), (ONE,), wait_s=20
+            )
     assert report is not None
     assert list(requests._requests.values()) == [None, None]
     assert requests.take(CommitmentReport(uid, (ONE,)), "FAR")  # a repeat is acknowledged

@@ -51,26 +51,19 @@ def find(
 
     from meshpacs.dataset.attributes import Level
     from meshpacs.dataset.dicom_json import readable
-    from meshpacs.dataset.uids import (
-        EXPLICIT_LITTLE,
-        IMPLICIT_LITTLE,
-        PATIENT_ROOT_FIND,
-        STUDY_ROOT_FIND,
-    )
+    from meshpacs.dataset.uids import PATIENT_ROOT_FIND, STUDY_ROOT_FIND
     from meshpacs.dicom.protocol.statuses import SUCCESS
     from meshpacs.dicom.scu.c_find import FindResult, ask
-    from meshpacs.dicom.scu.requestor import AssociationProposal, open_association
+    from meshpacs.dicom.scu.requestor import open_association
     from meshpacs.query.parser import parse_keys
 
     remote = find_remote_ae(ae, called, calling, home, use_tls=use_tls)
     query_level = Level(level.upper())
     query_keys = parse_keys(keys or DEFAULT_KEYS[level.lower()], query_level)
     sop_class = PATIENT_ROOT_FIND if query_level is Level.PATIENT else STUDY_ROOT_FIND
-    contexts = ((sop_class, (EXPLICIT_LITTLE, IMPLICIT_LITTLE)),)
-    wish = AssociationProposal(remote.called, remote.calling, contexts)
 
     async def search() -> FindResult:
-        async with open_association(remote.host, remote.port, wish, tls=remote.tls) as requestor:
+        async with open_association(remote, sop_class) as requestor:
             return await ask(requestor, sop_class, query_level, query_keys, limit=limit)
 
     answer = trio.run(search)
