@@ -130,7 +130,7 @@ def _read(
 ) -> tuple[Attributes, Pixels | None, Why | None]:
     """Read and decode an instance. Decoding also drops metadata in the stream, such as EXIF."""
     if job.source in DEFLATED_SYNTAXES:
-        data = inflate(data)
+        data = inflate(data, job.source)
         check(len(data))
     source = read_attributes(data, job.source, job.codec)
     if why := _refusal(source, job.source):

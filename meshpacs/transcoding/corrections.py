@@ -79,8 +79,7 @@ def new_values(
     Raises:
         Refused: the data set is malformed.
     """
-    if transfer_syntax in DEFLATED_SYNTAXES:
-        data = inflate(data)
+    data = inflate(data, transfer_syntax)
     changes: dict[int, NewElement | None] = {TRAILING_PADDING: None}
     missing = set(tags)
     reader = ElementReader(data, transfer_syntax)
@@ -104,8 +103,7 @@ def texts_beyond_ascii(
     Raises:
         Refused: the data set is malformed.
     """
-    if transfer_syntax in DEFLATED_SYNTAXES:
-        data = inflate(data)
+    data = inflate(data, transfer_syntax)
     without_pixels = {0: dict.fromkeys(PIXELS)}
     reader = ElementReader(
         rewrite(data, transfer_syntax, EXPLICIT_LITTLE, without_pixels), EXPLICIT_LITTLE
@@ -146,8 +144,7 @@ def with_original_attributes(
     Raises:
         Refused: the data set is malformed.
     """
-    if transfer_syntax in DEFLATED_SYNTAXES:
-        data = inflate(data)
+    data = inflate(data, transfer_syntax)
     explicit: bytes | bytearray = data
     if transfer_syntax in {IMPLICIT_LITTLE, EXPLICIT_BIG}:
         explicit = rewrite(data, transfer_syntax, EXPLICIT_LITTLE)
@@ -194,7 +191,8 @@ def corrected(
         Refused: the data set is malformed or too large.
     """
     if transfer_syntax in DEFLATED_SYNTAXES:
-        return deflate(corrected(inflate(bytes(data)), EXPLICIT_LITTLE, correction, default))
+        data = inflate(bytes(data), transfer_syntax)
+        return deflate(corrected(data, EXPLICIT_LITTLE, correction, default))
     if transfer_syntax in {IMPLICIT_LITTLE, EXPLICIT_BIG}:  # sequences of corrections are explicit
         explicit = rewrite(data, transfer_syntax, EXPLICIT_LITTLE)
         return rewrite(

@@ -1,7 +1,7 @@
 """Rewrites an instance for another study, as IHE IOCM does for a wrong worklist entry."""
 
 from meshpacs.dataset.attributes import SERIES_INSTANCE_UID, SOP_INSTANCE_UID, STUDY_INSTANCE_UID
-from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
+from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.transcoding.corrections import (
     DESCRIPTIVE_GROUPS,
     ORIGINAL_ATTRIBUTES,
@@ -52,8 +52,7 @@ def moved(
 
 
 def _study_tags(data: bytes, transfer_syntax: str) -> set[int]:
-    if transfer_syntax in DEFLATED_SYNTAXES:
-        data, transfer_syntax = bytes(inflate(data)), EXPLICIT_LITTLE
+    data = inflate(data, transfer_syntax)
     reader, tags = ElementReader(data, transfer_syntax), set()
     for element in reader.elements():
         reader.skip(element)

@@ -22,7 +22,7 @@ import struct
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from pydicom.dataset import Dataset
     from pydicom.pixels.decoders.base import Decoder
 
+Data = TypeVar("Data", bound=bytes | memoryview)
+
 
 def convert(data: bytes, source: str, target: str) -> bytes | bytearray:
     """Convert a data set from one transfer syntax to another without compressed pixels.
@@ -56,20 +58,21 @@ def convert(data: bytes, source: str, target: str) -> bytes | bytearray:
     """
     if source != target and not {source, target} <= set(UNCOMPRESSED_SYNTAXES):
         raise Refused(Reason.MALFORMED, f"{source} is not converted to {target}.")
-    if source in DEFLATED_SYNTAXES:
-        data = inflate(data)
+    data = inflate(data, source)
     if len(data) > MAX_CONVERTED_BYTES:
         raise Refused(Reason.TOO_LARGE, f"More than {MAX_CONVERTED_BYTES} bytes are not converted.")
     written = rewrite(data, source, target)
     return deflate(written) if target in DEFLATED_SYNTAXES else written
 
 
-def inflate(data: bytes | memoryview) -> bytes:
-    """Inflate a data set (PS3.5 A.5), at most one byte beyond the limit.
+def inflate(data: Data, transfer_syntax: str) -> Data | bytes:
+    """Inflate a data set if it is deflated (PS3.5 A.5), at most one byte beyond the limit.
 
     Raises:
         Refused: it cannot be inflated, or is cut short.
     """
+    if transfer_syntax not in DEFLATED_SYNTAXES:
+        return data
     decompressor = zlib.decompressobj(-zlib.MAX_WBITS)
     try:
         inflated = decompressor.decompress(data, MAX_CONVERTED_BYTES + 1)

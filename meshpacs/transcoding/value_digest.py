@@ -10,7 +10,7 @@ from hashlib import sha256
 from meshpacs.common.errors import Refused
 from meshpacs.dataset.encoding import CHARACTER_SET_VRS, DIVIDED, UNDIVIDED
 from meshpacs.dataset.header_scanner import ITEM_HEAD
-from meshpacs.dataset.uids import DEFLATED_SYNTAXES, UNCOMPRESSED_SYNTAXES
+from meshpacs.dataset.uids import UNCOMPRESSED_SYNTAXES
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
 from meshpacs.transcoding.element_writer import in_byte_order, vr_of
 from meshpacs.transcoding.transfer_syntax import PIXEL_DATA, inflate
@@ -27,8 +27,7 @@ def value_digests(data: bytes | memoryview, transfer_syntax: str) -> dict[int, b
     Raises:
         Refused: the data set is malformed or ends too early.
     """
-    if transfer_syntax in DEFLATED_SYNTAXES:
-        data = inflate(data)
+    data = inflate(data, transfer_syntax)
     reader = ElementReader(data, transfer_syntax)
     digests = _of_elements(reader, reader.elements())
     if transfer_syntax not in UNCOMPRESSED_SYNTAXES:

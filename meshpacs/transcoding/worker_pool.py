@@ -104,7 +104,13 @@ class Transcoder:
         """
         # A conversion may wait for this: the data set of a deflated instance counts as one.
         async with self._renderings:
-            return await self._decoders.render(await self._in_thread(read), rendering)
+            result = memoryview(await self._decoders.run(rendering, await self._in_thread(read)))
+        pictures: list[memoryview] = []
+        while len(result) > LENGTH.size:
+            (size,) = LENGTH.unpack_from(result)
+            pictures.append(result[LENGTH.size :][:size])
+            result = result[LENGTH.size + size :]
+        return pictures
 
     async def frame(self, source: str, data: bytes) -> bytes:
         """Decode the only frame of a data set; see `decode_frame`.
@@ -206,21 +212,6 @@ class DecoderPool:
             Unavailable: the process took too long or ended.
         """
         return await self.run(Decoding(source, target), [data])
-
-    async def render(self, data: Sequence[bytes], rendering: Rendering) -> list[memoryview]:
-        """Render the frames of a data set in pieces. Returns a picture for each, or one GIF.
-
-        Raises:
-            LocalFault: the image cannot be shown.
-            Unavailable: the process took too long or ended.
-        """
-        result = memoryview(await self.run(rendering, data))
-        pictures: list[memoryview] = []
-        while len(result) > LENGTH.size:
-            (size,) = LENGTH.unpack_from(result)
-            pictures.append(result[LENGTH.size :][:size])
-            result = result[LENGTH.size + size :]
-        return pictures
 
     async def run(self, job: msgspec.Struct, data: Sequence[bytes]) -> bytearray:
         """Have a process do a job.

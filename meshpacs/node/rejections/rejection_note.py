@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
+from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.query.delivery import is_uid
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
 from meshpacs.transcoding.element_writer import rewrite
@@ -40,8 +40,7 @@ def read_rejection_note(data: bytes, transfer_syntax: str) -> RejectionNote | No
     Raises:
         Refused: it is malformed.
     """
-    if transfer_syntax in DEFLATED_SYNTAXES:
-        data, transfer_syntax = bytes(inflate(data)), EXPLICIT_LITTLE
+    data = inflate(data, transfer_syntax)
     # Implicit VR does not say which elements are sequences.
     reader = ElementReader(rewrite(data, transfer_syntax, EXPLICIT_LITTLE), EXPLICIT_LITTLE)
     values = list(_values(reader, reader.elements(), ()))

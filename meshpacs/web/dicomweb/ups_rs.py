@@ -98,12 +98,6 @@ def ups_operations() -> Iterator[Operation]:
          "The same change of state.", _change_state, (200, 403, 404, 409)),
         ("RequestWorkitemCancellationAsRequester", "POST", f"{ITEM}/cancelrequest/{{aetitle}}",
          "The same request, from this AE title.", _request_cancel, (202, 403, 404, 409)),
-    ):  # fmt: skip
-        yield Operation(
-            name, method, path, what, partial(_answered, endpoint), returns=(DICOM_JSON,),
-            parameters=(), body=(DICOM_JSON, DICOM_XML), statuses=(*statuses,),
-        )  # fmt: skip
-    for name, method, path, what, endpoint, others in (
         ("CreateSubscription", "POST", SUBSCRIPTION, "Have changes reported.", _subscribe,
          (201, 403, 404)),
         ("DeleteSubscription", "DELETE", SUBSCRIPTION, "End these reports.", _unsubscribe,
@@ -111,9 +105,10 @@ def ups_operations() -> Iterator[Operation]:
         ("SuspendGlobalSubscription", "POST", f"{SUBSCRIPTION}/suspend",
          "Have no new work items reported.", _suspend, (200, 403, 404)),
     ):  # fmt: skip
+        body = () if path.startswith(SUBSCRIPTION) else (DICOM_JSON, DICOM_XML)
         yield Operation(
             name, method, path, what, partial(_answered, endpoint), returns=(DICOM_JSON,),
-            parameters=(), statuses=(*others,),
+            parameters=(), body=body, statuses=(*statuses,),
         )  # fmt: skip
 
 
@@ -123,6 +118,13 @@ async def _answered(
     request: Request,
 ) -> Response:
     """Call an endpoint, and give its refusals the status codes and warnings of chapter 11."""
+    caller: Caller = request.scope[CALLER]
+    if endpoint not in (_search, _retrieve) and not caller.role.includes(UserRole.STAFF):
+        refusal = LocalFault(
+            f"{caller.name} may not change the worklist.",
+            "An API client needs a token of `meshpacs token add NAME --role staff`.",
+        )
+        return JSONResponse(error_json(refusal), 403)
     try:
         return await endpoint(node, request)
     except AlreadyThere as fault:
@@ -142,15 +144,13 @@ async def _answered(
 
 
 def _warning(text: str) -> dict[str, str]:
-    return {"Warning": warning_header(text), **NO_STORE}
+    return warning_header(text) | NO_STORE
 
 
 # ---------------------------------------------------------------- work items
 
 
 async def _create(node: NodeService, request: Request) -> Response:
-    if refusal := _refusal(request):
-        return refusal
     item = await _read_item(request)
     named = _uid_in_query(request, "workitem", "affectedsopinstanceuid")
     uid = named or first_value(item, SOP_UID) or first_value(item, AFFECTED_UID)
@@ -163,8 +163,6 @@ async def _create(node: NodeService, request: Request) -> Response:
 
 
 async def _update(node: NodeService, request: Request) -> Response:
-    if refusal := _refusal(request):
-        return refusal
     changes = await _read_item(request)
     uid = _uid_in_query(request, "transaction-uid", "transaction", "transactionuid")
     uid = uid or first_value(changes, TRANSACTION_UID)
@@ -175,8 +173,6 @@ async def _update(node: NodeService, request: Request) -> Response:
 
 
 async def _change_state(node: NodeService, request: Request) -> Response:
-    if refusal := _refusal(request):
-        return refusal
     body = await _read_item(request)
     wanted, uid = str(first_value(body, STATE)), str(first_value(body, TRANSACTION_UID))
     await node.work_items.change(
@@ -186,8 +182,6 @@ async def _change_state(node: NodeService, request: Request) -> Response:
 
 
 async def _request_cancel(node: NodeService, request: Request) -> Response:
-    if refusal := _refusal(request):
-        return refusal
     reasons = await _read_item(request, may_be_empty=True)
     named = request.path_params.get("aetitle") or request.query_params.get("requester", "")
     requestor = named if is_ae_title(named) else request.scope[CALLER].name[:16]
@@ -220,8 +214,7 @@ async def _search(node: NodeService, request: Request) -> Response:
     warnings = [FUZZY] if "fuzzymatching" in on else []
     if more:
         warnings.append(f"There are {more} additional results that can be requested.")
-    if warnings:
-        response.headers["Warning"] = ", ".join(map(warning_header, warnings))
+    response.headers.update(warning_header(*warnings))
     return response
 
 
@@ -233,17 +226,6 @@ def _items_response(request: Request, items: Sequence[Json]) -> Response:
         return Response(status_code=204, headers=NO_STORE)
     body = b"".join(writer.write(msgspec.json.encode(shown(item))) for item in items)
     return Response(body + writer.end(), headers=NO_STORE, media_type=writer.content_type)
-
-
-def _refusal(request: Request) -> Response | None:
-    caller: Caller = request.scope[CALLER]
-    if caller.role.includes(UserRole.STAFF):
-        return None
-    fault = LocalFault(
-        f"{caller.name} may not change the worklist.",
-        "An API client needs a token of `meshpacs token add NAME --role staff`.",
-    )
-    return JSONResponse(error_json(fault), 403)
 
 
 def _number(request: Request, name: str, default: int) -> int:
@@ -331,8 +313,6 @@ def matches_filter(words: str, item: Json) -> bool:
 
 
 async def _subscribe(node: NodeService, request: Request) -> Response:
-    if refusal := _refusal(request):
-        return refusal
     title, uid = _title(request), request.path_params["workitem"]
     words = request.query_params.get("filter", "")
     if uid == FILTERED_WORKLIST:
@@ -346,15 +326,11 @@ async def _subscribe(node: NodeService, request: Request) -> Response:
 
 
 async def _unsubscribe(node: NodeService, request: Request) -> Response:
-    if refusal := _refusal(request):
-        return refusal
     await node.work_items.unsubscribe(_title(request), request.path_params["workitem"])
     return Response()
 
 
 async def _suspend(node: NodeService, request: Request) -> Response:
-    if refusal := _refusal(request):
-        return refusal
     uid = request.path_params["workitem"]
     await node.work_items.unsubscribe(_title(request), uid, only_new=True)
     return Response()

@@ -78,7 +78,10 @@ def render(data: bytes, rendering: Rendering) -> list[Any]:
     from meshpacs.transcoding.rendering import image_formats as module
 
     if rendering.source in DEFLATED_SYNTAXES:
-        data, rendering = inflate(data), replace(rendering, source=EXPLICIT_LITTLE)
+        data, rendering = (
+            inflate(data, rendering.source),
+            replace(rendering, source=EXPLICIT_LITTLE),
+        )
     read = memory_reader(data)
     index = FrameIndex(read, len(data), rendering.source)
     if not index.is_compressed:

@@ -5,10 +5,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 from xml.sax.saxutils import escape, quoteattr
 
-NAMESPACE = "http://dicom.nema.org/PS3.19/models/NativeDICOM"
+from meshpacs.json_xml.xml_reader import NAME_PARTS
 
-NAME_PARTS = ("FamilyName", "GivenName", "MiddleName", "NamePrefix", "NameSuffix")
-"""The components of a person's name, in the order of PS3.5 6.2.1."""
+NAMESPACE = "http://dicom.nema.org/PS3.19/models/NativeDICOM"
 
 NOT_IN_XML = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """Characters that XML 1.0 cannot contain (2.2)."""

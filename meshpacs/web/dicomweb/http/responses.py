@@ -58,8 +58,13 @@ def instance_path(study_uid: str, series_uid: str, sop_uid: str) -> str:
     return f"/studies/{study}/series/{series}/instances/{instance}"
 
 
-def warning_header(text: str) -> str:
-    """The value of a Warning header (PS3.18 8.4.3). Letters that it cannot contain become `?`."""
+def warning_header(*texts: str) -> dict[str, str]:
+    """The Warning header (PS3.18 8.4.3) with the texts that are not empty, if there are any."""
+    return {"Warning": ", ".join(map(_warning, filter(None, texts)))} if any(texts) else {}
+
+
+def _warning(text: str) -> str:
+    """One warning. Letters that a header cannot contain become `?`."""
     possible = "".join(each if _latin(each) else "?" for each in text)
     escaped = possible.replace("\\", "\\\\").replace('"', '\\"')
     return f'299 meshpacs "{escaped}"'

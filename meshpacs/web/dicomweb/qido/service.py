@@ -58,11 +58,7 @@ async def search(level: Level, node: Served, request: Request) -> Response:
         warnings.append("There are additional results that can be requested.")
     elif remaining > 0:  # the wording of PS3.18
         warnings.append(f"There are {remaining} additional results that can be requested.")
-    if answer.missing:
-        warnings.append(answer.missing)
-    headers = dict(NO_STORE)
-    if warnings:
-        headers["Warning"] = ", ".join(map(warning_header, warnings))
+    headers = NO_STORE | warning_header(*warnings, answer.missing)
     if not answer.matches and isinstance(writer, XmlParts):
         return Response(None, 204, headers)  # there is no body without parts
     body = _write_matches(writer, asked, answer.matches, root_address(request))

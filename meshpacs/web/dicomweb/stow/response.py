@@ -67,9 +67,7 @@ class StoreReport(Mutable):
         status = 200 if not self.failed else 202 if self.stored else 409
         headers = dict(NO_STORE)
         if unused := sum(stored.outcome == "conflict" for stored in self.stored):
-            headers["Warning"] = warning_header(
-                f"{unused} instances are not used. {ANOTHER_IS_USED}"
-            )
+            headers |= warning_header(f"{unused} instances are not used. {ANOTHER_IS_USED}")
         if isinstance(data_set_writer(request), XmlParts):
             return Response(dicom_xml(document), status, headers, DICOM_XML)
         return JSONResponse(document, status, headers, DICOM_JSON)

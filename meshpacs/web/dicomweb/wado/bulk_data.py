@@ -16,7 +16,7 @@ from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.byte_range import Value, send_value, stored_value
 from meshpacs.web.dicomweb.wado.documents import DOCUMENT, DOCUMENT_TYPES, send_document
 from meshpacs.web.dicomweb.wado.frames import OCTETS, frame_content_type, frame_value
-from meshpacs.web.dicomweb.wado.instance_lookup import Reply, Retrieval, missing_instances
+from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances, retrieval
 
 PIXELS = "7FE00010"
 
@@ -70,7 +70,7 @@ async def retrieve_bulk_data(node: Served, request: Request) -> ASGIApp:
                 content_type, value = OCTETS, await _decoded_pixels(frames)
             return await send_value(request, reply, content_type, value, multipart=multipart)
 
-    return Retrieval(node, request, answer)
+    return retrieval(node, request, answer)
 
 
 async def _decoded_pixels(frames: InstanceFrames) -> Value:

@@ -25,7 +25,7 @@ from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from meshpacs.web.dicomweb.http.responses import instance_address, not_acceptable
 from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.byte_range import Value, memory_value, send_value
-from meshpacs.web.dicomweb.wado.instance_lookup import Reply, Retrieval, missing_instances
+from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances, retrieval
 
 OCTETS = "application/octet-stream"
 
@@ -142,7 +142,7 @@ async def retrieve_frames(node: Served, request: Request) -> ASGIApp:
             await _send_parts(frames, numbers, reply, syntax, address, decoded=chosen.decoded)
         return None
 
-    return compressed_on_request(Retrieval(node, request, answer, viewing=True))
+    return compressed_on_request(retrieval(node, request, answer, viewing=True))
 
 
 def check_numbers(frames: InstanceFrames, numbers: Sequence[int]) -> None:

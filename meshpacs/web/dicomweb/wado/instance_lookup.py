@@ -1,7 +1,6 @@
 """Finds the instances of any WADO-RS request, and answers while they arrive."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
 
 import structlog
 import trio
@@ -81,32 +80,24 @@ class StreamedResponse:
             nursery.cancel_scope.cancel()
 
 
-class Retrieval(StreamedResponse):
-    """The answer to a request for the images of a study, of a series, or for one."""
+def retrieval(
+    node: Served, request: Request, answer: Answer, *, viewing: bool = False, export: bool = False
+) -> ASGIApp:
+    """The response to a request for the images of a study, of a series, or for one.
 
-    def __init__(
-        self,
-        node: Served,
-        request: Request,
-        answer: Answer,
-        *,
-        viewing: bool = False,
-        export: bool = False,
-    ) -> None:
-        """`answer` sends what is requested of the instances. For the rest see `retrieve`."""
-        super().__init__(partial(_retrieve, node, request, answer, viewing, export))
+    `answer` sends what is requested of the instances. For the options see `Retrievals.retrieve`.
+    """
 
+    async def retrieve(reply: Reply) -> ASGIApp | None:
+        study, series, instances = selected_uids(request)
+        async with node.retrievals.retrieve(
+            study, series=series, instances=instances, viewing=viewing, export=export
+        ) as source:
+            entries = await source.entries()
+            log_retrieval(request, study, len(entries))
+            return await answer(source, entries, reply)
 
-async def _retrieve(
-    node: Served, request: Request, answer: Answer, viewing: bool, export: bool, reply: Reply
-) -> ASGIApp | None:
-    study, series, instances = selected_uids(request)
-    async with node.retrievals.retrieve(
-        study, series=series, instances=instances, viewing=viewing, export=export
-    ) as source:
-        entries = await source.entries()
-        log_retrieval(request, study, len(entries))
-        return await answer(source, entries, reply)
+    return StreamedResponse(retrieve)
 
 
 def selected_uids(request: Request) -> tuple[str, frozenset[str], frozenset[str]]:

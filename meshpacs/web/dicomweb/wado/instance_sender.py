@@ -83,14 +83,13 @@ class InstanceSender:
         await self._reply.end(self._writer.end() if self._writer else b"")
 
     async def _start(self) -> None:
-        warnings = [self._warning] if self._warning else []
+        warnings = [self._warning]
         if self._left_out:
             warnings.append(
                 f"{self._left_out} instances are left out: they cannot be sent in an accepted "
                 "transfer syntax."
             )
-        if warnings:
-            self._headers["Warning"] = ", ".join(map(warning_header, warnings))
+        self._headers |= warning_header(*warnings)
         await self._reply.start(self._headers, 206 if self._left_out else 200)  # PS3.18 8.5
 
     # ------------------------------------------------------------ reading

@@ -18,7 +18,7 @@ from meshpacs.web.dicomweb.http.media_types import MediaRange, accepted_media
 from meshpacs.web.dicomweb.http.responses import missing_members, not_acceptable
 from meshpacs.web.dicomweb.operations import DICOM
 from meshpacs.web.dicomweb.served import Served
-from meshpacs.web.dicomweb.wado.instance_lookup import Reply, Retrieval
+from meshpacs.web.dicomweb.wado.instance_lookup import Reply, retrieval
 from meshpacs.web.dicomweb.wado.instance_sender import InstanceSender
 from meshpacs.web.dicomweb.wado.zip_file import ZIP, send_zip
 from meshpacs.web.error_responses import error_json
@@ -84,7 +84,7 @@ async def retrieve_instances(node: Served, request: Request) -> ASGIApp:
         )
         return JSONResponse(error_json(fault), 403)
     if is_zip:
-        return Retrieval(node, request, send_zip, export=True)
+        return retrieval(node, request, send_zip, export=True)
     accepted = accepted_syntaxes(media, multipart=True)
     multipart = bool(accepted.syntaxes) or "instance" not in request.path_params
     if not multipart:
@@ -117,4 +117,4 @@ async def retrieve_instances(node: Served, request: Request) -> ASGIApp:
         await sender.run(chosen)
         return None
 
-    return Retrieval(node, request, answer, export=is_whole)
+    return retrieval(node, request, answer, export=is_whole)

@@ -49,9 +49,7 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
         warnings = [missing_members(found.report, node.names())] if found.report else []
         if reasons:
             warnings.append(_left_out(reasons))
-        headers = {"Content-Type": writer.content_type}
-        if any(warnings):
-            headers["Warning"] = ", ".join(map(warning_header, filter(None, warnings)))
+        headers = {"Content-Type": writer.content_type} | warning_header(*warnings)
         await reply.start(headers, 206 if reasons else 200)
         piece: bytes | None = first
         while piece:

@@ -21,7 +21,7 @@ from meshpacs.web.dicomweb.http.responses import instance_address, not_acceptabl
 from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.documents import DOCUMENT_TYPES, REPORTS, send_document, send_report
 from meshpacs.web.dicomweb.wado.frames import check_numbers, read_frame_list, retrieve_frames
-from meshpacs.web.dicomweb.wado.instance_lookup import Reply, Retrieval, missing_instances
+from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances, retrieval
 from meshpacs.web.dicomweb.wado.rendering_parameters import read_rendering
 from meshpacs.web.error_responses import error_response
 
@@ -79,7 +79,7 @@ async def retrieve_rendered(node: Served, request: Request) -> ASGIApp:
     elif one and accepted is not None and not accepted.multipart and accepted.media_type != GIF:
         select = partial(_these_frames, (1,))
     pictures = _Pictures(node, request, rendering, select, warnings)
-    return Retrieval(node, request, pictures.send_one if one else pictures.send_all)
+    return retrieval(node, request, pictures.send_one if one else pictures.send_all)
 
 
 async def retrieve_thumbnail(node: Served, request: Request) -> ASGIApp:
@@ -95,8 +95,8 @@ async def retrieve_thumbnail(node: Served, request: Request) -> ASGIApp:
     if "frames" in request.path_params:
         select = partial(_these_frames, read_frame_list(request.path_params["frames"])[:1])
 
-    def thumbnail_of(request: Request) -> Retrieval:
-        return Retrieval(
+    def thumbnail_of(request: Request) -> ASGIApp:
+        return retrieval(
             node, request, _Pictures(node, request, rendering, select, small=True).send_one
         )
 
@@ -115,7 +115,7 @@ async def retrieve_thumbnail(node: Served, request: Request) -> ASGIApp:
 
     if "instance" in request.path_params:
         return thumbnail_of(request)
-    return Retrieval(node, request, answer)
+    return retrieval(node, request, answer)
 
 
 def representative(entries: Sequence[InstanceEntry]) -> InstanceEntry | None:
@@ -179,9 +179,7 @@ class _Pictures:
         self._rendering = rendering
         self._select = select
         self._small = small
-        self._headers = {}
-        if warnings:
-            self._headers["Warning"] = ", ".join(map(warning_header, warnings))
+        self._headers = warning_header(*warnings)
 
     async def send_one(
         self, source: RetrievedInstances, entries: tuple[InstanceEntry, ...], reply: Reply
