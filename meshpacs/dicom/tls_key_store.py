@@ -31,8 +31,6 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, field
 from meshpacs.common.workers import Worker
-from meshpacs.dicom.ae_registry import RemoteAe
-from meshpacs.dicom.scu.requestor import AeEndpoint
 from meshpacs.dicom.x509_certificates import (
     Certificate,
     KeyAndCertificate,
@@ -300,18 +298,6 @@ def _context(protocol: int, chain: Path, key: Path) -> ssl.SSLContext:
             "The key must not be encrypted and must be that of the first certificate.",
         ).format(key=key, chain=chain) from error
     return context
-
-
-def endpoint_of(known: RemoteAe, calling: str, credentials: TlsCredentials | None) -> AeEndpoint:
-    """How this node, with the AE title `calling`, calls an entry of the AE registry.
-
-    Raises:
-        LocalFault: the entry needs TLS, and this node has no key.
-    """
-    if known.tls and credentials is None:
-        raise missing_key_error()
-    tls = credentials.client_context(known.title) if known.tls and credentials else None
-    return AeEndpoint(known.host, known.port, known.title, calling, tls, known.prefer)
 
 
 def missing_key_error() -> LocalFault:

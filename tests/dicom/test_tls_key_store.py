@@ -18,10 +18,10 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.dicom import tls_key_store as tls_credentials
 from meshpacs.dicom import x509_certificates as certificates
 from meshpacs.dicom.ae_registry import RemoteAe
+from meshpacs.dicom.scu.requestor import endpoint_of
 from meshpacs.dicom.tls_key_store import (
     CredentialsWatcher,
     credential_problems,
-    endpoint_of,
     read_credentials,
     trusted_file,
 )

@@ -63,7 +63,7 @@ from meshpacs.dicom.scp.sub_operations import (
     log_failures,
 )
 from meshpacs.dicom.scu.c_store import SUB_OPERATION_S, Originator, context_for, send_instance
-from meshpacs.dicom.tls_key_store import endpoint_of
+from meshpacs.dicom.scu.requestor import endpoint_of
 from meshpacs.node.delivery import DeliveryInterrupted, DeliveryRefused
 from meshpacs.node.outgoing.gate import sending_to
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances

@@ -37,8 +37,8 @@ from meshpacs.dicom.protocol.storage_commitment import (
     event_report_request,
     write_commitment_report,
 )
-from meshpacs.dicom.scu.requestor import Requestor, open_association
-from meshpacs.dicom.tls_key_store import TlsCredentials, endpoint_of
+from meshpacs.dicom.scu.requestor import Requestor, endpoint_of, open_association
+from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.service import NodeService
 from meshpacs.node.storage_commitment import GIVEN_UP, CommitmentResult, CommitmentTransaction
 

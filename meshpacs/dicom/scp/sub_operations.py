@@ -31,8 +31,8 @@ from meshpacs.dicom.protocol.statuses import (
 )
 from meshpacs.dicom.scp.accepted_association import Operation, destination_comment, error_comment
 from meshpacs.dicom.scu.c_store import CannotSend, InstanceSender, Originator
-from meshpacs.dicom.scu.requestor import AeEndpoint, open_association, verify
-from meshpacs.dicom.tls_key_store import TlsCredentials, endpoint_of
+from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_association, verify
+from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts

@@ -25,8 +25,8 @@ from meshpacs.dicom.protocol.statuses import (
 )
 from meshpacs.dicom.scu.c_find import FindResult, ask
 from meshpacs.dicom.scu.c_get_move import RetrieveOrder, get, move
-from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, open_association
-from meshpacs.dicom.tls_key_store import TlsCredentials, endpoint_of
+from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, endpoint_of, open_association
+from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.migration.settings import Settings
 from meshpacs.node.migration.source import Answer, Keys, Part, Sink
 

@@ -18,6 +18,7 @@ from meshpacs.common.limits import (
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, Mutable
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, LITTLE_ENDIAN_SYNTAXES, VERIFICATION
+from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.association_driver import DicomConnection
 from meshpacs.dicom.protocol.messages import (
     Command,
@@ -48,6 +49,7 @@ from meshpacs.dicom.protocol.pdu import (
 )
 from meshpacs.dicom.protocol.statuses import SUCCESS, MalformedMessage, UnexpectedTls
 from meshpacs.dicom.tcp_transport import TcpTransport
+from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
 from meshpacs.dicom.tls_transport import ALERT, HANDSHAKE, TlsTransport
 
 CONNECT_S = 10.0
@@ -82,6 +84,18 @@ class AeEndpoint(Frozen):
     """The TLS context; None for a connection without TLS."""
     prefer: str = ""
     """The transfer syntax to send if possible, by UID or name; empty: as stored."""
+
+
+def endpoint_of(known: RemoteAe, calling: str, credentials: TlsCredentials | None) -> AeEndpoint:
+    """How this node, with the AE title `calling`, calls an entry of the AE registry.
+
+    Raises:
+        LocalFault: the entry needs TLS, and this node has no key.
+    """
+    if known.tls and credentials is None:
+        raise missing_key_error()
+    tls = credentials.client_context(known.title) if known.tls and credentials else None
+    return AeEndpoint(known.host, known.port, known.title, calling, tls, known.prefer)
 
 
 Pair = tuple[str, tuple[str, ...]]

@@ -10,8 +10,8 @@ from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.dicom.ae_registry import SERVICES, RemoteAe, add_ae, read_ae_registry, remove_ae
 from meshpacs.dicom.scu.c_echo import measure_echo
-from meshpacs.dicom.scu.requestor import AeEndpoint
-from meshpacs.dicom.tls_key_store import endpoint_of, read_credentials
+from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of
+from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.node.core.own_addresses import advertised
 from meshpacs.node.incoming.recent_callers import RecentCaller
 from meshpacs.web.page.setup import LAST_STEP, Step
