@@ -9,6 +9,7 @@ from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Self
+from unittest.mock import patch
 
 import trio
 
@@ -28,11 +29,7 @@ from meshpacs.node.delivery import DeliveryService, OrderHandler, SharedDestinat
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import StudyDeletion
 from meshpacs.node.erasure.mesh_erasure import Erasures
-from meshpacs.node.erasure.views import (
-    ErasedPatient,
-    EraseView,
-    ExpiredErasure,
-)
+from meshpacs.node.erasure.views import ErasedPatient, EraseView, ExpiredErasure
 from meshpacs.node.health.health_checks import HealthReporter
 from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored
@@ -46,14 +43,8 @@ from meshpacs.node.prefetch.prefetcher import Prefetcher
 from meshpacs.node.repair.lost_studies import OwnStudies, OwnStudiesView
 from meshpacs.node.replication.popular import PopularStudies
 from meshpacs.node.replication.replicator import CopyService
-from meshpacs.node.replication.views import (
-    DiskProgress,
-)
-from meshpacs.node.storage_commitment import (
-    SCHEMA,
-    CommitmentResult,
-    CommitmentStore,
-)
+from meshpacs.node.replication.views import DiskProgress
+from meshpacs.node.storage_commitment import SCHEMA, CommitmentResult, CommitmentStore
 from meshpacs.node.study_state.states import StudyStates
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.merge import Progress, QueryResult
@@ -264,7 +255,8 @@ def commitments_in_memory() -> CommitmentStore:
     """Requests in memory. The wall clock is trio's, so that tests can set the time."""
     con = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
     con.executescript(SCHEMA)
-    return CommitmentStore(Path("fake"), con, lambda: round(trio.current_time() * 1_000_000))
+    with patch("meshpacs.node.core.sqlite_store.open_sqlite", return_value=(con, False)):
+        return CommitmentStore(Path("fake"), lambda: round(trio.current_time() * 1_000_000))
 
 
 @dataclass
