@@ -179,3 +179,8 @@ def wild_card(text: str) -> re.Pattern[str]:
 
 def _literal(text: str) -> str:
     return "".join("." if c == "?" else re.escape(c) for c in text)
+
+
+def person_name(value: str) -> str:
+    """Write the first component group that is not empty as `family, given`."""
+    return next(iter(readable_names(value)), "")

@@ -13,7 +13,7 @@ import msgspec
 from pydicom.datadict import tag_for_keyword
 
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.person_names import readable_names
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.view_json import Json
 
 Item = Mapping[str, Any]
@@ -73,7 +73,7 @@ def describe_state(state: Item) -> Json:
     """The label, creator and DICOM date of a presentation state."""
     creators = _values(state, "ContentCreatorName")[:1]
     groups = chain.from_iterable(each.values() for each in creators if isinstance(each, dict))
-    name = next(iter(readable_names("=".join(map(str, groups)))), "")
+    name = person_name("=".join(map(str, groups)))
     label = _text(state, "ContentDescription") or _text(state, "ContentLabel")
     return {
         "label": "" if label.upper() in USUAL_LABELS else label[:LONGEST_NAME],

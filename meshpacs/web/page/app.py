@@ -1,8 +1,5 @@
 """The routes of the web page, at `/`."""
 
-from collections.abc import Awaitable, Callable
-from functools import partial
-
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -40,7 +37,7 @@ from meshpacs.web.page.studies import Studies
 from meshpacs.web.page.timeline import TimelineViews
 from meshpacs.web.page.transfers import Transfers
 from meshpacs.web.page.upload import Upload
-from meshpacs.web.page.view_base import STATIC, KeptFiles, PageWriter, View, ViewHandler, redirect
+from meshpacs.web.page.view_base import STATIC, KeptFiles, PageWriter
 from meshpacs.web.page.viewer_tools import ViewerTools
 from meshpacs.web.viewer_package import ViewerFiles
 
@@ -50,39 +47,25 @@ def page_app(
 ) -> ASGIApp:
     """Return the page as an ASGI application that checks each caller."""
     writer = PageWriter(node, callers, viewer_files)
-    full_viewer = FullViewer(writer)
     parts = (
         SignIn, Studies, Images, Transfers, Upload, PatientViews, ImageDisplay, MeshViews,
         ModalityViews, ConflictViews, SettingViews, PatientCorrectionViews,
         ViewerTools, ExportViews, AttachViews, ReviewViews,
         SettingsForms, PrivacyViews, AuditViews, MemberViews,
         TimelineViews, ScheduledViews, RequestViews,
-        CollectionViews, CaseViews, PublishViews, MigrationViews,
+        CollectionViews, CaseViews, PublishViews, MigrationViews, FullViewer,
     )  # fmt: skip
-    views = [
-        View("/", partial(_start, writer), role=None),
-        *(view for part in parts for view in part(writer).views()),
-        *full_viewer.views(),
-    ]
-    routes = [Route(view.path, ViewHandler(view, writer), methods=[view.method]) for view in views]
-    return Starlette(
-        routes=[
-            *routes,
-            Mount("/static/{digest}", KeptFiles(directory=STATIC)),
-            Route("/{name:path}", full_viewer.file),
-        ],
-        exception_handlers={HTTPException: _no_such_page(writer)},
-    )
 
-
-async def _start(writer: PageWriter, request: Request) -> Response:
-    return redirect(request, writer.start)
-
-
-def _no_such_page(writer: PageWriter) -> Callable[[Request, Exception], Awaitable[Response]]:
-    async def answer(request: Request, error: Exception) -> Response:
+    async def no_such_page(request: Request, error: Exception) -> Response:
         assert isinstance(error, HTTPException)
         fault = LocalFault("There is no such page.", "Choose one above.")
         return writer.page(request, "error.html", status=error.status_code, error=fault)
 
-    return answer
+    return Starlette(
+        routes=[
+            *(route for part in parts for route in part(writer).routes()),
+            Mount("/static/{digest}", KeptFiles(directory=STATIC)),
+            Route("/{name:path}", FullViewer(writer).file),
+        ],
+        exception_handlers={HTTPException: no_such_page},
+    )

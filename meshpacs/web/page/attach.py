@@ -2,31 +2,21 @@
 
 from urllib.parse import unquote
 
-import trio
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.dicom.association_driver import SILENCE_S
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.attachments.attachments import too_large
-from meshpacs.web.page.view_base import HEADERS, PageWriter, View
+from meshpacs.web.page.view_base import HEADERS, Views, body_pieces, get, post
 from meshpacs.web.users import UserRole
 
 
-class AttachViews:
+class AttachViews(Views):
     """Lets staff attach files, as `meshpacs attach` does."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        path, role = "/attach/{study}", UserRole.STAFF
-        return View(path, self.show, role=role), View(path, self.attach, "POST", role)
-
+    @get("/attach/{study}", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
         """The form, with the patient and study that an attachment gets."""
         study = await self._node.attachments.check(request.path_params["study"])
@@ -39,6 +29,7 @@ class AttachViews:
             to_patient=request.query_params.get("to") == "patient",
         )
 
+    @post("/attach/{study}", UserRole.STAFF)
     async def attach(self, request: Request) -> Response:
         """Store the file that is the body. Its title is a header, which proxies do not log."""
         attached = await self._node.attachments.attach(
@@ -58,18 +49,11 @@ async def read_attachment(request: Request) -> bytes:
         LocalFault: it is incomplete or too large. All is read anyway, as clients read no response
             before they have sent everything.
     """
-    pieces, size, stream = [], 0, request.stream()
-    try:
-        while True:
-            with trio.fail_after(SILENCE_S):
-                piece = await anext(stream, None)
-            if piece is None:
-                break
-            size += len(piece)
-            if size <= MAX_ATTACHMENT_BYTES:
-                pieces.append(piece)
-    except (ClientDisconnect, trio.TooSlowError) as error:
-        raise LocalFault("The file is incomplete.", "Upload it again.") from error
+    pieces, size = [], 0
+    async for piece in body_pieces(request):
+        size += len(piece)
+        if size <= MAX_ATTACHMENT_BYTES:
+            pieces.append(piece)
     if size > MAX_ATTACHMENT_BYTES:
         raise too_large()
     return b"".join(pieces)

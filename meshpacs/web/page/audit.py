@@ -16,9 +16,10 @@ from meshpacs.node.audit.messages import PREFETCHED_FROM, Event
 from meshpacs.web.page.settings import settings_page
 from meshpacs.web.page.view_base import (
     HEADERS,
-    PageWriter,
-    View,
+    Views,
     caller_of,
+    get,
+    post,
     read_form,
     redirect,
     session_of,
@@ -43,21 +44,10 @@ class KeptFilter(Frozen):
     wanted: AuditFilter
 
 
-class AuditViews:
+class AuditViews(Views):
     """Shows the audit log, as `meshpacs audit who` and `audit check` do."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        role = UserRole.ADMINISTRATOR
-        return (
-            View("/settings/audit", self.show, role=role),
-            View("/settings/audit", self.keep_filter, "POST", role),
-            View("/settings/audit.csv", self.export, role=role),
-        )
-
+    @post("/settings/audit", UserRole.ADMINISTRATOR)
     async def keep_filter(self, request: Request) -> Response:
         fields = {name: text.strip() for name, text in (await read_form(request)).items()}
         wanted = AuditFilter(
@@ -71,6 +61,7 @@ class AuditViews:
         name = session_of(caller_of(request)).keep(KeptFilter(fields, wanted))
         return redirect(request, f"/settings/audit?filter={name}")
 
+    @get("/settings/audit", UserRole.ADMINISTRATOR)
     async def show(self, request: Request) -> Response:
         kept, query = _filter_of(request), request.query_params
         file, _, line = query.get("before", "").rpartition("_")
@@ -91,6 +82,7 @@ class AuditViews:
             checked=await self._node.audit.check() if "check" in query else None,
         )
 
+    @get("/settings/audit.csv", UserRole.ADMINISTRATOR)
     async def export(self, request: Request) -> Response:
         """All entries that pass the filter. The export is audited itself."""
         wanted = _filter_of(request).wanted

@@ -7,27 +7,17 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import MeshError
 from meshpacs.web.page.images import check_uid
-from meshpacs.web.page.view_base import PageWriter, View, redirect
+from meshpacs.web.page.view_base import Views, get, post, redirect
 from meshpacs.web.users import UserRole
 
 ASKED = ("text", "community", "quiz", "study", "image", "frame", "collection")
 """The view's query parameters. The last four name the image that cases shall resemble."""
 
 
-class CaseViews:
+class CaseViews(Views):
     """Finds and withdraws cases, as `meshpacs case` does."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        return (
-            View("/cases", self.find),
-            View("/cases/{name}/{study}", self.show),
-            View("/cases/{name}/{study}/withdraw", self.withdraw, "POST", UserRole.STAFF),
-        )
-
+    @get("/cases")
     async def find(self, request: Request) -> Response:
         cases, found, error, like = self._node.cases, None, None, b""
         asked = {name: request.query_params.get(name, "") for name in ASKED}
@@ -44,15 +34,17 @@ class CaseViews:
             return "/cases?" + urlencode({k: v for k, v in (asked | changes).items() if v})
 
         return self._writer.page(
-            request, "cases.html", status=400 if error else 200, error=error, found=found,
+            request, "cases.html", error=error, found=found,
             asked=asked, address=address, communities=cases.communities(),
         )  # fmt: skip
 
+    @get("/cases/{name}/{study}")
     async def show(self, request: Request) -> Response:
         name, study = request.path_params["name"], check_uid(request.path_params["study"])
         case, is_quiz = await self._node.cases.case(name, study), "quiz" in request.query_params
         return self._writer.page(request, "case.html", case=case, is_quiz=is_quiz)
 
+    @post("/cases/{name}/{study}/withdraw", UserRole.STAFF)
     async def withdraw(self, request: Request) -> Response:
         name, study = request.path_params["name"], check_uid(request.path_params["study"])
         await self._node.publishing.withdraw(name, study)

@@ -1,7 +1,7 @@
 """The view "Collections": their state, the gallery of series with its labels, and the viewer."""
 
 from functools import partial
-from urllib.parse import parse_qsl, urlencode
+from urllib.parse import urlencode
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
@@ -17,12 +17,22 @@ from meshpacs.node.research.datasets.studies import CollectionStudies
 from meshpacs.node.research.datasets.views import GalleryView
 from meshpacs.node.service import NodeService
 from meshpacs.query.merge import Match
-from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.images import Images, check_uid
 from meshpacs.web.page.stacks import text
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import HEADERS, PageWriter, View, caller_of, redirect, texts_of
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    PageWriter,
+    Views,
+    caller_of,
+    filled,
+    get,
+    post,
+    read_form,
+    redirect,
+    texts_of,
+)
 from meshpacs.web.users import UserRole
 
 KEYS = 9
@@ -31,27 +41,16 @@ FILTERED_LABELS = 100
 """The number of most used labels that the filter offers."""
 
 
-class CollectionViews:
+class CollectionViews(Views):
     """The collections that this node reads. Images come from DICOMweb below the same path."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        return (
-            View("/collections", self.overview),
-            View("/collections/{name}", self.gallery),
-            View("/collections/{name}/labels", self.label, "POST", UserRole.STAFF),
-            View("/collections/{name}/images/{study}", self.viewer),
-            View("/collections/{name}/images/{study}/contents", self.contents),
-        )
-
+    @get("/collections")
     async def overview(self, request: Request) -> Response:
         report = partial(self._node.collections.reports.collection, matches=False)
         views = [await report(each) for each in self._node.datasets.all()]
         return self._writer.page(request, "collections.html", views=views)
 
+    @get("/collections/{name}")
     async def gallery(self, request: Request) -> Response:
         studies, error = open_collection(self._node, request), None
         asked = {name: request.query_params.get(name, "") for name in ("text", "label", "keys")}
@@ -69,7 +68,7 @@ class CollectionViews:
         asked["keys"] = asked["keys"] or ", ".join(keys)
         filters = {*list(found.labels)[:FILTERED_LABELS], asked["label"]} - {"", UNLABELLED}
         return self._writer.page(
-            request, "gallery.html", status=400 if error else 200, error=error,
+            request, "gallery.html", error=error,
             view=await self._node.collections.reports.collection(studies.collection, matches=False),
             found=found, asked=asked, query=urlencode(asked), keys=keys, page=page,
             pages=-(-found.total // PAGE_SERIES), unlabelled=UNLABELLED,
@@ -77,12 +76,13 @@ class CollectionViews:
             is_reader=studies.collection.is_reader, can_render=bool(studies.renderable),
         )  # fmt: skip
 
+    @post("/collections/{name}/labels", UserRole.STAFF)
     async def label(self, request: Request) -> Response:
         """Give series a label. If all of them have it, take it from them."""
         studies, datasets = open_collection(self._node, request), self._node.datasets
-        fields = parse_qsl((await read_body(request.receive)).decode("ascii", "replace"))
-        key, value = parse_label(dict(fields).get("set", ""))
-        if not (chosen := [uid for name, uid in fields if name == "series"]):
+        form = await read_form(request)
+        key, value = parse_label(form.get("set", ""))
+        if not (chosen := filled(form, "series")):
             raise LocalFault("No series is selected.", "Select one, and then a label.")
         before = await datasets.labels(studies.collection)
         if all(before.get(uid, {}).get(key) == value for uid in chosen):
@@ -92,6 +92,7 @@ class CollectionViews:
             return JSONResponse(labels, headers=HEADERS)
         return redirect(request, f"/collections/{studies.collection.id}?{request.url.query}")
 
+    @get("/collections/{name}/images/{study}")
     async def viewer(self, request: Request) -> Response:
         collection = open_collection(self._node, request).collection
         studies = [check_uid(request.path_params["study"])]
@@ -99,6 +100,7 @@ class CollectionViews:
             request, "gallery_images.html", collection=collection, studies=studies
         )
 
+    @get("/collections/{name}/images/{study}/contents")
     async def contents(self, request: Request) -> ASGIApp:
         images = CollectionImages(self._writer, open_collection(self._node, request))
         study, texts = check_uid(request.path_params["study"]), texts_of(request)

@@ -5,40 +5,25 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
-from meshpacs.dataset.attributes import (
-    PATIENT_ID,
-    PATIENT_NAME,
-    STUDY_INSTANCE_UID,
-    Level,
-    Record,
-    attribute_by_keyword,
-    first_text,
-)
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, first_text
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.query.query import Query
+from meshpacs.web.page.stacks import text
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect, texts_of
+from meshpacs.web.page.view_base import Views, get, post, read_form, redirect, texts_of
 from meshpacs.web.users import UserRole
 
 
-class ConflictViews:
+class ConflictViews(Views):
     """Shows the versions side by side, and uses the chosen ones, as `meshpacs conflicts` does."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-
-    def views(self) -> tuple[View, ...]:
-        return (
-            View("/conflicts", self.show, role=UserRole.STAFF),
-            View("/conflicts", self.choose, "POST", UserRole.STAFF),
-        )
-
+    @get("/conflicts", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
         """List the studies that wait for a decision, then those that were decided."""
-        studies = await self._writer.node.corrections.studies()
+        studies = await self._node.corrections.studies()
         uids = tuple(study.study_uid for study in studies)[:MAX_VALUES_PER_KEY]
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, uids),))
-        rows, _ = await self._writer.node.context.executor.search(query) if uids else ((), False)
+        rows, _ = await self._node.context.executor.search(query) if uids else ((), False)
         texts = texts_of(request)
         return self._writer.page(
             request,
@@ -51,11 +36,12 @@ class ConflictViews:
             decided=[study for study in studies if not study.undecided],
         )
 
+    @post("/conflicts", UserRole.STAFF)
     async def choose(self, request: Request) -> Response:
         """Use the newer or the first versions, or remove those that are not used."""
         form = await read_form(request)
         study, choice = form.get("study", ""), form.get("use", "")
-        corrections = self._writer.node.corrections
+        corrections = self._node.corrections
         if choice == "remove":
             await corrections.remove(study)
         elif choice in ("newer", "first"):
@@ -67,8 +53,7 @@ class ConflictViews:
 
 def _title(texts: Texts, record: Record) -> str:
     """Patient, description and date of a study."""
-    names = readable_names(first_text(record, PATIENT_NAME))
-    described = (attribute_by_keyword(name) for name in ("StudyDescription", "StudyDate"))
-    description, day = (first_text(record, each.tag) if each else "" for each in described)
-    parts = (*names[:1], first_text(record, PATIENT_ID), description, texts.day(day))
+    names = readable_names(text(record, "PatientName"))
+    description, day = text(record, "StudyDescription"), text(record, "StudyDate")
+    parts = (*names[:1], text(record, "PatientID"), description, texts.day(day))
     return " · ".join(part.strip() for part in parts if part.strip())

@@ -2,8 +2,6 @@
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from functools import partial
-from urllib.parse import parse_qsl
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -18,34 +16,27 @@ from meshpacs.node.export.packing import Write, zip_stream
 from meshpacs.node.export.views import ExportedStudy
 from meshpacs.node.service import NodeService
 from meshpacs.query.query import Status
-from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.admin_json import FileStream
 from meshpacs.web.page.stacks import text
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import TEMPLATES, PageWriter, View, read_form, redirect, texts_of
+from meshpacs.web.page.view_base import (
+    TEMPLATES,
+    Views,
+    filled,
+    get,
+    post,
+    read_form,
+    redirect,
+    texts_of,
+)
 from meshpacs.web.users import UserRole
 
 
-class ExportViews:
+class ExportViews(Views):
     """Lets staff export studies, as `meshpacs export` does."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        path, role = "/export/{study}", UserRole.STAFF
-        return (
-            View(path, self.show, role=role),
-            View(path, self.export, "POST", role),
-            View("/export/review/{name}", self.review, role=role),
-            View("/export/review/{name}", self.export_reviewed, "POST", role),
-        )
-
-    async def show(self, request: Request) -> Response:
-        return await self._page(request, none_chosen=False)
-
-    async def _page(self, request: Request, *, none_chosen: bool) -> Response:
+    @get("/export/{study}", UserRole.STAFF)
+    async def show(self, request: Request, *, none_chosen: bool = False) -> Response:
         """The studies of a study's patient, to choose from."""
         study = request.path_params["study"]
         person = await self._node.patients.person_of(study)
@@ -67,22 +58,25 @@ class ExportViews:
             none_chosen=none_chosen,
         )
 
+    @post("/export/{study}", UserRole.STAFF)
     async def export(self, request: Request) -> ASGIApp:
         """Send the chosen studies."""
-        fields = parse_qsl((await read_body(request.receive)).decode("ascii", "replace"))
-        chosen = [value for name, value in fields if name == "study"]
+        form = await read_form(request)
+        chosen = filled(form, "study")
         if not chosen:
-            return await self._page(request, none_chosen=True)
-        if "deidentify" in dict(fields):
+            return await self.show(request, none_chosen=True)
+        if "deidentify" in form:
             return redirect(request, f"/export/review/{await self._node.exports.review(chosen)}")
         medium = await self._node.exports.for_patient(chosen)
         return zip_download(self._node, medium, texts_of(request), datetime.now(UTC))
 
+    @get("/export/review/{name}", UserRole.STAFF)
     async def review(self, request: Request) -> Response:
         name = request.path_params["name"]
         view = await self._node.exports.continued_review(name)
         return self._writer.page(request, "export_review.html", name=name, view=view)
 
+    @post("/export/review/{name}", UserRole.STAFF)
     async def export_reviewed(self, request: Request) -> ASGIApp:
         name = request.path_params["name"]
         if "discard" in await read_form(request):
@@ -110,20 +104,15 @@ def zip_download(
 
 def index_writer(node: NodeService, texts: Texts, *, is_deidentified: bool = False) -> WriteIndex:
     """A function that writes the `index.html` of an export in one language."""
-    return partial(
-        _write_index, node.names().get(node.node, ""), texts, is_deidentified=is_deidentified
-    )
+    clinic = node.names().get(node.node, "")
 
+    def write(studies: Sequence[ExportedStudy]) -> str:
+        return TEMPLATES.get_template("export_index.html").render(
+            t=texts,
+            clinic=clinic,
+            studies=sorted(studies, key=lambda study: (study.date, study.time), reverse=True),
+            names=readable_names,
+            is_deidentified=is_deidentified,
+        )
 
-def _write_index(
-    clinic: str, texts: Texts, studies: Sequence[ExportedStudy], *, is_deidentified: bool
-) -> str:
-    newest_first = sorted(studies, key=lambda study: (study.date, study.time), reverse=True)
-    index = TEMPLATES.get_template("export_index.html")
-    return index.render(
-        t=texts,
-        clinic=clinic,
-        studies=newest_first,
-        names=readable_names,
-        is_deidentified=is_deidentified,
-    )
+    return write

@@ -17,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, Response
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.web.page.view_base import HEADERS, STATIC, PageWriter, View, address, media_type_of
+from meshpacs.web.page.view_base import HEADERS, STATIC, Views, address, get, media_type_of
 
 POLICY = (
     "default-src 'none'; script-src 'self' 'unsafe-eval' blob: {inline}; worker-src 'self' blob:; "
@@ -36,22 +36,14 @@ ROOTS = {
 """How the viewer's files of each kind refer to `/`."""
 
 
-class FullViewer:
-    def __init__(self, writer: PageWriter) -> None:
-        """The viewer is in the node's home if an administrator has added it."""
-        self._files = writer.viewer_files
+class FullViewer(Views):
+    """Serves the viewer from the node's home, if an administrator has added it."""
 
-    def views(self) -> list[View]:
-        """The routes of the viewer's page and configuration."""
-        return [
-            View("/viewer", self.index),
-            View("/viewer/{path:path}", self.index),
-            View("/app-config.js", self.configuration, role=None),
-        ]
-
+    @get("/viewer")
+    @get("/viewer/{path:path}")
     async def index(self, request: Request) -> Response:
         """The page of the viewer, also for addresses that its scripts make."""
-        file = self._files.find("index.html")
+        file = self._writer.viewer_files.find("index.html")
         if file is None:
             raise LocalFault(
                 "The full viewer is not installed.",
@@ -64,6 +56,7 @@ class FullViewer:
         headers = HEADERS | {"Content-Security-Policy": policy}
         return Response(html, headers=headers, media_type="text/html")
 
+    @get("/app-config.js", role=None)
     async def configuration(self, request: Request) -> Response:
         """The file with which the viewer is configured."""
         del request
@@ -79,8 +72,8 @@ class FullViewer:
             HTTPException: there is no such file.
         """
         name = request.path_params["name"]
-        file = self._files.find(name)
-        package = self._files.package
+        file = self._writer.viewer_files.find(name)
+        package = self._writer.viewer_files.package
         if file is None or package is None:
             raise HTTPException(404)
         tag = f'"{package.version}"'

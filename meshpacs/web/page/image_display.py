@@ -25,7 +25,7 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.query.merge import Match
 from meshpacs.query.order import moment_of
 from meshpacs.query.typed_search import is_in_name, typed_words
-from meshpacs.web.page.view_base import PageWriter, View, redirect
+from meshpacs.web.page.view_base import PageWriter, Views, get, redirect
 
 MAX_ADDRESS_BYTES = 4096
 """The maximum size of a link's query string."""
@@ -48,20 +48,16 @@ _BY_LOWER_CASE = {name.lower(): name for name in PARAMETERS}
 Asked = Mapping[str, str]
 
 
-class ImageDisplay:
+class ImageDisplay(Views):
     """Shows the images that another program asks for."""
 
     def __init__(self, writer: PageWriter) -> None:
+        super().__init__(writer)
         self._patients = writer.node.patients
         self._asked: OrderedDict[str, Asked] = OrderedDict()
         """The last requests, since the user may have to sign in first."""
 
-    def views(self) -> tuple[View, ...]:
-        return (
-            View("/IHEInvokeImageDisplay", self.remember, role=None),
-            View("/display/{name}", self.show),
-        )
-
+    @get("/IHEInvokeImageDisplay", role=None)
     async def remember(self, request: Request) -> Response:
         """Take a link, and send the browser to an address without patient data."""
         if len(request.url.query) > MAX_ADDRESS_BYTES:
@@ -76,6 +72,7 @@ class ImageDisplay:
             self._asked.popitem(last=False)
         return redirect(request, f"/display/{name}")
 
+    @get("/display/{name}")
     async def show(self, request: Request) -> Response:
         """Show the images of the request with this name.
 

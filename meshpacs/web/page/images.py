@@ -20,8 +20,8 @@ from meshpacs.dataset.attributes import (
     STUDY_INSTANCE_UID,
     Level,
     Record,
-    attribute_by_keyword,
     first_text,
+    tag_of,
 )
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.core.routes import SendEvents
@@ -37,13 +37,13 @@ from meshpacs.web.page.annotations import read_states
 from meshpacs.web.page.stacks import Kind, Stack, arrange, main_stack, text
 from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import PageWriter, View, texts_of
+from meshpacs.web.page.view_base import PageWriter, Views, get, texts_of
 
 log = structlog.get_logger()
 
 RETURNED = tuple(
     sorted(
-        attribute.tag
+        tag_of(keyword)
         for keyword in (
             "PatientName", "PatientID", "IssuerOfPatientID", "PatientBirthDate", "PatientSex",
             "StudyDate", "StudyDescription", "SeriesInstanceUID", "SeriesNumber", "Modality",
@@ -51,7 +51,6 @@ RETURNED = tuple(
             "InstanceNumber", "Rows", "NumberOfFrames", "ImagePositionPatient",
             "ImageOrientationPatient", "ContentLabel", "DocumentTitle", "ImageType", "StudyTime",
         )
-        if (attribute := attribute_by_keyword(keyword)) is not None
     )
 )  # fmt: skip
 
@@ -62,25 +61,19 @@ MOST_STATES = 200
 """Maximum presentation states of a study that are read. Visitors of links cannot add more."""
 
 
-class Images:
+class Images(Views):
     def __init__(self, writer: PageWriter) -> None:
         """`writer` writes the view; the images in it are drawn by `static/images/`."""
-        self._writer = writer
-        self._node = writer.node
+        super().__init__(writer)
         self._served: NodeService | CollectionStudies = writer.node
 
-    def views(self) -> tuple[View, ...]:
-        return (
-            View("/images/{study}", self.show),
-            View("/images/{study}/contents", self.contents),
-            View("/images/{study}/copies", self.copies),
-        )
-
+    @get("/images/{study}/copies")
     async def copies(self, request: Request) -> Response:
         """The state of a study: its owners and holders, and the decisions about it."""
         state = await self._node.study_states.of(check_uid(request.path_params["study"]))
         return self._writer.page(request, "study_copies.html", state=state)
 
+    @get("/images/{study}")
     async def show(self, request: Request) -> Response:
         """The view without its images."""
         study, prior = request.path_params["study"], request.query_params.get("with", "")
@@ -92,6 +85,7 @@ class Images:
                 await self._node.retrievals.prepare_viewing(uid)
         return self._writer.page(request, "images.html", studies=studies)
 
+    @get("/images/{study}/contents")
     async def contents(self, request: Request) -> ASGIApp:
         """Stream a study's series: first by the quick answers, then by all.
 

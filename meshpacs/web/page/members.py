@@ -9,35 +9,22 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.members import Role
 from meshpacs.node.core.own_addresses import only_loopback, only_private
-from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
+from meshpacs.web.page.view_base import Views, choice, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
 EXPIRY_S = {"day": 24 * 3600, "three_days": 3 * 24 * 3600, "week": 7 * 24 * 3600}
 """How long an invite may be valid, by the name of its text."""
 
 
-class MemberViews:
+class MemberViews(Views):
     """Changes the mesh's members, which only a founder's node can."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        role = UserRole.ADMINISTRATOR
-        return (
-            View("/mesh/invite", self.invite, "POST", role),
-            View("/mesh/revoke", self.ask, role=role),
-            View("/mesh/revoke", self.revoke, "POST", role),
-        )
-
+    @post("/mesh/invite", UserRole.ADMINISTRATOR)
     async def invite(self, request: Request) -> Response:
         """Make an invite, and show it as text and as a QR code, with how far it reaches."""
         form, membership = await read_form(request), self._node.membership
-        try:
-            role, expires_s = Role(form.get("role", "")), EXPIRY_S[form.get("expires", "")]
-        except (ValueError, KeyError) as error:
-            raise LocalFault("The form has no such choice.", "Choose it again.") from error
+        role = choice(Role, form.get("role", ""))
+        expires_s = choice(EXPIRY_S.__getitem__, form.get("expires", ""))
         local = only_loopback(membership.advertised)
         invite = membership.invite(role, expires_s, local=local)
         await membership.audit_invite(invite)
@@ -50,6 +37,7 @@ class MemberViews:
             picture=picture.svg_data_uri(scale=4, border=4, light="white"),
         )
 
+    @get("/mesh/revoke", UserRole.ADMINISTRATOR)
     async def ask(self, request: Request) -> Response:
         """Show what would be lost with a member."""
         member = self._member(request.query_params.get("node", ""))
@@ -57,6 +45,7 @@ class MemberViews:
         is_member = view.node in self._node.context.roster.members()  # else it is suspended
         return self._writer.page(request, "revoke.html", view=view, can_retire=is_member)
 
+    @post("/mesh/revoke", UserRole.ADMINISTRATOR)
     async def revoke(self, request: Request) -> Response:
         """Revoke a member, or retire it first, so that its studies are copied."""
         form = await read_form(request)

@@ -9,11 +9,10 @@ from starlette.responses import JSONResponse, Response
 from meshpacs.node.health.history_views import MemberHistoryView
 from meshpacs.node.health.views import PeerState, PeerView, StatusView
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
-from meshpacs.node.service import NodeService
 from meshpacs.web.page.members import EXPIRY_S
 from meshpacs.web.page.mesh_drawing import Clinic, draw
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import HEADERS, PageWriter, View, texts_of
+from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, get, post, texts_of
 
 COUNT_S = 30.0
 """Seconds for which the number of problems is kept, since each view shows it."""
@@ -23,37 +22,31 @@ BUSY_BYTES_PER_S = 2_000
 """The rate above which a link carries more than its maintenance traffic."""
 
 
-class MeshViews:
+class MeshViews(Views):
     """Shows the mesh as this node knows it."""
 
     def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node: NodeService = writer.node
+        super().__init__(writer)
         self._count, self._counted_s = 0, -COUNT_S
 
-    def views(self) -> tuple[View, ...]:
-        return (
-            View("/mesh", self.show),
-            View("/mesh/state", self.state),
-            View("/mesh/popular", self.popular),
-            View("/mesh/test", self.test_query, "POST"),
-            View("/mesh/troubles", self.count),
-        )
-
+    @get("/mesh")
     async def show(self, request: Request) -> Response:
         """The whole view."""
         values = await self._values(request)
         return self._writer.page(request, "mesh.html", expiries=EXPIRY_S, **values)
 
+    @get("/mesh/state")
     async def state(self, request: Request) -> Response:
         """The part of the view that refreshes itself."""
         return self._writer.page(request, "mesh_state.html", **await self._values(request))
 
+    @get("/mesh/popular")
     async def popular(self, request: Request) -> Response:
         """The most used studies of all clinics."""
         view = await self._node.copies.popular.of_mesh()
         return self._writer.page(request, "popular.html", view=view)
 
+    @get("/mesh/troubles")
     async def count(self, _request: Request) -> Response:
         """The number of problems, for the navigation."""
         if trio.current_time() - self._counted_s > COUNT_S:
@@ -64,6 +57,7 @@ class MeshViews:
     def _note_count(self, count: int) -> None:
         self._count, self._counted_s = count, trio.current_time()
 
+    @post("/mesh/test")
     async def test_query(self, request: Request) -> Response:
         """Send a query for no study, and show its path."""
         path = await self._node.query_path.test()

@@ -3,31 +3,18 @@
 from collections.abc import AsyncIterator, Mapping
 
 from starlette.requests import Request
-from starlette.responses import HTMLResponse, Response, StreamingResponse
+from starlette.responses import Response, StreamingResponse
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.web.page.settings import settings_page
-from meshpacs.web.page.view_base import HEADERS, PageWriter, View, read_form, redirect
+from meshpacs.web.page.view_base import HEADERS, Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
-PATH = "/settings/migration"
 
-
-class MigrationViews:
+class MigrationViews(Views):
     """Runs a migration, as `meshpacs migrate` does."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-
-    def views(self) -> tuple[View, ...]:
-        role = UserRole.ADMINISTRATOR
-        return (
-            View(PATH, self.show, role=role),
-            View(PATH, self.change, "POST", role),
-            View(f"{PATH}/state", self.state, role=role),
-            View(f"{PATH}/report", self.report, role=role),
-        )
-
+    @get("/settings/migration", UserRole.ADMINISTRATOR)
     async def show(
         self,
         request: Request,
@@ -35,7 +22,7 @@ class MigrationViews:
         typed: Mapping[str, str] | None = None,
     ) -> Response:
         """Show the state, and the form with the present settings or with what was typed."""
-        view = await self._writer.node.migration.view()
+        view = await self._node.migration.view()
         fields = typed or {
             "source": view.source,
             "user": view.user,
@@ -47,16 +34,16 @@ class MigrationViews:
         template = "settings_migration.html"
         return settings_page(self._writer, request, template, error, view=view, fields=fields)
 
+    @get("/settings/migration/state", UserRole.ADMINISTRATOR)
     async def state(self, request: Request) -> Response:
         """The part that shows the progress."""
-        view = await self._writer.node.migration.view()
-        return HTMLResponse(
-            self._writer.write(request, "migration_state.html", view=view), 200, HEADERS
-        )
+        view = await self._node.migration.view()
+        return self._writer.page(request, "migration_state.html", view=view)
 
+    @post("/settings/migration", UserRole.ADMINISTRATOR)
     async def change(self, request: Request) -> Response:
         """Start, verify, stop or release."""
-        form, migration = await read_form(request), self._writer.node.migration
+        form, migration = await read_form(request), self._node.migration
         action = form.get("action")
         try:
             if action in ("start", "verify"):
@@ -69,13 +56,13 @@ class MigrationViews:
                 raise LocalFault("The request has no form.", "Send it from the page.")
         except MeshError as error:
             return await self.show(request, error, form if "source" in form else None)
-        return redirect(request, PATH)
+        return redirect(request, "/settings/migration")
 
     async def _start(self, form: Mapping[str, str], *, verify: bool) -> None:
         def lines(name: str) -> tuple[str, ...]:
             return tuple(filter(None, map(str.strip, form.get(name, "").splitlines())))
 
-        migration = self._writer.node.migration
+        migration = self._node.migration
         user, secret = form.get("user", "").strip(), form.get("secret", "")
         # The page never shows the password, so an empty field keeps it for the same source.
         keeps = not secret and user == migration.settings.user
@@ -90,8 +77,9 @@ class MigrationViews:
             **({} if keeps and same_source else {"user": user, "secret": secret}),
         )
 
+    @get("/settings/migration/report", UserRole.ADMINISTRATOR)
     async def report(self, _request: Request) -> Response:
-        texts = await self._writer.node.migration.report()
+        texts = await self._node.migration.report()
 
         async def pieces() -> AsyncIterator[bytes]:
             yield "".encode("utf-8-sig")

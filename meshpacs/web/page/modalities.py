@@ -15,7 +15,7 @@ from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.node.core.own_addresses import advertised
 from meshpacs.node.incoming.recent_callers import RecentCaller
 from meshpacs.web.page.setup import LAST_STEP, Step
-from meshpacs.web.page.view_base import HEADERS, PageWriter, View, read_form, redirect, texts_of
+from meshpacs.web.page.view_base import HEADERS, Views, get, post, read_form, redirect, texts_of
 from meshpacs.web.users import UserRole
 
 SENDS = ("echo", "store", "commit")
@@ -25,34 +25,21 @@ SEARCHES = ("echo", "find", "get", "move")
 """The services of a workstation."""
 
 
-class ModalityViews:
+class ModalityViews(Views):
     """Shows and changes the AE registry, as `meshpacs dicom ae` does."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        role = UserRole.ADMINISTRATOR
-        return (
-            View("/machines", self.show, role=role),
-            View("/machines", self.add, "POST", role),
-            View("/machines/callers", self.callers, role=role),
-            View("/machines/approve", self.approve, "POST", role),
-            View(LAST_STEP, self.first, role=role),
-            View("/machines/remove", self.remove, "POST", role),
-            View("/machines/check", self.check, "POST", role),
-        )
-
+    @get("/machines", UserRole.ADMINISTRATOR)
     async def show(self, request: Request) -> Response:
         """List all AEs, and what to enter at them to reach this node."""
         return await self._page(request, "modalities.html", shared=self._node.delivery.shared())
 
+    @get(LAST_STEP, UserRole.ADMINISTRATOR)
     async def first(self, request: Request) -> Response:
         """The last step of `meshpacs setup`."""
         founder = self._node.context.is_founder
         return await self._page(request, "setup_modality.html", step=Step.DONE, founder=founder)
 
+    @get("/machines/callers", UserRole.ADMINISTRATOR)
     async def callers(self, request: Request) -> Response:
         """The list of recent callers, which refreshes itself."""
         return await self._page(request, "callers.html", step="setup" in request.query_params)
@@ -78,6 +65,7 @@ class ModalityViews:
             **({"step": 0} | values),
         )
 
+    @post("/machines/approve", UserRole.ADMINISTRATOR)
     async def approve(self, request: Request) -> Response:
         """List a caller that was refused, for its address only."""
         form = await read_form(request)
@@ -88,6 +76,7 @@ class ModalityViews:
         await trio.to_thread.run_sync(partial(add_ae, file, title, host, services=services))
         return redirect(request, LAST_STEP if "setup" in form else "/machines")
 
+    @post("/machines", UserRole.ADMINISTRATOR)
     async def add(self, request: Request) -> Response:
         """List an AE."""
         form = await read_form(request)
@@ -114,6 +103,7 @@ class ModalityViews:
         await trio.to_thread.run_sync(work)
         return redirect(request, "/machines")
 
+    @post("/machines/remove", UserRole.ADMINISTRATOR)
     async def remove(self, request: Request) -> Response:
         form = await read_form(request)
         file = self._node.context.home.ae_registry_file
@@ -121,6 +111,7 @@ class ModalityViews:
         await trio.to_thread.run_sync(remove_ae, file, title, host)
         return redirect(request, "/machines")
 
+    @post("/machines/check", UserRole.ADMINISTRATOR)
     async def check(self, request: Request) -> Response:
         """Test the connection to an AE, and say how quickly it answers."""
         form = await read_form(request)

@@ -10,26 +10,21 @@ from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.corrections.views import PatientCorrectionView
 from meshpacs.node.patients.person import BIRTH_DATE
-from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
+from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
 FIELDS = ("name", "number", "birth_date", "sex")
 
 
-class PatientCorrectionViews:
+class PatientCorrectionViews(Views):
     """Corrects one study, or all of the patient, as `meshpacs correct` does."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-
-    def views(self) -> tuple[View, ...]:
-        path, role = "/patients/{study}/correct", UserRole.ADMINISTRATOR
-        return View(path, self.show, role=role), View(path, self.correct, "POST", role)
-
+    @get("/patients/{study}/correct", UserRole.ADMINISTRATOR)
     async def show(self, request: Request) -> Response:
         """Ask for the right values."""
         return await self._page(request, {}, None)
 
+    @post("/patients/{study}/correct", UserRole.ADMINISTRATOR)
     async def correct(self, request: Request) -> Response:
         """Show what will change; correct it after a user has seen that."""
         form = await read_form(request)
@@ -37,10 +32,10 @@ class PatientCorrectionViews:
         values = typed_values(*(typed.get(name) for name in FIELDS))
         study, patient = request.path_params["study"], ""
         if "all" in form:
-            person = await self._writer.node.patients.person_of(study)
+            person = await self._node.patients.person_of(study)
             study, patient = "", str(person.numbers[0])
         confirmed = "confirmed" in form
-        view = await self._writer.node.patient_corrections.correct(
+        view = await self._node.patient_corrections.correct(
             study, patient, values, confirmed=confirmed
         )
         if confirmed:
@@ -51,7 +46,7 @@ class PatientCorrectionViews:
         self, request: Request, typed: dict[str, str], view: PatientCorrectionView | None
     ) -> Response:
         study = request.path_params["study"]
-        person = await self._writer.node.patients.person_of(study)
+        person = await self._node.patients.person_of(study)
         record = person.study.record
         return self._writer.page(
             request,

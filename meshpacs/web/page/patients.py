@@ -14,7 +14,7 @@ from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.patients.views import PatientLink, PatientView, StudyPatient
 from meshpacs.web.page.study_rows import issuer_name, study_row
 from meshpacs.web.page.timeline import timeline_values
-from meshpacs.web.page.view_base import PageWriter, View, caller_of, read_form, redirect
+from meshpacs.web.page.view_base import PageWriter, Views, caller_of, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
 
@@ -28,31 +28,20 @@ class _Decided(Frozen):
     clinic: str
 
 
-class PatientViews:
-    """Shows a patient, and links Patient IDs."""
+class PatientViews(Views):
+    """Shows a patient, and links Patient IDs. Addresses name a study, and have no patient data."""
 
     def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
+        super().__init__(writer)
         self._patients = writer.node.patients
 
-    def views(self) -> tuple[View, ...]:
-        """All routes. The address has a study of the patient, and no patient data."""
-        return (
-            View("/patients/{study}", self.show),
-            View("/patients/{study}/find", self.find, "POST", UserRole.STAFF),
-            View("/patients/{study}/link", self.link, "POST", UserRole.STAFF),
-            View("/patients/{study}/unlink", self.unlink, "POST", UserRole.STAFF),
-        )
-
-    async def show(self, request: Request) -> Response:
-        """The patient, and who may be the same person."""
-        return await self._page(request, ())
-
+    @post("/patients/{study}/find", UserRole.STAFF)
     async def find(self, request: Request) -> Response:
         """Show the patient of a Patient ID before it is linked."""
         form = await read_form(request)
-        return await self._page(request, await self._patients.patients_with(_patient_id_in(form)))
+        return await self.show(request, await self._patients.patients_with(_patient_id_in(form)))
 
+    @post("/patients/{study}/link", UserRole.STAFF)
     async def link(self, request: Request) -> Response:
         """Link a Patient ID with that of the opened study, after the user has seen its patient."""
         form = await read_form(request)
@@ -62,6 +51,7 @@ class PatientViews:
         await self._patients.link(person.numbers[0], other, by, confirmed=True)
         return redirect(request, _path(request))
 
+    @post("/patients/{study}/unlink", UserRole.STAFF)
     async def unlink(self, request: Request) -> Response:
         """Take back one `decision`, or all links of a Patient ID."""
         form, by = await read_form(request), caller_of(request).name
@@ -71,8 +61,10 @@ class PatientViews:
             await self._patients.unlink(_patient_id_in(form), by)
         return redirect(request, _path(request))
 
-    async def _page(self, request: Request, found: tuple[PatientView, ...]) -> Response:
-        node, study = self._writer.node, request.path_params["study"]
+    @get("/patients/{study}")
+    async def show(self, request: Request, found: tuple[PatientView, ...] = ()) -> Response:
+        """The patient, and who may be the same person."""
+        node, study = self._node, request.path_params["study"]
         timeline, names = await find_timeline(self._patients, study), node.names()
         person, asked = timeline.person, request.query_params
         if only := asked.getlist("only"):  # the studies that the link of a RIS selects
@@ -104,7 +96,7 @@ class PatientViews:
         )
 
     def _decided(self, person: Person) -> list[_Decided]:
-        node, decisions = self._writer.node, self._patients.decisions
+        node, decisions = self._node, self._patients.decisions
 
         def shown(decision: PatientLink, other: Known, *, same: bool) -> _Decided:
             names = readable_names(other.patient_name) if isinstance(other, StudyPatient) else ()

@@ -2,8 +2,6 @@
 
 import hashlib
 from contextlib import suppress
-from enum import StrEnum
-from typing import TypeVar
 from urllib.parse import quote
 
 from starlette.requests import Request
@@ -11,14 +9,14 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.dataset.attributes import Level, first_text, tag_of
-from meshpacs.dataset.person_names import readable_names
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
 from meshpacs.node.erasure.views import EraseView
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.parser import parse_query
 from meshpacs.web.page.settings import settings_page
-from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
+from meshpacs.web.page.view_base import Views, choice, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
 SHOWN = 200
@@ -26,28 +24,11 @@ SHOWN = 200
 
 DESCRIBED = ("PatientName", "PatientBirthDate", "PatientID", "StudyDate", "StudyDescription")
 
-Reason = TypeVar("Reason", bound=StrEnum)
 
-
-class PrivacyViews:
+class PrivacyViews(Views):
     """A view for a study, one for its patient, and the lists of all decisions."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        role = UserRole.ADMINISTRATOR
-        return (
-            View("/settings/privacy", self.lists, role=role),
-            View("/privacy/patient/{study}", self.patient, role=role),
-            View("/privacy/restrict", self.restrict, "POST", role),
-            View("/privacy/erasures", self.decide, "POST", role),
-            View("/privacy/study/{study}", self.study, role=role),
-            View("/privacy/study/{study}/hold", self.hold, "POST", role),
-            View("/privacy/study/{study}/erase", self.erase, "POST", role),
-        )
-
+    @get("/settings/privacy", UserRole.ADMINISTRATOR)
     async def lists(self, request: Request) -> Response:
         node = self._node
         restricted = sorted(await node.restrictions.all(), key=lambda each: -each.at_us)
@@ -66,11 +47,11 @@ class PrivacyViews:
             ],
             shown=SHOWN,
             founder=node.context.is_founder,
-            readable=_name,
         )
 
     # ------------------------------------------------------------ a patient
 
+    @get("/privacy/patient/{study}", UserRole.ADMINISTRATOR)
     async def patient(self, request: Request) -> Response:
         """The address names a study, as it must not name a patient."""
         node, uid = self._node, _study_in(request)
@@ -99,9 +80,9 @@ class PrivacyViews:
             patient_id=str(own[0]) if own else "",
             restrictions=restrictions,
             opt_outs=await node.collections.reports.opt_outs(person.numbers),
-            readable=_name,
         )
 
+    @post("/privacy/restrict", UserRole.ADMINISTRATOR)
     async def restrict(self, request: Request) -> Response:
         """Restrict a patient or lift that, and show what the other clinics have done."""
         form, restrictions = await read_form(request), self._node.restrictions
@@ -109,21 +90,18 @@ class PrivacyViews:
         view = await change(form.get("patient", "").strip())
         study = form.get("study", "")
         back = f"/privacy/patient/{quote(study, safe='')}" if study else "/settings/privacy"
-        return self._writer.page(request, "restricted.html", view=view, back=back, readable=_name)
+        return self._writer.page(request, "restricted.html", view=view, back=back)
 
     # ------------------------------------------------------------ a study
 
-    async def study(self, request: Request) -> Response:
-        return await self._study_page(request)
-
-    async def _study_page(self, request: Request, error: MeshError | None = None) -> Response:
+    @get("/privacy/study/{study}", UserRole.ADMINISTRATOR)
+    async def study(self, request: Request, error: MeshError | None = None) -> Response:
         node, uid = self._node, _study_in(request)
         state = await node.study_states.of(uid)
         erasures = await node.erasures.erasures()
         return self._writer.page(
             request,
             "privacy_study.html",
-            status=400 if error else 200,
             error=error,
             uid=uid,
             study=(await self._described(uid)).get(uid),
@@ -135,29 +113,31 @@ class PrivacyViews:
             erase_reasons=list(EraseReason),
         )
 
+    @post("/privacy/study/{study}/hold", UserRole.ADMINISTRATOR)
     async def hold(self, request: Request) -> Response:
         form, uid = await read_form(request), _study_in(request)
         try:
             if "off" in form:
                 await self._node.holds.end_hold(uid)
             else:
-                await self._node.holds.hold(uid, _reason(HoldReason, form.get("reason", "")))
+                await self._node.holds.hold(uid, choice(HoldReason, form.get("reason", "")))
         except LocalFault as error:
-            return await self._study_page(request, error)
+            return await self.study(request, error)
         return redirect(request, f"/privacy/study/{quote(uid, safe='')}")
 
+    @post("/privacy/study/{study}/erase", UserRole.ADMINISTRATOR)
     async def erase(self, request: Request) -> Response:
         """Show the plan. Erase only if the plan that a user has confirmed is still the same."""
         form, uid = await read_form(request), _study_in(request)
         series, erasures = form.get("series", "").split(), self._node.erasures
         study = (await self._described(uid)).get(uid)
         try:
-            reason = _reason(EraseReason, form.get("reason", ""))
+            reason = choice(EraseReason, form.get("reason", ""))
             view = await erasures.erase(uid, reason, series=series)
             if form.get("plan") == _digest(view):
                 view = await erasures.erase(uid, reason, series=series, confirmed=True)
         except LocalFault as error:
-            return await self._study_page(request, error)
+            return await self.study(request, error)
         return self._writer.page(
             request,
             "erase.html",
@@ -169,9 +149,9 @@ class PrivacyViews:
             plan=_digest(view),
             named=lambda nodes: [self._node.context.name_of(node) for node in nodes],
             has_changed="plan" in form,
-            readable=_name,
         )
 
+    @post("/privacy/erasures", UserRole.ADMINISTRATOR)
     async def decide(self, request: Request) -> Response:
         """Stop or approve an erasure."""
         form, erasures = await read_form(request), self._node.erasures
@@ -189,13 +169,9 @@ class PrivacyViews:
         described = {}
         for match in matches:
             values = {keyword: first_text(match.record, tag_of(keyword)) for keyword in DESCRIBED}
-            values["PatientName"] = _name(values["PatientName"])
+            values["PatientName"] = person_name(values["PatientName"])
             described[first_text(match.record, tag_of("StudyInstanceUID"))] = values
         return described
-
-
-def _name(person_name: str) -> str:
-    return next(iter(readable_names(person_name)), "")
 
 
 def _study_in(request: Request) -> str:
@@ -203,13 +179,6 @@ def _study_in(request: Request) -> str:
     if not is_uid(uid):
         raise LocalFault("The address names no study.", "Open one from the list of studies.")
     return uid
-
-
-def _reason(kind: type[Reason], text: str) -> Reason:
-    try:
-        return kind(text)
-    except ValueError as error:
-        raise LocalFault("The form has no such choice.", "Choose it again.") from error
 
 
 def _digest(view: EraseView) -> str:

@@ -1,6 +1,6 @@
 """The view "Publish as a case": a form, and then the review."""
 
-from urllib.parse import parse_qs, urlencode
+from urllib.parse import urlencode
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -9,32 +9,19 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS
 from meshpacs.node.export.medium import spread
 from meshpacs.node.research.teaching.publishing import Draft
-from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.page.cases import frame_in
 from meshpacs.web.page.images import check_uid
-from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
+from meshpacs.web.page.view_base import Views, filled, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
 PICTURES = 5
 """Pictures offered of each series, besides the one that was shown in the viewer."""
 
 
-class PublishViews:
+class PublishViews(Views):
     """Lets staff publish cases, as `meshpacs case publish` does."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        role = UserRole.STAFF
-        return (
-            View("/publish", self.form, role=role),
-            View("/publish", self.prepare, "POST", role),
-            View("/publish/{name}", self.review, role=role),
-            View("/publish/{name}", self.publish, "POST", role),
-        )
-
+    @get("/publish", UserRole.STAFF)
     async def form(self, request: Request) -> Response:
         """The form, filled with the study's draft or case if there is one."""
         asked, publishing = request.query_params, self._node.publishing
@@ -64,20 +51,20 @@ class PublishViews:
             series.append((each, [(n + 1, *each.images[n]) for n in sorted(places)]))
         fields = {name: getattr(draft, name) for name in ("community", "diagnosis", "discussion")}
         return self._writer.page(
-            request, "publish.html", status=400 if error else 200, error=error, draft=draft,
+            request, "publish.html", error=error, draft=draft,
             fields=fields, key=key, series=series,
             communities={each.id: each.definition.name for each in self._node.cases.communities()},
             most=(MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS),
         )  # fmt: skip
 
+    @post("/publish", UserRole.STAFF)
     async def prepare(self, request: Request) -> Response:
-        form = parse_qs((await read_body(request.receive)).decode("ascii", "replace"))
+        form = await read_form(request)
         community, study, diagnosis, discussion, key = (
-            form.get(name, [""])[-1]
-            for name in ("community", "study", "diagnosis", "discussion", "key")
+            form.get(name, "") for name in ("community", "study", "diagnosis", "discussion", "key")
         )
         image, _, frame = key.rpartition(" ")
-        series = tuple(form.get("series", ()))
+        series = filled(form, "series")
         draft = Draft(
             community, check_uid(study), diagnosis, discussion, series, image, frame_in(frame)
         )
@@ -88,17 +75,19 @@ class PublishViews:
         except MeshError as error:
             return await self._form(request, draft, error=error)
 
+    @get("/publish/{name}", UserRole.STAFF)
     async def review(self, request: Request, error: MeshError | None = None) -> Response:
         name = request.path_params["name"]
         draft, view = await self._node.publishing.review(name)
         (community,) = self._node.cases.chosen(draft.community)
         return self._writer.page(
-            request, "publish_review.html", status=400 if error else 200, error=error, name=name,
+            request, "publish_review.html", error=error, name=name,
             draft=draft, view=view, community=community.definition.name,
             members=[self._node.names().get(each, "") for each in community.definition.sources],
             edit="/publish?" + urlencode({"study": draft.study_uid, "community": community.id}),
         )  # fmt: skip
 
+    @post("/publish/{name}", UserRole.STAFF)
     async def publish(self, request: Request) -> Response:
         name, publishing = request.path_params["name"], self._node.publishing
         draft, _ = await publishing.review(name)

@@ -8,26 +8,14 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.patients.identity import parse_patient_id
 from meshpacs.node.research.collections.collection_archive import Collection
-from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
+from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
 
-class RequestViews:
+class RequestViews(Views):
     """The collections of which this clinic is a source, as `meshpacs collection` has them."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        role = UserRole.ADMINISTRATOR
-        return (
-            View("/requests", self.list, role=role),
-            View("/requests/{name}", self.show, role=role),
-            View("/requests/{name}", self.decide, "POST", role),
-            View("/privacy/opt-out", self.opt_out, "POST", role),
-        )
-
+    @get("/requests", UserRole.ADMINISTRATOR)
     async def list(self, request: Request) -> Response:
         collections = self._node.collections
         views = [await collections.reports.collection(e) for e in collections.all() if e.is_source]
@@ -39,6 +27,7 @@ class RequestViews:
             raise LocalFault("This node is no source of the collection.", "Its sources decide.")
         return collection
 
+    @get("/requests/{name}", UserRole.ADMINISTRATOR)
     async def show(self, request: Request, error: MeshError | None = None) -> Response:
         collection = self._collection(request)
         is_busy = collection.state.work in ("preparing", "releasing")
@@ -48,13 +37,13 @@ class RequestViews:
         return self._writer.page(
             request,
             "request.html",
-            status=400 if error else 200,
             error=error,
             view=view,
             is_busy=is_busy,
             reviewed=await self._node.reviews.get(view.own.review) if is_shown else None,
         )
 
+    @post("/requests/{name}", UserRole.ADMINISTRATOR)
     async def decide(self, request: Request) -> Response:
         form, collection = await read_form(request), self._collection(request)
         try:
@@ -64,6 +53,7 @@ class RequestViews:
             return await self.show(request, error)
         return redirect(request, f"/requests/{collection.id}")
 
+    @post("/privacy/opt-out", UserRole.ADMINISTRATOR)
     async def opt_out(self, request: Request) -> Response:
         """Begin or end an opt-out; the view that has asked shows the result."""
         form = await read_form(request)

@@ -1,34 +1,29 @@
 """The routes of a review, which other views show by the macro in `templates/review.html`."""
 
 import re
-from urllib.parse import parse_qs, quote
+from functools import partial
+from urllib.parse import quote
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.deidentification.views import Decisions, Mask, ReviewView
-from meshpacs.web.admin_authentication import read_body
-from meshpacs.web.page.view_base import HEADERS, PageWriter, View, caller_of, redirect
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    Views,
+    caller_of,
+    filled,
+    get,
+    post,
+    read_form,
+    redirect,
+)
 from meshpacs.web.users import UserRole
 
 
-class ReviewViews:
+class ReviewViews(Views):
     """Lets the role that a review names look at it, and change it."""
-
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        path, role = "/reviews/{name}", UserRole.STAFF
-        return (
-            View(path, self.show, role=role),
-            View(path, self.decide, "POST", role),
-            View(f"{path}/progress", self.progress, role=role),
-            View(f"{path}/series/{{series}}", self.series, role=role),
-            View(f"{path}/series/{{series}}/{{number}}", self.picture, role=role),
-        )
 
     async def _name(self, request: Request) -> str:
         name: str = request.path_params["name"]
@@ -40,11 +35,13 @@ class ReviewViews:
     async def _view(self, request: Request) -> ReviewView:
         return await self._node.reviews.view(await self._name(request))
 
+    @get("/reviews/{name}", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
         """More of a review's words and series than the embedding view shows."""
         first = {each: _number(request.query_params.get(each, "0")) for each in ("word", "series")}
         return self._page(request, "review_more.html", view=await self._view(request), first=first)
 
+    @get("/reviews/{name}/progress", UserRole.STAFF)
     async def progress(self, request: Request) -> Response:
         view = await self._view(request)
         has_ended = view.is_ready or bool(view.fault)
@@ -52,6 +49,7 @@ class ReviewViews:
             {"done": view.done, "total": view.total, "ended": has_ended}, 200, HEADERS
         )
 
+    @get("/reviews/{name}/series/{series}", UserRole.STAFF)
     async def series(self, request: Request) -> Response:
         """The pictures of a series, in which masks are drawn."""
         for series in (await self._view(request)).series:
@@ -63,24 +61,25 @@ class ReviewViews:
         name, back = request.path_params["name"], _own_path(request.query_params.get("back", ""))
         return self._writer.page(request, template, status=200, name=name, back=back, **values)
 
+    @get("/reviews/{name}/series/{series}/{number}", UserRole.STAFF)
     async def picture(self, request: Request) -> Response:
         series, number = request.path_params["series"], _number(request.path_params["number"])
         file = await self._node.reviews.picture(await self._name(request), series, number)
         return Response(file, 200, HEADERS, "image/jpeg")
 
+    @post("/reviews/{name}", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:
         """Apply any form of the review. `shown` are the words whose boxes it had."""
         name = await self._name(request)
-        form = parse_qs((await read_body(request.receive)).decode("ascii", "replace"))
-
-        def values(field: str) -> tuple[str, ...]:
-            return tuple(form.get(field, ()))
+        form = await read_form(request)
+        values = partial(filled, form)
 
         def masks(numbers: tuple[str, ...] | list[str]) -> tuple[Mask, ...]:
             if len(numbers) != 4:
                 return ()
             left, top, width, height = map(_number, numbers)
-            return (Mask("".join(values("series")), (left, top, width, height), "similar" in form),)
+            is_similar = bool(form.get("similar"))
+            return (Mask("".join(values("series")), (left, top, width, height), is_similar),)
 
         removed = masks("".join(values("remove")).split())
         decisions = Decisions(
@@ -94,9 +93,9 @@ class ReviewViews:
             not_looked_at=values("not_looked_at"),
         )
         await self._node.reviews.decide(name, decisions)
-        if "next" not in form:  # the script saves a tick
+        if not form.get("next"):  # the script saves a tick
             return Response(None, 204, HEADERS)
-        return redirect(request, quote(_own_path(form["next"][-1]), "/?&=%#+:"))
+        return redirect(request, quote(_own_path(form["next"]), "/?&=%#+:"))
 
 
 def _number(text: str) -> int:

@@ -11,12 +11,9 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import short
-from meshpacs.common.structs import (
-    Frozen,
-    replace,
-)
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import first_text, stripped_text, tag_of
-from meshpacs.dataset.person_names import readable_names
+from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.dicom.ae_registry import read_ae_registry
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.worklist_day import Examination, as_study, read_day
@@ -39,7 +36,7 @@ from meshpacs.node.worklist.mpps_store import PerformedView
 from meshpacs.query.merge import Match
 from meshpacs.web.page.study_filters import MODALITIES, day_in
 from meshpacs.web.page.study_rows import StudyRow, study_row
-from meshpacs.web.page.view_base import PageWriter, View, read_form, redirect
+from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
 PAGE_ROWS = 100
@@ -71,26 +68,14 @@ class _Row(Frozen):
     prefetched: PriorsView | None
 
 
-class ScheduledViews:
+class ScheduledViews(Views):
     """Lists the worklist, and changes the entries that staff have made."""
-
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        staff = UserRole.STAFF
-        return (
-            View("/scheduled", self.show),
-            View("/scheduled/{entry}", self.form, role=staff),
-            View("/scheduled/{entry}", self.save, "POST", staff),
-            View("/scheduled/{entry}/cancel", self.cancel, "POST", staff),
-        )
 
     @cached_property
     def _worklist(self) -> Worklist:
         return Worklist.of(self._node.context.home, self._node.context.config.config)
 
+    @get("/scheduled")
     async def show(self, request: Request) -> Response:
         """The steps of one `day`, from the one at `start`. Those without a date are in all days."""
         today, asked = f"{datetime.now(UTC).astimezone():%Y%m%d}", request.query_params
@@ -138,7 +123,7 @@ class ScheduledViews:
         return _Row(
             entry,
             readable_names(entry.patient_name),
-            next(iter(readable_names(entry.referrer)), ""),
+            person_name(entry.referrer),
             step.file.stem if step.file.parent == self._worklist.entries_folder else "",
             own,
             [study_row(self._node, match, names) for match in certain[:shown]],
@@ -152,6 +137,7 @@ class ScheduledViews:
 
     # ------------------------------------------------------------ the form
 
+    @get("/scheduled/{entry}", UserRole.STAFF)
     async def form(self, request: Request) -> Response:
         """The form of an entry. A `new` one may be for a `day`, or for the patient of a `study`."""
         name, asked = request.path_params["entry"], request.query_params
@@ -176,6 +162,7 @@ class ScheduledViews:
             )
         return await self._form(request, entry)
 
+    @post("/scheduled/{entry}", UserRole.STAFF)
     async def save(self, request: Request) -> Response:
         """Add or change an entry. After an error the form keeps what was typed."""
         name, form = request.path_params["entry"], await read_form(request)
@@ -189,6 +176,7 @@ class ScheduledViews:
             return await self._form(request, typed, fault)
         return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
 
+    @post("/scheduled/{entry}/cancel", UserRole.STAFF)
     async def cancel(self, request: Request) -> Response:
         home, name = self._node.context.home, request.path_params["entry"]
         entry = await trio.to_thread.run_sync(cancel_entry, home, name)
@@ -202,7 +190,6 @@ class ScheduledViews:
         return self._writer.page(
             request,
             "scheduled_entry.html",
-            status=400 if error else 200,
             name=request.path_params["entry"],
             entry=entry,
             family=family,

@@ -1,6 +1,5 @@
 """The view "Settings": users of the page, and API clients of DICOMweb."""
 
-from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -12,8 +11,11 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.web.page.view_base import (
     PageWriter,
-    View,
+    Views,
     caller_of,
+    choice,
+    get,
+    post,
     read_form,
     redirect,
 )
@@ -21,11 +23,8 @@ from meshpacs.web.tokens import TokenRole, add_token, read_tokens, remove_token
 from meshpacs.web.users import UserRole, add_user, change_user, read_users, remove_user
 
 
-class SettingViews:
+class SettingViews(Views):
     """Shows and changes users and tokens, as `meshpacs user` and `meshpacs token` do."""
-
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
 
     @property
     def _users(self) -> Path:
@@ -33,23 +32,10 @@ class SettingViews:
 
     @property
     def _tokens(self) -> Path:
-        return self._writer.node.context.home.tokens_file
+        return self._node.context.home.tokens_file
 
-    def views(self) -> tuple[View, ...]:
-        role = UserRole.ADMINISTRATOR
-        return (
-            View("/settings", self.show, role=role),
-            View("/settings/users", self.add_user, "POST", role),
-            View("/settings/users/change", self.change_user, "POST", role),
-            View("/settings/users/remove", self.remove_user, "POST", role),
-            View("/settings/tokens", self.add_token, "POST", role),
-            View("/settings/tokens/remove", self.remove_token, "POST", role),
-        )
-
-    async def show(self, request: Request) -> Response:
-        return await self._page(request)
-
-    async def _page(self, request: Request, token: str = "") -> Response:
+    @get("/settings", UserRole.ADMINISTRATOR)
+    async def show(self, request: Request, token: str = "") -> Response:
         return settings_page(
             self._writer,
             request,
@@ -59,17 +45,19 @@ class SettingViews:
             new_token=token,
         )
 
+    @post("/settings/users", UserRole.ADMINISTRATOR)
     async def add_user(self, request: Request) -> Response:
         """Add a user with a first password."""
         form = await read_form(request)
-        name, role = form.get("name", "").strip(), _role(form)
+        name, role = form.get("name", "").strip(), choice(UserRole, form.get("role", ""))
         await trio.to_thread.run_sync(add_user, self._users, name, role, form.get("password", ""))
         return redirect(request, "/settings")
 
+    @post("/settings/users/change", UserRole.ADMINISTRATOR)
     async def change_user(self, request: Request) -> Response:
         """Give a user another role, or a new password if one is typed."""
         form = await read_form(request)
-        name, role = form.get("name", ""), _role(form)
+        name, role = form.get("name", ""), choice(UserRole, form.get("role", ""))
         if name == caller_of(request).name and role is not UserRole.ADMINISTRATOR:
             raise LocalFault(
                 "You would lose the right to manage users.", "Let another administrator do it."
@@ -79,6 +67,7 @@ class SettingViews:
         await trio.to_thread.run_sync(change)
         return redirect(request, "/settings")
 
+    @post("/settings/users/remove", UserRole.ADMINISTRATOR)
     async def remove_user(self, request: Request) -> Response:
         name = (await read_form(request)).get("name", "")
         if name == caller_of(request).name:
@@ -86,14 +75,16 @@ class SettingViews:
         await trio.to_thread.run_sync(remove_user, self._users, name)
         return redirect(request, "/settings")
 
+    @post("/settings/tokens", UserRole.ADMINISTRATOR)
     async def add_token(self, request: Request) -> Response:
         """Make a token for an API client, and show it this once."""
         form = await read_form(request)
         role = TokenRole.STAFF if form.get("role") == TokenRole.STAFF else TokenRole.VIEWER
         name = form.get("name", "").strip()
         token = await trio.to_thread.run_sync(add_token, self._tokens, name, role)
-        return await self._page(request, token)
+        return await self.show(request, token)
 
+    @post("/settings/tokens/remove", UserRole.ADMINISTRATOR)
     async def remove_token(self, request: Request) -> Response:
         name = (await read_form(request)).get("name", "")
         await trio.to_thread.run_sync(remove_token, self._tokens, name)
@@ -116,10 +107,3 @@ def settings_page(
     values |= {"config": config.view, "overridden": overridden, "error": error}
     done = done or request.query_params.get("done", "")
     return writer.page(request, template, status=400 if error else 200, done=done, **values)
-
-
-def _role(form: Mapping[str, str]) -> UserRole:
-    try:
-        return UserRole(form.get("role", ""))
-    except ValueError as error:
-        raise LocalFault("The form has no such role.", "Choose it again.") from error

@@ -1,7 +1,7 @@
 """The forms under "Settings" that change `config.toml`, as `meshpacs config set` does."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -40,7 +40,16 @@ from meshpacs.web.listeners import (
     prepare_listeners,
 )
 from meshpacs.web.page.settings import settings_page
-from meshpacs.web.page.view_base import HEADERS, PageWriter, View, address, read_form, redirect
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    View,
+    Views,
+    address,
+    get,
+    post,
+    read_form,
+    redirect,
+)
 from meshpacs.web.proxy import PROXY
 from meshpacs.web.users import UserRole
 
@@ -256,29 +265,15 @@ class MailForm(Form):
         }
 
 
-class SettingsForms:
+class SettingsForms(Views):
     """Shows and saves the forms, and restarts the node."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        role, views = UserRole.ADMINISTRATOR, []
+    def views(self) -> Iterator[View]:
+        yield from super().views()
         for kind in (ClinicForm, NetworkForm, ReplicationForm, BackupForm, MailForm):
             form, path = kind(self._node), f"/settings/{kind.name}"
-            views += [
-                View(path, partial(self.show, form), role=role),
-                View(path, partial(self.save, form), "POST", role),
-            ]
-        return (
-            *views,
-            View("/settings/authority.pem", self.authority, role=role),
-            View("/settings/backup/state", self.backup_state, role=role),
-            View("/settings/backup/start", self.start_backup, "POST", role),
-            View("/settings/restart", self.restart, "POST", role),
-            View("/settings/started", self.started, role=role),
-        )
+            yield View(path, partial(self.show, form), "GET", UserRole.ADMINISTRATOR)
+            yield View(path, partial(self.save, form), "POST", UserRole.ADMINISTRATOR)
 
     def _written(self) -> Config:
         """The file's values, without options of the command line, unless it has an error."""
@@ -319,6 +314,7 @@ class SettingsForms:
             return await self._page(request, form, fields, error, done)
         return redirect(request, f"/settings/{form.name}?done={done}")
 
+    @get("/settings/authority.pem", UserRole.ADMINISTRATOR)
     async def authority(self, _request: Request) -> Response:
         """The certificate that browsers and AEs are to trust."""
         credentials = await trio.to_thread.run_sync(read_credentials, self._node.context.home)
@@ -327,16 +323,19 @@ class SettingsForms:
         headers = HEADERS | {"Content-Disposition": 'attachment; filename="authority.pem"'}
         return Response(as_pem([credentials.authority]), 200, headers, "application/x-pem-file")
 
+    @get("/settings/backup/state", UserRole.ADMINISTRATOR)
     async def backup_state(self, request: Request) -> Response:
         """The part of the backup's view that refreshes itself."""
         facts = await trio.to_thread.run_sync(BackupForm(self._node).facts)
         return self._writer.page(request, "backup_state.html", status=200, **facts)
 
+    @post("/settings/backup/start", UserRole.ADMINISTRATOR)
     async def start_backup(self, request: Request) -> Response:
         self._node.backup_schedule.start(new="new" in await read_form(request))
         self._node.audit.note(Event.CHANGED, detail="backup started")
         return redirect(request, "/settings/backup")
 
+    @post("/settings/restart", UserRole.ADMINISTRATOR)
     async def restart(self, request: Request) -> Response:
         """Restart the node. The answer waits for it, and leads to where the page is then."""
         context = self._node.context
@@ -353,6 +352,7 @@ class SettingsForms:
         ready = address(request, f"/settings/started?after={context.boot}")
         return self._writer.page(request, "starting.html", target=target, ready=ready, step=0)
 
+    @get("/settings/started", UserRole.ADMINISTRATOR)
     async def started(self, request: Request) -> Response:
         """Say whether the node has restarted since the start that the address names."""
         is_new = request.query_params.get("after") != str(self._node.context.boot)

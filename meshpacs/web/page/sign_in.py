@@ -15,9 +15,11 @@ from meshpacs.web.page.texts import languages
 from meshpacs.web.page.view_base import (
     LANGUAGE_COOKIE,
     PageWriter,
-    View,
+    Views,
     address,
     caller_of,
+    get,
+    post,
     read_form,
     redirect,
     texts_of,
@@ -36,27 +38,27 @@ PASSWORDS_AT_ONCE = 2
 YEAR_S = 365 * 24 * 3600
 
 
-class SignIn:
+class SignIn(Views):
     def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
+        super().__init__(writer)
         self._callers = writer.callers
         self._delays = SignInDelays()
         self._comparing = trio.CapacityLimiter(PASSWORDS_AT_ONCE)
 
-    def views(self) -> tuple[View, ...]:
-        return (
-            View("/sign-in", self.form, role=None),
-            View("/sign-in", self.sign_in, "POST", role=None),
-            View("/sign-out", self.sign_out, "POST", role=None),
-            View("/language", choose_language, "POST", role=None),
-            View("/password", self.password_form),
-            View("/password", self.change_password, "POST"),
-        )
+    @get("/", role=None)
+    async def start(self, request: Request) -> Response:
+        return redirect(request, self._writer.start)
 
+    @post("/language", role=None)
+    async def language(self, request: Request) -> Response:
+        return await choose_language(request)
+
+    @get("/sign-in", role=None)
     async def form(self, request: Request) -> Response:
         """Ask for name and password."""
         return self._form(request, _local_path(request.query_params.get("next", "")))
 
+    @post("/sign-in", role=None)
     async def sign_in(self, request: Request) -> Response:
         """Begin a session, or say what is wrong."""
         form = await read_form(request)
@@ -67,7 +69,7 @@ class SignIn:
         if user is None:
             return self._form(request, to, name, texts("sign_in.wrong"), 403)
         log.info("signed_in", user=user.name)
-        self._writer.node.audit.note(Event.SIGNED_IN, user=_person(request, user.name))
+        self._node.audit.note(Event.SIGNED_IN, user=_person(request, user.name))
         return self._signed_in(request, user, to)
 
     def _delay(self, request: Request, name: str) -> str:
@@ -87,9 +89,7 @@ class SignIn:
             return user
         log.warning("password_refused")  # no name: it may be a mistyped password
         if user is not None:
-            self._writer.node.audit.note(
-                Event.SIGNED_IN, user=_person(request, user.name), failed=True
-            )
+            self._node.audit.note(Event.SIGNED_IN, user=_person(request, user.name), failed=True)
         return None
 
     def _signed_in(self, request: Request, user: User, to: str) -> Response:
@@ -118,16 +118,19 @@ class SignIn:
             no_users=self._callers.users.empty,
         )
 
+    @post("/sign-out", role=None)
     async def sign_out(self, request: Request) -> Response:
         self._callers.sessions.end(self._callers.secret(request.headers))
         response = redirect(request, "/sign-in")
         response.delete_cookie(self._callers.cookie, path=address(request, "/"))
         return response
 
+    @get("/password")
     async def password_form(self, request: Request) -> Response:
         """Ask for the old and the new password."""
         return self._writer.page(request, "password.html", problem="")
 
+    @post("/password")
     async def change_password(self, request: Request) -> Response:
         """Give the user another password. All sessions end but this one."""
         form, name = await read_form(request), caller_of(request).name

@@ -11,8 +11,8 @@ from meshpacs.dataset.attributes import (
     SERIES_INSTANCE_UID,
     SOP_INSTANCE_UID,
     Record,
-    attribute_by_keyword,
     first_text,
+    tag_of,
 )
 
 DOCUMENTS = "1.2.840.10008.5.1.4.1.1.104."
@@ -108,16 +108,12 @@ def _clip(record: Record) -> str:
 
 
 def _values(record: Record, keyword: str) -> list[str]:
-    attribute = attribute_by_keyword(keyword)
-    assert attribute is not None
-    return [str(value) for value in record.get(attribute.tag, ())]
+    return [str(value) for value in record.get(tag_of(keyword), ())]
 
 
 def text(record: Record, keyword: str) -> str:
     """The first value of an attribute, or an empty text."""
-    attribute = attribute_by_keyword(keyword)
-    assert attribute is not None
-    return first_text(record, attribute.tag).strip(" \0")
+    return first_text(record, tag_of(keyword)).strip(" \0")
 
 
 def _kind(record: Record) -> Kind:

@@ -33,9 +33,10 @@ from meshpacs.web.page.study_filters import (
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
-    PageWriter,
-    View,
+    Views,
     caller_of,
+    get,
+    post,
     read_form,
     redirect,
     session_of,
@@ -47,25 +48,13 @@ REFRESH_S = 10
 """Seconds between two searches of an open list; in a large mesh, one for each two members."""
 
 
-class Studies:
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        return (
-            View("/studies", self.show),
-            View("/studies", self.search, "POST"),
-            View("/studies/found", self.found),
-            View("/studies/page", self.turn_page, "POST"),
-            View("/studies/filters", self.use_filters, "POST"),
-            View("/studies/emergency", self.open_restricted, "POST"),
-        )
-
+class Studies(Views):
+    @post("/studies")
     async def search(self, request: Request) -> Response:
         """Remember the search, and show the studies."""
         return _show(request, search_in(await read_form(request)))
 
+    @post("/studies/page")
     async def turn_page(self, request: Request) -> Response:
         """Show the page `after` a position, or go `back` to that with this number."""
         search, form = _known_search(request), await read_form(request)
@@ -78,6 +67,7 @@ class Studies:
         key, uid = (text[:MAX_VALUE_CHARACTERS] for text in after)
         return _show(request, replace(search, pages=(*search.pages, (key, uid))))
 
+    @post("/studies/filters")
     async def use_filters(self, request: Request) -> Response:
         """`keep` the filters of the search under a name, or `use` or `remove` kept ones."""
         form = await read_form(request)
@@ -91,6 +81,7 @@ class Studies:
         await trio.to_thread.run_sync(keep_filters, file, caller_of(request).name, *change)
         return _show(request, search)
 
+    @post("/studies/emergency")
     async def open_restricted(self, request: Request) -> Response:
         """Open restricted studies of the patient who was searched, and list them."""
         search = _known_search(request)
@@ -98,6 +89,7 @@ class Studies:
         await self._node.emergencies.declare(search.read().queries, reason)
         return _show(request, search)
 
+    @get("/studies")
     async def show(self, request: Request) -> Response:
         """The search field, and the studies of this clinic. The others follow by `found`."""
         search, node, caller = _kept_search(request) or Search(), self._node, caller_of(request)
@@ -122,6 +114,7 @@ class Studies:
             **self._listed(texts_of(request), search, found, over=search.filters.here),
         )
 
+    @get("/studies/found")
     async def found(self, request: Request) -> ASGIApp:
         """Stream the page of the list: each event has all of it, as HTML."""
         search, finder = _kept_search(request) or Search(), self._node.finder

@@ -6,7 +6,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import PATIENT_NAME, stripped_text, tag_of
-from meshpacs.dataset.person_names import readable_names
+from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.service import NodeService
 from meshpacs.query.merge import Match
@@ -76,7 +76,7 @@ def study_row(node: NodeService, match: Match, names: Mapping[NodeId, str]) -> S
         day=text("StudyDate"),
         time=text("StudyTime"),
         accession=text("AccessionNumber"),
-        referrer=next(iter(readable_names(text("ReferringPhysicianName"))), ""),
+        referrer=person_name(text("ReferringPhysicianName")),
         images=int(images) if images.isdecimal() else 0,
         at_least=match.unresolved,
         clinics=tuple(

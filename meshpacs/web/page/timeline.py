@@ -15,8 +15,10 @@ from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.view_base import (
     HEADERS,
     PageWriter,
-    View,
+    Views,
     caller_of,
+    get,
+    post,
     read_form,
     redirect,
     texts_of,
@@ -24,20 +26,10 @@ from meshpacs.web.page.view_base import (
 from meshpacs.web.users import UserRole
 
 
-class TimelineViews:
+class TimelineViews(Views):
     """Shows the priors of a study."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        return (
-            View("/timeline/{study}", self.show),
-            View("/timeline/{study}", self.decide, "POST", UserRole.STAFF),
-            View("/images/{study}/others", self.others),
-        )
-
+    @get("/images/{study}/others")
     async def others(self, request: Request) -> Response:
         """The certain priors as JSON, as release 0.2.0 offered them."""
         study, texts = request.path_params["study"], texts_of(request)
@@ -55,6 +47,7 @@ class TimelineViews:
         ]
         return JSONResponse({"studies": listed, "missing": values["missing"]}, headers=HEADERS)
 
+    @get("/timeline/{study}")
     async def show(self, request: Request) -> Response:
         """The part of the page that `static/timeline.js` loads; `with` is the second study."""
         study, beside = request.path_params["study"], request.query_params.get("with", "")
@@ -72,6 +65,7 @@ class TimelineViews:
             **timeline_values(self._writer, request, timeline),
         )
 
+    @post("/timeline/{study}", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:
         """Confirm or reject a match, and return to the view that has asked."""
         form, study = await read_form(request), request.path_params["study"]

@@ -11,22 +11,14 @@ from meshpacs.dicom.scp.study_sender import send_studies
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.web.admin_json import EventStream
-from meshpacs.web.page.view_base import PageWriter, View, read_form, texts_of
+from meshpacs.web.page.view_base import Views, post, read_form, texts_of
 from meshpacs.web.users import UserRole
 
 
-class Transfers:
+class Transfers(Views):
     """Moves studies, and reports the progress. Leaving the page ends a transfer."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        return (
-            View("/studies/fetch", self.fetch, "POST", UserRole.STAFF),
-            View("/studies/send", self.send, "POST", UserRole.STAFF),
-        )
-
+    @post("/studies/fetch", UserRole.STAFF)
     async def fetch(self, request: Request) -> ASGIApp:
         """Copy a study into this clinic's archive."""
         study_uid = _study_uid(await read_form(request))
@@ -54,6 +46,7 @@ class Transfers:
 
         return EventStream(work)
 
+    @post("/studies/send", UserRole.STAFF)
     async def send(self, request: Request) -> ASGIApp:
         """Send a study to an AE."""
         form = await read_form(request)

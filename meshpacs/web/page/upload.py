@@ -4,12 +4,11 @@ A CD can have images of somebody else, or with another clinic's Patient ID. So a
 once for each patient on it whose images they are, before any of them is stored.
 """
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncIterator
 from contextlib import aclosing
 from functools import partial
 
-import trio
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused
@@ -18,7 +17,6 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.dicom.association_driver import SILENCE_S
 from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.node.patients.identity import parse_patient_id
 from meshpacs.transcoding.patient_issuer import (
@@ -34,9 +32,11 @@ from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
     HEADERS,
-    PageWriter,
-    View,
+    Views,
+    body_pieces,
     caller_of,
+    get,
+    post,
     read_form,
     session_of,
     texts_of,
@@ -59,33 +59,22 @@ class Answer(Frozen):
     """A known Patient ID of the same person."""
 
 
-class Upload:
+class Upload(Views):
     """Takes files, and asks whose images they are."""
 
-    def __init__(self, writer: PageWriter) -> None:
-        self._writer = writer
-        self._node = writer.node
-
-    def views(self) -> tuple[View, ...]:
-        role = UserRole.STAFF
-        return (
-            View("/upload", self.show, role=role),
-            View("/upload/file", self.take_file, "POST", role),
-            View("/upload/answer", self.answer, "POST", role),
-            View("/upload/link", self.link, "POST", role),
-        )
-
+    @get("/upload", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
         """The view on which files are dropped."""
         return self._writer.page(request, "upload.html", limits=ZIP_LIMITS)
 
+    @post("/upload/file", UserRole.STAFF)
     async def take_file(self, request: Request) -> Response:
         """Store the file that is the request's body, or ask whose image it is.
 
         `answers` has the names of the answers so far.
         """
         caller = caller_of(request)
-        async with aclosing(_pieces(request)) as pieces:
+        async with aclosing(body_pieces(request)) as pieces:
             try:
                 head, found = await self._read_head(pieces)
                 answer = self._answer_for(found.patient, request, caller)
@@ -171,6 +160,7 @@ class Upload:
         )
         return {"ask": form}
 
+    @post("/upload/answer", UserRole.STAFF)
     async def answer(self, request: Request) -> Response:
         """Remember whose images a patient's files are."""
         form, session = await read_form(request), session_of(caller_of(request))
@@ -202,6 +192,7 @@ class Upload:
         issuers = {name.casefold(): issuer for name, issuer in self._issuers().items()}
         return issuers.get(clinic.casefold(), clinic)
 
+    @post("/upload/link", UserRole.STAFF)
     async def link(self, request: Request) -> Response:
         """Link a Patient ID with the known one, once images are stored."""
         form, caller = await read_form(request), caller_of(request)
@@ -222,24 +213,6 @@ class Upload:
         """A Patient ID with its issuer."""
         clinic = issuer_name(self._node, patient_id, None, self._node.names())
         return texts("studies.number_at", number=patient_id.number, clinic=clinic)
-
-
-async def _pieces(request: Request) -> AsyncGenerator[bytes]:
-    """The request's body.
-
-    Raises:
-        LocalFault: it is incomplete.
-    """
-    stream = request.stream()
-    try:
-        while True:
-            with trio.fail_after(SILENCE_S):
-                piece = await anext(stream, None)
-            if piece is None:
-                return
-            yield piece
-    except (ClientDisconnect, trio.TooSlowError) as error:
-        raise LocalFault("The file is incomplete.", "Upload it again.") from error
 
 
 def _patient_id(patient: FilePatient) -> PatientId:

@@ -1,20 +1,26 @@
 """The base of all views of the page: access control, rendering and errors."""
 
 import hashlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from functools import cache, partial
 from pathlib import Path
+from typing import TypeVar
 from urllib.parse import parse_qsl, quote
 
 import structlog
+import trio
 from jinja2 import Environment, PackageLoader, StrictUndefined
-from starlette.requests import Request
+from starlette.datastructures import ImmutableMultiDict
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import FileResponse, HTMLResponse, JSONResponse, RedirectResponse, Response
+from starlette.routing import Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.common.structs import Frozen
+from meshpacs.dataset.person_names import person_name
+from meshpacs.dicom.association_driver import SILENCE_S
 from meshpacs.node.service import NodeService
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.admin_json import EventStream
@@ -37,6 +43,8 @@ TEMPLATES = Environment(
     lstrip_blocks=True,
     undefined=StrictUndefined,
 )
+
+TEMPLATES.globals["readable"] = person_name
 
 LANGUAGE_COOKIE = "meshpacs-language"
 
@@ -63,6 +71,10 @@ MEDIA_TYPES = {
 
 KEEP_STATIC = "private, max-age=31536000, immutable"
 """Static files are cached for a year, as their addresses contain `static_digest`."""
+
+
+Choice = TypeVar("Choice")
+Endpoint = TypeVar("Endpoint", bound=Callable[..., Awaitable[ASGIApp]])
 
 
 class View(Frozen):
@@ -115,10 +127,47 @@ class PageWriter:
         return render(request, template, **(shared | values))
 
     def page(
-        self, request: Request, template: str, *, status: int = 200, **values: object
+        self, request: Request, template: str, *, status: int = 0, **values: object
     ) -> HTMLResponse:
-        """Write a whole page."""
+        """Write a whole page. The default status is 400 if it shows an `error`, else 200."""
+        status = status or (400 if values.get("error") else 200)
         return HTMLResponse(self.write(request, template, **values), status, HEADERS)
+
+
+class Views:
+    """A part of the page. Its methods with `@get` or `@post` are routes; `app.py` lists it."""
+
+    def __init__(self, writer: PageWriter) -> None:
+        self._writer = writer
+        self._node = writer.node
+
+    def views(self) -> Iterator[View]:
+        """The routes, in the order of the methods."""
+        for name, function in vars(type(self)).items():
+            for path, method, role in getattr(function, "routes", ()):
+                yield View(path, getattr(self, name), method, role)
+
+    def routes(self) -> list[Route]:
+        """The routes, each behind the check of its caller."""
+        return [
+            Route(view.path, ViewHandler(view, self._writer), methods=[view.method])
+            for view in self.views()
+        ]
+
+
+def get(
+    path: str, role: UserRole | None = UserRole.VIEWER, *, method: str = "GET"
+) -> Callable[[Endpoint], Endpoint]:
+    """Make a method of `Views` a route; `View` explains the arguments."""
+
+    def mark(endpoint: Endpoint) -> Endpoint:
+        vars(endpoint).setdefault("routes", []).append((path, method, role))
+        return endpoint
+
+    return mark
+
+
+post = partial(get, method="POST")
 
 
 def render(request: Request, template: str, **values: object) -> str:
@@ -195,17 +244,48 @@ def session_of(caller: Caller) -> Session:
     return caller.session
 
 
-async def read_form(request: Request) -> Mapping[str, str]:
-    """Read the fields of a form. Of repeated ones, the last counts.
+async def read_form(request: Request) -> ImmutableMultiDict[str, str]:
+    """Read the fields of a form. Of repeated ones, the last counts; `filled` has all.
 
     Raises:
         LocalFault: the body is too large, incomplete or no form.
     """
     body = await read_body(request.receive)
     try:
-        return dict(parse_qsl(body.decode("ascii"), keep_blank_values=True))
+        return ImmutableMultiDict(parse_qsl(body.decode("ascii"), keep_blank_values=True))
     except ValueError as error:
         raise LocalFault("The request has no form.", "Send it from the page.") from error
+
+
+def filled(form: ImmutableMultiDict[str, str], name: str) -> tuple[str, ...]:
+    """The values of a repeated field that are not empty."""
+    return tuple(filter(None, form.getlist(name)))
+
+
+def choice(kind: Callable[[str], Choice], text: str) -> Choice:
+    """The option of a form, such as a member of an enumeration. Raises LocalFault if unknown."""
+    try:
+        return kind(text)
+    except (ValueError, KeyError) as error:
+        raise LocalFault("The form has no such choice.", "Choose it again.") from error
+
+
+async def body_pieces(request: Request) -> AsyncGenerator[bytes]:
+    """The request's body.
+
+    Raises:
+        LocalFault: it is incomplete.
+    """
+    stream = request.stream()
+    try:
+        while True:
+            with trio.fail_after(SILENCE_S):
+                piece = await anext(stream, None)
+            if piece is None:
+                return
+            yield piece
+    except (ClientDisconnect, trio.TooSlowError) as error:
+        raise LocalFault("The file is incomplete.", "Upload it again.") from error
 
 
 class ViewHandler:

@@ -12,7 +12,7 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import LocalUser, Recipient, noted_as
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
-from meshpacs.web.page.view_base import HEADERS, PageWriter, View
+from meshpacs.web.page.view_base import HEADERS, Views, get, post
 from meshpacs.web.users import UserRole
 
 NAMES = "/attribute-names"
@@ -20,16 +20,12 @@ NAMES = "/attribute-names"
 PICTURE_USES = {"save": "saved a picture", "print": "printed a picture"}
 
 
-class ViewerTools:
-    def __init__(self, writer: PageWriter) -> None:
-        self._node = writer.node
+class ViewerTools(Views):
+    @get(NAMES)
+    async def names(self, request: Request) -> Response:
+        return await attribute_names(request)
 
-    def views(self) -> tuple[View, ...]:
-        return (
-            View(NAMES, attribute_names),
-            View("/images/{study}/picture/{use}", self.note, "POST", UserRole.STAFF),
-        )
-
+    @post("/images/{study}/picture/{use}", UserRole.STAFF)
     async def note(self, request: Request) -> Response:
         return await note_picture(
             self._node, LocalUser(), request.path_params["study"], request.path_params["use"]

@@ -6,7 +6,6 @@ from functools import partial
 import segno
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.fetch_results import FetchDone
@@ -17,9 +16,10 @@ from meshpacs.query.delivery import is_uid
 from meshpacs.web.page.images import Images
 from meshpacs.web.page.view_base import (
     PageWriter,
-    View,
-    ViewHandler,
+    Views,
     caller_of,
+    get,
+    post,
     read_form,
     redirect,
     texts_of,
@@ -36,27 +36,16 @@ SEARCH_US = 3 * SECOND
 VALID_S = {"day": 24 * 3600, "two_days": 2 * 24 * 3600, "week": 7 * 24 * 3600}
 
 
-class ShareViews:
+class ShareViews(Views):
     """Lets staff share a study."""
 
     def __init__(self, writer: PageWriter, requests: ShareRequests, images: Images) -> None:
         """`requests` does the work; `images` describes the study."""
+        super().__init__(writer)
         self._images = images
-        self._writer = writer
         self._requests = requests
 
-    def routes(self) -> list[Route]:
-        study = f"{ROOT}/{{study}}"
-        views = (
-            View(study, self.form, role=UserRole.STAFF),
-            View(study, self.share, "POST", UserRole.STAFF),
-            View(f"{study}/revoke", self.revoke, "POST", UserRole.STAFF),
-        )
-        return [
-            Route(each.path, ViewHandler(each, self._writer), methods=[each.method])
-            for each in views
-        ]
-
+    @get(f"{ROOT}/{{study}}", UserRole.STAFF)
     async def form(self, request: Request) -> Response:
         """The form for a new link, and the links that there are."""
         return await self._page(request, None)
@@ -92,6 +81,7 @@ class ShareViews:
             picture=picture,
         )
 
+    @post(f"{ROOT}/{{study}}", UserRole.STAFF)
     async def share(self, request: Request) -> Response:
         """Make a link, and show it as text and as a QR code."""
         form = await read_form(request)
@@ -126,6 +116,7 @@ class ShareViews:
                         "Share it when that clinic is online again.",
                     )
 
+    @post(f"{ROOT}/{{study}}/revoke", UserRole.STAFF)
     async def revoke(self, request: Request) -> Response:
         """End a link."""
         await self._requests.revoke((await read_form(request)).get("link", ""))

@@ -2,11 +2,13 @@
 
 import io
 import zipfile
+from html import unescape
 
 import pytest
 
 from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch import Fetch
+from meshpacs.web.page.texts import texts_in
 from meshpacs.web.users import UserRole
 from tests.node.attachments.test_attachments import PDF
 from tests.node.whole_nodes import local_mesh, uids
@@ -75,3 +77,22 @@ async def test_an_export_that_lacks_images_says_so_in_its_name_and_index(
     assert 'filename="INCOMPLETE-' in reply.headers["content-disposition"]
     with zipfile.ZipFile(io.BytesIO(reply.body)) as packed:
         assert b"2 images of this study were not available" in packed.read("index.html")
+
+
+@pytest.mark.parametrize("has_pixel", [True, False])
+async def test_without_the_extra_pixel_the_forms_offer_only_what_works(
+    nord, tmp_path, monkeypatch, has_pixel
+):
+    renderable = frozenset({"1.2.840.10008.1.2.1"} if has_pixel else ())
+    monkeypatch.setattr(type(nord.service), "renderable", renderable)
+    person, texts = await browser(nord.service, tmp_path), texts_in("en")
+    for path, offer, instead in (
+        ("/attach/1.1", "image/jpeg", texts("attach.no_photos")),
+        ("/attach/1.1", texts("attach.what"), texts("attach.what_pdf")),
+        ("/export/1.1", texts("export.what"), texts("export.no_pictures")),
+        ("/images/1.1", f">{texts('images.attach')}<", f">{texts('images.attach_pdf')}<"),
+    ):
+        page = unescape((await person.get(path)).body.decode())
+        assert (offer in page) == has_pixel, offer
+        assert has_pixel or instead in page
+    assert (await attach(person, PDF)).status == 200
