@@ -12,9 +12,10 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from meshpacs.cli.output import console, person_name, text
+from meshpacs.cli.output import console, text
 from meshpacs.cli.tables import Table
 from meshpacs.common.disk import remove_folder
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 from meshpacs.web.users import UserRole, add_user
 from testbed.demo_studies import CLINICS, CURRENT, PRIOR, SCHEDULED, STUDIES, write_studies

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import quote
 
-from meshpacs.cli.output import Json
+from meshpacs.cli.output import Json, progress_text
 from meshpacs.cli.run_as_service import access_as, caller_name, other_owner
 from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
@@ -134,6 +134,16 @@ class Client:
                 on_event(event)
         del event["event"]
         return event
+
+    def watch(self, path: str, body: Json, first: str, describe: Callable[[Json], str]) -> Json:
+        """Like `follow`. It shows the text `first`, and then describes each event of progress."""
+        with progress_text(first) as show:
+
+            def report(event: Json) -> None:
+                if event["event"] == "progress":
+                    show(describe(event) or first)
+
+            return self.follow(path, body, report)
 
     def _events(self, connection: "HTTPConnection") -> Generator[Json, None, None]:
         with closing(connection):

@@ -7,6 +7,7 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, caller_command
+from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Lines, count_studies, listed, plural, progress_text
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.core.home import Home
@@ -30,7 +31,7 @@ FINDINGS = {
 
 @click.command()
 @click.argument("name")
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@click.argument("folder", type=FOLDER)
 @caller_command
 def export(name: str, folder: Path, home: Home) -> Output:
     """Write a data set: DICOM files, series.csv, a MONAI datalist and Croissant.
@@ -74,7 +75,7 @@ def export(name: str, folder: Path, home: Home) -> Output:
 
 
 @click.command()
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@click.argument("folder", type=FOLDER)
 @caller_command
 def verify(folder: Path, home: Home) -> Output:
     """Check the digests and signatures of an exported data set.

@@ -136,6 +136,9 @@ def run(arguments: Sequence[str] | None = None) -> int:
             _print_json_error(error.format_message(), f"See `{path} --help`.")
         return FAILED
     except (MeshError, BaseExceptionGroup) as error:
+        if isinstance(error, BaseExceptionGroup) and error.subgroup(KeyboardInterrupt):
+            _print_error("Interrupted.")  # within a nursery
+            return INTERRUPTED
         fault = only_fault(error)
         if fault is None:
             raise

@@ -23,6 +23,8 @@ import click
 
 from meshpacs.cli.options import home_option, home_option_of_caller
 from meshpacs.cli.output import Json, Line, Printable, print_json, print_lines
+from meshpacs.cli.run_as_service import act_for_caller
+from meshpacs.node.core.home import Home
 
 
 class Answer(NamedTuple):
@@ -68,6 +70,21 @@ def json_command(function: Callable[..., Output]) -> Callable[..., int]:
 def node_command(function: Callable[..., Output]) -> Callable[..., int]:
     """Make a command that gets a `home`. For the home of a service, that user runs it."""
     return json_command(home_option(function))
+
+
+def home_command(function: Callable[..., Output]) -> Callable[..., int]:
+    """Make a `node_command` that uses the files of an existing node, which need not be running.
+
+    The audit log names the caller for its changes.
+    """
+
+    @wraps(function)
+    def command(home: Home, **options: Any) -> Output:
+        home.require_node()
+        act_for_caller()
+        return function(home=home, **options)
+
+    return node_command(command)
 
 
 def caller_command(function: Callable[..., Output]) -> Callable[..., int]:

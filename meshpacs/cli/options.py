@@ -16,6 +16,11 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 LEVELS = click.Choice(["patient", "study", "series", "image"], case_sensitive=False)
 
 
+FOLDER = click.Path(path_type=Path, file_okay=False)
+
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+
+
 class CommandWithOthers(click.Command):
     """A command that runs another one if the name of that is the first word."""
 
@@ -58,36 +63,18 @@ def home_option(command: Command) -> Command:
             continue_as(owner, home.folder, sys.argv[1:])
         return home
 
-    return _home_option(chosen)(command)
+    return click.option("--home", type=FOLDER, callback=chosen, help=HOME_HELP)(command)
 
 
 def home_option_of_caller(command: Command) -> Command:
     """Like `home_option`, for a command that uses the caller's files, and so runs as the caller."""
-    return _home_option(_chosen_home)(command)
+    return click.option("--home", type=FOLDER, callback=_chosen_home, help=HOME_HELP)(command)
 
 
 def _chosen_home(ctx: click.Context, _option: click.Parameter, value: Path | None) -> Home:
     folder = value if value is not None else ctx.find_root().obj
     select(folder)
     return Home(locate(folder))
-
-
-def _home_option(
-    chosen: Callable[[click.Context, click.Parameter, Path | None], Home],
-) -> Callable[[Command], Command]:
-    return click.option(
-        "--home", type=click.Path(path_type=Path, file_okay=False), callback=chosen, help=HOME_HELP
-    )
-
-
-def json_option(command: Command) -> Command:
-    """Add `--json`."""
-    return click.option(
-        "--json",
-        "as_json",
-        is_flag=True,
-        help="Print a JSON document for scripts (docs/admin-api.md).",
-    )(command)
 
 
 def address_options(command: Command) -> Command:
@@ -146,6 +133,7 @@ def address_options(command: Command) -> Command:
         click.option("--no-plain-dicom", is_flag=True, help="Accept DICOM only over TLS."),
         click.option(
             "--ae-title",
+            "ae_titles",
             multiple=True,
             metavar="TITLE",
             help="AE title of this node, as entered at modalities. Default: MESHPACS.",
@@ -154,23 +142,12 @@ def address_options(command: Command) -> Command:
 
 
 def config_fields(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options of `address_options` that were given, as fields of `Config`."""
-    names = {
-        "mesh_listen": "mesh_listen",
-        "advertise": "advertise",
-        "http_listen": "http_listen",
-        "web_listen": "web_listen",
-        "dicom_listen": "dicom_listen",
-        "dicom_tls_listen": "dicom_tls_listen",
-        "ae_title": "ae_titles",
-    }
-    fields = {
-        field: options[name] for name, field in names.items() if options[name] not in (None, ())
-    }
+    """Return the options that were given as fields of `Config`, after which they are named."""
+    fields = {name: value for name, value in options.items() if value not in (None, ())}
     for name in ("dicom", "dicom_tls"):
-        if (port := options[f"{name}_port"]) is not None:
+        if (port := fields.pop(f"{name}_port", None)) is not None:
             fields[f"{name}_listen"] = (*options[f"{name}_listen"], f"127.0.0.1:{port}")
-    if options["no_plain_dicom"]:
+    if fields.pop("no_plain_dicom"):
         if "dicom_listen" in fields:
             raise click.UsageError(
                 "--no-plain-dicom cannot be combined with --dicom-listen or --dicom-port."

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import click
 
-from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.core.home import typable
 
 if TYPE_CHECKING:
@@ -102,6 +101,13 @@ def ask(question: str, *lines: Printable) -> None:
     click.confirm(safe(question), abort=True, err=True)
 
 
+def ask_secret(name: str, *, twice: bool = False) -> str:
+    """Ask for a secret without showing it. A script gives it on standard input."""
+    if sys.stdin.isatty():
+        return str(click.prompt(name, hide_input=True, confirmation_prompt=twice, err=True))
+    return sys.stdin.readline().rstrip("\r\n")
+
+
 def is_for_script() -> bool:
     """Whether the running command was given `--json`; it then shows no progress."""
     context = click.get_current_context(silent=True)
@@ -142,11 +148,6 @@ def listed(entries: Sequence[str], *, err: bool = False) -> Lines:
         yield Line(f"  and {len(entries) - LISTED} more; --json shows all.", err=err)
 
 
-def print_list(entries: Sequence[str], *, err: bool = False) -> None:
-    """Print what `listed` yields."""
-    print_lines(*listed(entries, err=err))
-
-
 @contextmanager
 def progress_bar(description: str, *, of_bytes: bool = False) -> Iterator[Callable[..., None]]:
     """Show progress on standard error, if that is a terminal and `--json` is not given.
@@ -168,10 +169,10 @@ def progress_bar(description: str, *, of_bytes: bool = False) -> Iterator[Callab
 
 
 @contextmanager
-def progress_text(description: str, *, quiet: bool = False) -> Iterator[Callable[[str], None]]:
+def progress_text(description: str) -> Iterator[Callable[[str], None]]:
     """Show a `progress_bar` for work of unknown length, with a text that can be changed."""
     with progress_bar(description) as update:
-        yield lambda changed: None if quiet else update(description=safe(changed))
+        yield lambda changed: update(description=safe(changed))
 
 
 @contextmanager
@@ -196,6 +197,11 @@ def clock(unix_us: int, *, now: datetime | None = None) -> str:
 def day(unix_us: int) -> str:
     """Write the day of a time as `Thursday, 2027-01-07`."""
     return datetime.fromtimestamp(unix_us / 1e6, UTC).astimezone().strftime("%A, %Y-%m-%d")
+
+
+def iso_day(date: str) -> str:
+    """Write a DICOM date as 2027-01-07; any other text stays as it is."""
+    return f"{date[:4]}-{date[4:6]}-{date[6:]}" if len(date) == 8 and date.isdecimal() else date
 
 
 def milliseconds(micros: int | None) -> str:
@@ -227,11 +233,6 @@ def size(count: int) -> str:
             )
         amount /= 1000
     return f"{amount:.1f} TB"
-
-
-def person_name(value: str) -> str:
-    """Write the first component group that is not empty as `family, given`."""
-    return next(iter(readable_names(value)), "")
 
 
 def plural(count: int, one: str, many: str = "") -> str:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import (
     Json,
     Lines,
@@ -70,11 +71,17 @@ def word_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 def review_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options for a node's review."""
-    folder = {"type": click.Path(file_okay=False, path_type=Path), "metavar": "FOLDER"}
 
     @word_options
-    @click.option("--save", help="Write the review there, as tables and pictures.", **folder)  # type: ignore[arg-type]
-    @click.option("--load", help="Apply the edited tables of --save.", **folder)  # type: ignore[arg-type]
+    @click.option(
+        "--save",
+        help="Write the review there, as tables and pictures.",
+        type=FOLDER,
+        metavar="FOLDER",
+    )
+    @click.option(
+        "--load", help="Apply the edited tables of --save.", type=FOLDER, metavar="FOLDER"
+    )
     @wraps(command)
     def with_review(*arguments: Any, **options: Any) -> Any:
         chosen = {each.name: options.pop(each.name) for each in fields(ReviewOptions)}

@@ -26,6 +26,9 @@ class Table:
         self._right = {headings.index(heading) for heading in right}
         self._rows: list[list[Text]] = []
 
+    def __len__(self) -> int:
+        return len(self._rows)
+
     def add_row(self, *cells: "str | Text") -> None:
         """Add a row. Strings may come from files or members: they are made safe."""
         self._rows.append([text(cell) if isinstance(cell, str) else cell for cell in cells])

@@ -88,7 +88,7 @@ def test_only_the_shell_prints_by_itself() -> None:
         if isinstance(node, ast.Call)
         and ast.unparse(node.func) in ("print", "click.echo", "click.secho", "click.confirm")
     }
-    assert printing == {"output.py", "main.py", "mesh_watch.py", "service.py", "backup.py", "s3.py"}
+    assert printing == {"output.py", "main.py", "mesh_watch.py", "service.py"}
 
 
 def test_no_generator_of_lines_is_called_without_being_read() -> None:

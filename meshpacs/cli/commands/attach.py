@@ -8,9 +8,10 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.main import FAILED
 from meshpacs.cli.node_command import Answer, Output, caller_command
-from meshpacs.cli.output import Json, person_name, warning
+from meshpacs.cli.output import Json, warning
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"attach": "Add a PDF document or a photo to a study or a patient."}}

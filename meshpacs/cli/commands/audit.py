@@ -56,7 +56,7 @@ def who(patient: str, study: str, *, everywhere: bool, home: Home) -> Output:
             each["study_uid"],
             each["detail"],
         )
-    yield listing if document["accesses"] else "The audit log has no such entry."
+    yield listing or "The audit log has no such entry."
     for clinic in document["clinics"]:
         if clinic["state"] != "answered":
             yield f"{clinic['name']} {NO_ACCESSES[clinic['state']]}"

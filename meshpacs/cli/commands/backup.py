@@ -1,33 +1,32 @@
 """`meshpacs backup` and `restore`."""
 
 from collections.abc import Callable
-from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.options import home_option, json_option
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import (
     Json,
+    Lines,
     clock,
     count_studies,
     if_interrupted,
+    listed,
     plural,
-    print_json,
-    print_list,
     progress_text,
-    safe,
     size,
+    warning,
 )
 from meshpacs.common import quoting
-from meshpacs.node.core.home import Home, typable
+from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
     from meshpacs.node.backup.backup import BackupDone
     from meshpacs.node.backup.folder import BackupRecord
-    from meshpacs.node.backup.protected_files import KeptFile
     from meshpacs.node.backup.restore import Restored
 
 COMMANDS = {
@@ -59,8 +58,6 @@ If it replaces the former node and is no trial, run `meshpacs s3 move --take-ove
 
 CONTINUES = "The same command continues."
 
-FOLDER = click.Path(path_type=Path, file_okay=False)
-
 
 @click.command()
 @click.argument("folder", type=FOLDER)
@@ -76,11 +73,8 @@ FOLDER = click.Path(path_type=Path, file_okay=False)
     multiple=True,
     help="Give up the copy of a file or folder that was removed from the home on purpose.",
 )
-@json_option
-@home_option
-def backup(
-    folder: Path, forget: tuple[str, ...], *, new: bool, verify: bool, as_json: bool, home: Home
-) -> int:
+@node_command
+def backup(folder: Path, forget: tuple[str, ...], *, new: bool, verify: bool, home: Home) -> Output:
     """Back up this node into FOLDER, also while it runs.
 
         meshpacs backup /media/disk/north
@@ -94,66 +88,57 @@ def backup(
 
     with (
         if_interrupted(lambda: CONTINUES),
-        progress_text("copying settings and lists", quiet=as_json) as show,
+        progress_text("copying settings and lists") as show,
     ):
         done = back_up(home, folder, _images(show, "copied"), new=new, verify=verify, forget=forget)
-    if as_json:
-        print_json(
-            {
-                "folder": str(folder.absolute()),
-                **_contents(done.record),
-                "copied": done.copied,
-                "copied_bytes": done.copied_bytes,
-                "unreadable_studies": list(done.unreadable),
-                "missing_images": len(done.missing),
-                "missing_studies": _missing_studies(done),
-                "recoverable_images": done.recoverable,
-                "kept_files": [
-                    {"name": name, "state": state, "copy": copy and str(copy)}
-                    for name, state, copy in done.kept
-                ],
-            }
-        )
-    else:
-        _show_backup(done, folder)
-        _show_kept(done.kept)
-    return int(bool(done.unreadable or done.missing or any(e.is_problem for e in done.kept)))
-
-
-def _show_backup(done: "BackupDone", folder: Path) -> None:
+    document = {
+        "folder": str(folder.absolute()),
+        **_contents(done.record),
+        "copied": done.copied,
+        "copied_bytes": done.copied_bytes,
+        "unreadable_studies": list(done.unreadable),
+        "missing_images": len(done.missing),
+        "missing_studies": _missing_studies(done),
+        "recoverable_images": done.recoverable,
+        "kept_files": [
+            {"name": name, "state": state, "copy": copy and str(copy)}
+            for name, state, copy in done.kept
+        ],
+    }
     is_whole = not (done.missing or any(each.is_problem for each in done.kept))
+    yield Answer(document, incomplete=done.unreadable or not is_whole)
+    yield from _backup_lines(done, folder, is_whole=is_whole)
+
+
+def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
     state = "everything" if is_whole else "the present archive"
-    click.echo(
+    yield (
         f"{folder} has {'the readable images' if done.unreadable else state} of "
-        f"{safe(done.record.name) or 'this node'}: {_amount(done.record)}. "
+        f"{done.record.name or 'this node'}: {_amount(done.record)}. "
         f"{plural(done.copied, 'image')} copied ({size(done.copied_bytes)})."
     )
     if done.recoverable:
-        click.echo(f"It keeps {plural(done.recoverable, 'deleted image')} for up to 30 days.")
+        yield f"It keeps {plural(done.recoverable, 'deleted image')} for up to 30 days."
     if done.unreadable:
         problem = f"This node cannot read all images of {count_studies(len(done.unreadable))}:"
-        click.secho(problem, err=True, fg="red")
-        print_list(done.unreadable, err=True)
-        click.echo(typable("  See `meshpacs status`."), err=True)
+        yield warning(problem, "red")
+        yield from listed(done.unreadable, err=True)
+        yield warning("  See `meshpacs status`.")
     if done.missing:
-        click.secho(
+        yield warning(
             f"The archive lacks {plural(len(done.missing), 'image')} for which no deletion or "
             "erasure is recorded. They stay in the backup. Their studies:",
-            err=True,
-            fg="red",
+            "red",
         )
-        print_list(_missing_studies(done), err=True)
+        yield from listed(_missing_studies(done), err=True)
         quoted = quoting.quote(str(folder.absolute()))
-        click.echo(typable(f"  `meshpacs restore {quoted} --archive` brings them back."), err=True)
-
-
-def _show_kept(kept: "tuple[KeptFile, ...]") -> None:
-    if others := [f"{each.name} ({each.copy})" for each in kept if not each.is_problem]:
-        click.echo("It also keeps these files, which the home lacks, until `--forget FILE`:")
-        print_list(others)
-    for fault in (each.fault() for each in kept if each.is_problem):
-        click.secho(safe(fault.what), err=True, fg="red")
-        click.echo(typable(f"  {safe(fault.mend)}"), err=True)
+        yield warning(f"  `meshpacs restore {quoted} --archive` brings them back.")
+    if others := [f"{each.name} ({each.copy})" for each in done.kept if not each.is_problem]:
+        yield "It also keeps these files, which the home lacks, until `--forget FILE`:"
+        yield from listed(others)
+    for fault in (each.fault() for each in done.kept if each.is_problem):
+        yield warning(fault.what, "red")
+        yield warning(f"  {fault.mend}")
 
 
 def _missing_studies(done: "BackupDone") -> list[str]:
@@ -179,8 +164,7 @@ def _missing_studies(done: "BackupDone") -> list[str]:
     metavar="FOLDER",
     help='Where the images go, instead of archive.images of the backup; "" for the home.',
 )
-@json_option
-@home_option
+@node_command
 def restore(
     folder: Path,
     study_uid: str | None,
@@ -188,9 +172,8 @@ def restore(
     *,
     only_check: bool,
     archive: bool,
-    as_json: bool,
     home: Home,
-) -> int:
+) -> Output:
     """Make a node from the backup in FOLDER, in an empty home, or restore some images.
 
         meshpacs restore /media/disk/north
@@ -205,65 +188,54 @@ def restore(
     if study_uid is not None and not study_uid.strip():
         raise click.UsageError("--study needs a Study Instance UID.")
     if archive or study_uid:
-        done = restore_images(home, folder, study_uid or "", quiet=as_json)
-        if as_json:
-            print_json(done)
-        else:
-            show_images(done, study_uid or "")
+        done = restore_images(home, folder, study_uid or "")
         is_erased = study_uid and done["erased"] and not (done["restored"] or done["present"])
-        return int(bool(done["damaged_images"] or is_erased))
+        yield Answer(done, incomplete=done["damaged_images"] or is_erased)
+        yield from image_lines(done, study_uid or "")
+        return
 
     from meshpacs.node.backup.restore import check
     from meshpacs.node.backup.restore import restore as restore_home
 
     with (
         if_interrupted(lambda: "Nothing was changed." if only_check else CONTINUES),
-        progress_text("reading settings and lists", quiet=as_json) as show,
+        progress_text("reading settings and lists") as show,
     ):
         if only_check:
             found = check(folder, _images(show, "verified"))
         else:
             images = images and str(Path(images).absolute())
             found = restore_home(folder, home, _images(show, "restored"), images)
-    if as_json:
-        print_json(
-            {
-                "home": None if only_check else str(home.folder),
-                **_contents(found.record),
-                "damaged_files": list(found.damaged_files),
-                "damaged_images": found.damaged_images,
-                "damaged_studies": list(found.damaged_studies),
-                "bucket": found.bucket,
-            }
-        )
-    else:
-        _show_restored(found, None if only_check else home)
-    return int(bool(found.damaged_files or found.damaged_images))
+    document = {
+        "home": None if only_check else str(home.folder),
+        **_contents(found.record),
+        "damaged_files": list(found.damaged_files),
+        "damaged_images": found.damaged_images,
+        "damaged_studies": list(found.damaged_studies),
+        "bucket": found.bucket,
+    }
+    yield Answer(document, incomplete=found.damaged_files or found.damaged_images)
+    yield from _restored_lines(found, None if only_check else home)
 
 
-def restore_images(home: Home, folder: Path, study_uid: str, *, quiet: bool) -> Json:
+def restore_images(home: Home, folder: Path, study_uid: str) -> Json:
     """Have the running node restore a study, or all that it has lost; returns the result."""
     body = {"folder": str(folder.absolute()), "study_uid": study_uid}
-    event: Json = {}
-    with (
-        if_interrupted(lambda: CONTINUES),
-        progress_text("reading the backup's lists", quiet=quiet) as show,
-        closing(Client(home).lines("/v1/restore", body)) as events,
-    ):
-        for event in events:
-            if event["event"] == "progress":
-                show(f"{event['studies']} of {count_studies(event['studies_total'])}")
-    del event["event"]
-    return event
+    with if_interrupted(lambda: CONTINUES):
+        return Client(home).watch("/v1/restore", body, "reading the backup's lists", _studies_done)
 
 
-def show_images(done: Json, study_uid: str) -> None:
-    """Print the result of `restore_images`."""
+def _studies_done(progress: Json) -> str:
+    return f"{progress['studies']} of {count_studies(progress['studies_total'])}"
+
+
+def image_lines(done: Json, study_uid: str) -> Lines:
+    """Yield the result of `restore_images`."""
     amount = "Nothing was"
     if done["restored"]:
         images = plural(done["restored"], "image")
         amount = f"{images} of {count_studies(done['studies'])} ({size(done['bytes'])})"
-    click.echo(f"{amount} restored from the backup of {clock(done['made_us'])}.")
+    yield f"{amount} restored from the backup of {clock(done['made_us'])}."
     for key, text in (
         ("present", "here already."),
         ("deleted", "left out: deleted here. --study STUDY_UID restores a deleted study."),
@@ -271,14 +243,14 @@ def show_images(done: Json, study_uid: str) -> None:
         ("hidden", "of these kept hidden in the archive, for a legal hold or for the owner."),
     ):
         if done[key]:
-            click.echo(typable(f"  {plural(done[key], 'image')} {text}"))
+            yield f"  {plural(done[key], 'image')} {text}"
     if done["damaged_images"]:
         images = plural(done["damaged_images"], "image")
-        click.secho(f"Missing or damaged in the backup: {images}, of:", err=True, fg="red")
-        print_list(done["damaged_studies"], err=True)
-        click.echo(typable("  Try another backup, or `meshpacs fetch STUDY_UID`."), err=True)
+        yield warning(f"Missing or damaged in the backup: {images}, of:", "red")
+        yield from listed(done["damaged_studies"], err=True)
+        yield warning("  Try another backup, or `meshpacs fetch STUDY_UID`.")
     if not study_uid:
-        click.echo(typable(NEWER))
+        yield NEWER
 
 
 def _images(show: Callable[[str], None], verb: str) -> Callable[[int, int], None]:
@@ -304,37 +276,34 @@ def _amount(record: "BackupRecord") -> str:
     )
 
 
-def _show_restored(found: "Restored", home: Home | None) -> None:
+def _restored_lines(found: "Restored", home: Home | None) -> Lines:
     record = found.record
-    click.echo(
-        f"{safe(record.name) or 'The node'} of the mesh {safe(record.mesh_name)}, as it was at "
+    yield (
+        f"{record.name or 'The node'} of the mesh {record.mesh_name}, as it was at "
         f"{clock(record.made_us)}: {_amount(record)}."
     )
     if record.missing_images:
-        click.echo(
-            f"It also has {plural(record.missing_images, 'image')} that the archive had lost."
-        )
+        yield (f"It also has {plural(record.missing_images, 'image')} that the archive had lost.")
     if found.damaged_files:
-        click.secho("These files of the backup are missing or damaged:", err=True, fg="red")
-        print_list(found.damaged_files, err=True)
+        yield warning("These files of the backup are missing or damaged:", "red")
+        yield from listed(found.damaged_files, err=True)
     if found.damaged_images:
-        click.secho(
+        yield warning(
             f"{plural(found.damaged_images, 'image')} of the backup are missing or damaged, of "
             "these studies:",
-            err=True,
-            fg="red",
+            "red",
         )
-        print_list(found.damaged_studies, err=True)
+        yield from listed(found.damaged_studies, err=True)
     if home is None:
         if found.damaged_files or found.damaged_images:
             remedy = "  `meshpacs backup FOLDER --verify` replaces what the node still has."
-            click.echo(remedy, err=True)
+            yield warning(remedy)
         else:
-            click.echo("Everything in the backup was read, and is undamaged.")
+            yield "Everything in the backup was read, and is undamaged."
         return
-    click.echo(f"Restored in {home.folder}. Make sure that the former node never runs again.")
+    yield f"Restored in {home.folder}. Make sure that the former node never runs again."
     if found.bucket:
-        click.echo(typable(READS_BUCKET.format(bucket=safe(found.bucket))))
-    click.echo(typable(TO_CHECK.format(date=clock(record.made_us))))
-    click.echo(typable("Next: `meshpacs up` starts the node. Then, in another window,"))
-    click.echo(typable(NEWER))
+        yield READS_BUCKET.format(bucket=found.bucket)
+    yield TO_CHECK.format(date=clock(record.made_us))
+    yield "Next: `meshpacs up` starts the node. Then, in another window,"
+    yield NEWER

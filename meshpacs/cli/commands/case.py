@@ -6,6 +6,7 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import ask, plural
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.cli.tables import Table
@@ -37,7 +38,7 @@ def case() -> None:
 )
 @frame_option
 @review_options
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @node_command
 def publish(*, review: ReviewOptions, yes: bool, home: Home, **draft: Any) -> Output:
     """Review a study of this clinic, and publish it pseudonymised.
@@ -102,9 +103,7 @@ def list_(home: Home) -> Output:
     for each in found["cases"]:
         diagnosis = each["diagnosis"] or "(not in the backup: publish it again)"
         table.add_row(each["community"], diagnosis, each["original"] or each["study_uid"])
-    yield table
-    if not found["cases"]:
-        yield "This clinic has published no case."
+    yield table or "This clinic has published no case."
 
 
 @case.command()

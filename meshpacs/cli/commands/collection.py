@@ -7,6 +7,7 @@ import click
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.datasets import export, verify
 from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, count_studies, plural, progress_text
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.cli.tables import Table
@@ -110,9 +111,7 @@ def list_(home: Home) -> Output:
         state = _own_state(each["own"]) if each["own"] else f"{fetched} of {studies} fetched"
         kind = "community" if each["community"] else "project"
         table.add_row(each["name"], each["id"][:8], kind, each["creator"], each["until"], state)
-    yield table
-    if not found["collections"]:
-        yield "This node has no collection, and nobody asks for one."
+    yield table or "This node has no collection, and nobody asks for one."
 
 
 @collection.command()
@@ -158,7 +157,7 @@ def review(
 
 @collection.command()
 @click.argument("name")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @node_command
 def release(name: str, *, yes: bool, home: Home) -> Output:
     """Release the reviewed studies. The reader then fetches them by itself."""
@@ -184,7 +183,7 @@ def decline(name: str, reason: str, home: Home) -> Output:
 
 @collection.command()
 @click.argument("name")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @node_command
 def end(name: str, *, yes: bool, home: Home) -> Output:
     """Delete a collection that this node has created, here and at its clinics.

@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.run_as_service import act_for_caller
+from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.tables import Table
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
@@ -63,7 +62,7 @@ def check(file: Path | None, home: Home) -> Output:
 @config.command("set")
 @click.argument("settings", nargs=-1, required=True, metavar="KEY=VALUE...")
 @click.option("--restart", is_flag=True, help="Restart the node if a setting needs that.")
-@node_command
+@home_command
 def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
     """Change settings in config.toml, all or none. Its comments stay.
 
@@ -77,8 +76,6 @@ def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
     from meshpacs.node.core.config_change import change_settings
     from meshpacs.web.listeners import prepare_listeners
 
-    home.require_node()
-    act_for_caller()
     changed = change_settings(home.config, _values(settings), partial(prepare_listeners, home))
     try:
         waiting = Client(home).post("/v1/config/reload")["waits_for_restart"]

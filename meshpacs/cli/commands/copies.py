@@ -7,7 +7,7 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.commands.copies_disk import export_copies, import_copies
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.options import CommandWithOthers
+from meshpacs.cli.options import CommandWithOthers, yes_option
 from meshpacs.cli.output import (
     Json,
     Line,
@@ -19,7 +19,6 @@ from meshpacs.cli.output import (
     duration,
     listed,
     plural,
-    progress_text,
     size,
     text,
 )
@@ -54,7 +53,7 @@ STATE_COLOURS = {
 
 
 @click.command("remove")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @node_command
 def remove_copies(*, yes: bool, home: Home) -> Output:
     """Delete the studies of other clinics from this archive, before it leaves the mesh.
@@ -66,12 +65,11 @@ def remove_copies(*, yes: bool, home: Home) -> Output:
     client = Client(home)
     if not yes and (count := client.follow("/v1/copies/remove", {})["studies"]):
         ask(f"Delete {count_studies(count)} of other clinics here?")
-    with progress_text("asking the holders") as show:
 
-        def report(event: Json) -> None:
-            show(f"{event.get('done', event['studies'])} of {count_studies(event['studies'])}")
+    def describe(progress: Json) -> str:
+        return f"{progress['done']} of {count_studies(progress['studies'])}"
 
-        done = client.follow("/v1/copies/remove", {"confirmed": True}, report)
+    done = client.watch("/v1/copies/remove", {"confirmed": True}, "asking the holders", describe)
     yield Answer(done, incomplete=done["kept"])
     yield f"{count_studies(done['removed'])} of other clinics deleted ({size(done['bytes'])})."
     if done["kept"]:
@@ -243,7 +241,7 @@ def study_lines(view: Json) -> Lines:
             str(copy["instances"]),
             *(clock(copy[key]) if copy[key] else "–" for key in ("confirmed_us", "until_us")),
         )
-    yield listing if view["copies"] else "This node knows of no copy."
+    yield listing or "This node knows of no copy."
     if view["unheard"]:
         yield Line(f"No answer from {', '.join(view['unheard'])}.", "yellow")
     if view["lost"]:

@@ -6,10 +6,9 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, Line, Lines, count_studies, progress_text, size, warning
+from meshpacs.cli.options import FOLDER
+from meshpacs.cli.output import Json, Line, Lines, count_studies, size, warning
 from meshpacs.node.core.home import Home
-
-FOLDER = click.Path(path_type=Path, file_okay=False)
 
 
 @click.command("export")
@@ -69,16 +68,12 @@ def import_copies(folder: Path, *, from_former: bool, home: Home) -> Output:
 
 
 def _run(home: Home, path: str, body: Json, verb: str) -> Json:
-    with progress_text("choosing studies") as show:
+    def describe(progress: Json) -> str:
+        studies = f"{progress['studies']} of {count_studies(progress['studies_total'])}"
+        amount = f"{size(progress['bytes'])} of {size(progress['bytes_total'])}"
+        return f"{verb} {studies}, {amount}" if progress["studies_total"] else ""
 
-        def report(event: Json) -> None:
-            if event["event"] == "progress" and event["studies_total"]:
-                show(
-                    f"{verb} {event['studies']} of {count_studies(event['studies_total'])},"
-                    f" {size(event['bytes'])} of {size(event['bytes_total'])}"
-                )
-
-        return Client(home).follow(path, body, report)
+    return Client(home).watch(path, body, "choosing studies", describe)
 
 
 def export_lines(done: Json) -> Lines:

@@ -4,7 +4,17 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, Lines, ask, count_studies, listed, plural, print_lines
+from meshpacs.cli.options import yes_option
+from meshpacs.cli.output import (
+    Json,
+    Lines,
+    ask,
+    count_studies,
+    iso_day,
+    listed,
+    plural,
+    print_lines,
+)
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
@@ -27,11 +37,11 @@ COMMANDS = {
 )
 @click.option("--to-study", metavar="UID", help="Move the series or images into this study.")
 @click.option("--name", help="The right name, such as 'Muster, Eva'.")
-@click.option("--patient-id", "--number", help="The right Patient ID.")
+@click.option("--patient-id", "--number", "number", help="The right Patient ID.")
 @click.option("--birth-date", help="The right birth date, such as 1964-02-29.")
 @click.option("--sex", help="The right sex: F, M or O.")
 @click.option("--undo", is_flag=True, help="Show the patient as received.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @node_command
 def correct(
     study_uid: str,
@@ -40,13 +50,10 @@ def correct(
     series: tuple[str, ...],
     instances: tuple[str, ...],
     to_study: str | None,
-    name: str | None,
-    patient_id: str | None,
-    birth_date: str | None,
-    sex: str | None,
     undo: bool,
     yes: bool,
     home: Home,
+    **values: str | None,
 ) -> Output:
     """Correct a wrong name, Patient ID, birth date or sex at all clinics.
 
@@ -59,7 +66,6 @@ def correct(
     What will change is shown first. The images stay as they were received, so --undo can withdraw
     it. With a study and --patient, only this patient's images in the study change.
     """
-    values = {"name": name, "number": patient_id, "birth_date": birth_date, "sex": sex}
     typed = {key: value for key, value in values.items() if value is not None}
     if not (study_uid or patient):
         raise click.UsageError("Name a study, or a patient with --patient.")
@@ -109,8 +115,7 @@ def _change_lines(view: Json) -> Lines:
     if not view["studies"]:
         yield "Nothing changes: the patient is shown like this already."
     for study in view["studies"]:
-        day, images = study["study_date"], plural(study["images"], "image")
-        date = f"{day[:4]}-{day[4:6]}-{day[6:]}" if len(day) == 8 else ""
+        date, images = iso_day(study["study_date"]), plural(study["images"], "image")
         described = ", ".join(filter(None, (date, study["description"], images)))
         yield f"Study {study['study_uid']}: {described}"
         changes = (

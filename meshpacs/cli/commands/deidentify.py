@@ -6,18 +6,20 @@ from pathlib import Path
 import click
 
 from meshpacs.cli.node_command import Answer, Output, json_command
+from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Lines, listed, plural, progress_text
 from meshpacs.cli.review import POLL_S, REASONS, review_lines, word_options
+from meshpacs.common.errors import ungrouped
 
 COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies of DICOM files."}}
 
 
 @click.command()
 @click.argument("source", metavar="IN", type=click.Path(exists=True, path_type=Path))
-@click.argument("target", metavar="OUT", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("target", metavar="OUT", type=FOLDER)
 @click.option(
     "--review",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=FOLDER,
     metavar="FOLDER",
     help="The folder of the review.  [default: OUT.review]",
 )
@@ -49,8 +51,6 @@ def deidentify(
     with 1 if an instance is left out.
     """  # noqa: D301 - click's sign for lines that it must not wrap
     import trio
-
-    from meshpacs.common.errors import ungrouped
 
     folder = review or Path(f"{target.resolve()}.review")
     words = {"tick": tick, "untick": untick}
@@ -105,10 +105,6 @@ async def _run(
             step = "writing"
             result = await folders.write()
             nursery.cancel_scope.cancel()
-    except BaseExceptionGroup as group:
-        if group.subgroup(KeyboardInterrupt):
-            raise KeyboardInterrupt from None
-        raise
     finally:
         with trio.CancelScope(shield=True):
             await workers.close()

@@ -4,6 +4,7 @@ import click
 
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, ask, count_studies, plural, size
 from meshpacs.node.core.home import Home
 
@@ -25,7 +26,7 @@ EXPIRED_AT_ONCE = 500
 @click.option(
     "--even-if-last", is_flag=True, help="Delete also images of which no other clinic has a copy."
 )
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @node_command
 def delete(study_uid: str, *, even_if_last: bool, yes: bool, home: Home) -> Output:
     """Delete a study from this clinic's archive. It cannot be undone.
@@ -77,7 +78,7 @@ def sentences(view: Json) -> list[str]:
 
 @click.command()
 @click.option("--erase", is_flag=True, help="Erase them all at all clinics.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @node_command
 def expired(*, erase: bool, yes: bool, home: Home) -> Output:
     """List this clinic's own studies whose retention period has ended.

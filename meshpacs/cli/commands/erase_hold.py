@@ -4,7 +4,9 @@ import click
 
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, Lines, ask, clock, day, person_name, plural, size
+from meshpacs.cli.options import yes_option
+from meshpacs.cli.output import Json, Lines, ask, clock, day, plural, size
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
 
@@ -50,7 +52,7 @@ RECEIPTS = {
 @click.option("--list", "list_all", is_flag=True, help="List erasures and what each clinic did.")
 @click.option("--stop", is_flag=True, help="Stop an erasure: hidden copies are shown again.")
 @click.option("--approve", is_flag=True, help="Approve an erasure, as the founding clinic.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @node_command
 def erase(
     study_uid: str | None,

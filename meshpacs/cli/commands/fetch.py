@@ -7,6 +7,7 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.commands.restrict import emergency_option, show_emergency
 from meshpacs.cli.node_command import Answer, Output, caller_command
+from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import (
     Json,
     Line,
@@ -35,11 +36,7 @@ COMMANDS = {"Studies": {"fetch": "Copy a study from other clinics into this arch
     help="Instead of one study: all that this clinic owns, but only others have since this "
     "node was restored from a backup.",
 )
-@click.option(
-    "--to",
-    type=click.Path(path_type=Path, file_okay=False),
-    help="Also write the files to this folder.",
-)
+@click.option("--to", type=FOLDER, help="Also write the files to this folder.")
 @emergency_option
 @caller_command
 def fetch(

@@ -19,14 +19,15 @@ from meshpacs.cli.output import (
     clock,
     count_studies,
     is_for_script,
+    iso_day,
     milliseconds,
-    person_name,
     plural,
     safe,
     text,
 )
 from meshpacs.cli.tables import Table
 from meshpacs.common import quoting
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
@@ -105,11 +106,12 @@ STATUSES = {
     help="Where to search. local: this archive. mesh, or auto (default): all clinics.",
 )
 @click.option(
-    "--ttl", "--ball", type=int, metavar="HOPS", help="Search clinics within 1 to 16 hops."
+    "--ttl", "--ball", "ball", type=int, metavar="HOPS", help="Search clinics within 1 to 16 hops."
 )
 @click.option("--limit", type=int, metavar="ROWS", help="Most rows that each clinic returns.")
 @click.option(
     "--wait",
+    "budget_s",
     type=float,
     metavar="SECONDS",
     help="Show the answer after this time, even if clinics are missing; at most 30.",
@@ -121,11 +123,9 @@ def find(
     all_text: str | None,
     level: str,
     scope: str,
-    ttl: int | None,
-    limit: int | None,
-    wait: float | None,
     emergency: str | None,
     home: Home,
+    **limits: float | None,
 ) -> Output:
     """Search the archives of all clinics.
 
@@ -155,16 +155,11 @@ def find(
         body["all_text"], words = f"{all_text} {words}".rstrip(), ""
     elif words:
         body["text"] = words
-    if ttl is not None:
-        body["ball"] = ttl
-    if limit is not None:
-        body["limit"] = limit
-    if wait is not None:
-        body["budget_s"] = wait
+    body |= {key: value for key, value in limits.items() if value is not None}
     client = Client(home)
     first = body if emergency is None else body | {"emergency": emergency}
     found = client.follow("/v1/find", first, show_emergency, answer_s=FIND_S)
-    if is_for_script() and found["truncated"] and limit is None and not words:
+    if is_for_script() and found["truncated"] and "limit" not in body and not words:
         found = _all_matches(client, body)
     is_lost = not found["matches"] and _lost(found["report"])
     yield Answer(found, incomplete=is_lost or not found["complete"])
@@ -257,7 +252,7 @@ def _value(match: Json, keyword: str) -> str:
     if keyword == "PatientName":
         return person_name(value)
     if keyword.endswith("Date") and len(value) == 8 and value.isdigit():
-        return f"{value[:4]}-{value[4:6]}-{value[6:]}{_time(match, keyword)}"
+        return f"{iso_day(value)}{_time(match, keyword)}"
     if keyword in COUNTED and value:
         noun = COUNTED[keyword][value != "1"]
         at_least = "≥" if match["unresolved"] and keyword != "NumberOfFrames" else ""

@@ -1,12 +1,10 @@
 """`meshpacs founder`: restores a lost founder's key, and adds further founders."""
 
-import sys
-
 import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import warning
+from meshpacs.cli.output import ask_secret, warning
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"founder": "Choose who can invite and revoke clinics."}}
@@ -35,10 +33,7 @@ def restore(home: Home) -> Output:
     Asks for the key that `meshpacs init` has printed there. Only one node may use it: if the lost
     one comes back, delete the file founder.key in its home.
     """
-    if sys.stdin.isatty():
-        key = click.prompt("Recovery key", hide_input=True)
-    else:
-        key = sys.stdin.readline().strip()
+    key = ask_secret("Recovery key").strip()
     restored = Client(home).post("/v1/founders/restore", {"recovery_key": key})
     yield Answer(restored)
     yield "This node is a founder: `meshpacs invite` and `meshpacs revoke CLINIC` work here."

@@ -12,7 +12,7 @@ import click
 from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import Json, Line, Lines, listed, plural, progress_text, size, warning
-from meshpacs.common.errors import LocalFault
+from meshpacs.common.errors import LocalFault, Refused
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -81,9 +81,9 @@ def _own_backup(home: Home, path: Path) -> Path | None:
 
 def _restore(home: Home, folder: Path) -> Output:
     """Restore instead: imported images would be new ones of this clinic, also erased ones."""
-    from meshpacs.cli.commands.backup import restore_images, show_images
+    from meshpacs.cli.commands.backup import image_lines, restore_images
 
-    done = restore_images(home, folder, "", quiet=False)
+    done = restore_images(home, folder, "")
     counts = {
         "stored": done["restored"],
         "unchanged": done["present"],
@@ -100,7 +100,7 @@ def _restore(home: Home, folder: Path) -> Output:
     yield Answer(
         {"seen": sum(counts.values()), **counts, **rest}, incomplete=done["damaged_images"]
     )
-    show_images(done, "")
+    yield from image_lines(done, "")
 
 
 def import_paths(home: Home, paths: tuple[Path, ...], issuer: str = "") -> tuple[Json, list[Json]]:
@@ -156,7 +156,6 @@ def _import_events(home: Home, paths: list[Path], issuer: str) -> Iterator[Itera
 
 def _send_files(home: Home, paths: list[Path], issuer: str) -> Generator[Json, None, None]:
     """Send the files' bytes to the node. Yield the events of an import that opens them itself."""
-    from meshpacs.common.errors import Refused
     from meshpacs.node.core.view_json import to_json
     from meshpacs.node.incoming.tar_import import FilePacker, Package
 

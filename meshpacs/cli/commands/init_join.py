@@ -7,7 +7,7 @@ import click
 
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import Command, add_options, address_options, config_fields
-from meshpacs.cli.output import Lines, plural, print_lines, size, warning
+from meshpacs.cli.output import Json, Lines, plural, print_lines, size, warning
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import GIB
@@ -68,14 +68,7 @@ def copies_options(command: Command) -> Command:
 @address_options
 @node_command
 def init(
-    name: str,
-    mesh_name: str | None,
-    *,
-    issuer: str,
-    copies: int,
-    space: int | None,
-    home: Home,
-    **addresses: Any,
+    name: str, mesh_name: str | None, copies: int, space: int | None, home: Home, **options: Any
 ) -> Output:
     """Create a node and a new mesh. Only the first clinic does this; the others use `join`.
 
@@ -85,20 +78,10 @@ def init(
     """
     from meshpacs.node.core.init_join import found, new_config
 
-    config = new_config(home, name, copies, space, issuer=issuer, **config_fields(addresses))
+    config = new_config(home, name, copies, space, **config_fields(options))
     node = found(home, config, mesh_name or name)
     _warn_of_addresses(home)
-    yield Answer(
-        {
-            "home": str(home.folder),
-            "node": node.node.hex(),
-            "name": node.name,
-            "mesh": node.mesh.hex(),
-            "mesh_name": node.mesh_name,
-            "issuer": node.issuer,
-            "recovery_key": node.recovery_key,
-        }
-    )
+    yield Answer(_node_json(home, node) | {"recovery_key": node.recovery_key})
     yield f"{node.name} has founded the mesh {node.mesh_name}."
     yield f"  mesh  {node.mesh.hex()[:8]}"
     yield from _node_lines(home, node)
@@ -118,14 +101,7 @@ def init(
 @address_options
 @node_command
 def join(
-    invite: str,
-    name: str,
-    *,
-    issuer: str,
-    copies: int,
-    space: int | None,
-    home: Home,
-    **addresses: Any,
+    invite: str, name: str, copies: int, space: int | None, home: Home, **options: Any
 ) -> Output:
     """Create a node and join a mesh with an INVITE from its founder.
 
@@ -138,21 +114,11 @@ def join(
     from meshpacs.node.core.init_join import join as join_mesh
     from meshpacs.node.core.init_join import new_config
 
-    config = new_config(home, name, copies, space, issuer=issuer, **config_fields(addresses))
+    config = new_config(home, name, copies, space, **config_fields(options))
     node = trio.run(join_mesh, home, invite, config)
     _warn_of_addresses(home)
-    yield Answer(
-        {
-            "home": str(home.folder),
-            "node": node.node.hex(),
-            "name": node.name,
-            "mesh": node.mesh.hex(),
-            "mesh_name": node.mesh_name,
-            "issuer": node.issuer,
-            "members": node.members,
-            "through": {"node": node.through.hex(), "name": node.through_name},
-        }
-    )
+    through = {"node": node.through.hex(), "name": node.through_name}
+    yield Answer(_node_json(home, node) | {"members": node.members, "through": through})
     yield (
         f"{node.name} has joined the mesh {node.mesh_name}, which has {node.members} "
         f"members. {node.through_name} has admitted it."
@@ -177,6 +143,17 @@ def _warn_of_addresses(home: Home) -> None:
         if faults := [fault.what for fault in unusable_addresses(load_config(home.config))]:
             print_lines(warning(f"The node cannot start yet. {' '.join(faults)}", "yellow"))
             print_lines(warning(f"  Free each address, or choose another in {home.config}."))
+
+
+def _node_json(home: Home, node: "FoundedMesh | JoinedMesh") -> Json:
+    return {
+        "home": str(home.folder),
+        "node": node.node.hex(),
+        "name": node.name,
+        "mesh": node.mesh.hex(),
+        "mesh_name": node.mesh_name,
+        "issuer": node.issuer,
+    }
 
 
 def _node_lines(home: Home, node: "FoundedMesh | JoinedMesh") -> Lines:

@@ -6,6 +6,7 @@ import click
 
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, clock, count_studies, listed, warning
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_private, parse_address
@@ -79,7 +80,7 @@ def invite(role: str, expires: int, withdraw: str | None, *, local: bool, home: 
 
 @click.command()
 @click.argument("who")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @click.option(
     "--except-restricted",
     is_flag=True,
@@ -150,7 +151,7 @@ def _only_there_lines(view: Json) -> Lines:
 
 @click.command()
 @click.argument("who")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @node_command
 def revoke(who: str, *, yes: bool, home: Home) -> Output:
     """Remove a clinic from the mesh for ever.

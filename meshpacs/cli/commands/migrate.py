@@ -13,6 +13,7 @@ from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import (
     Json,
     ask,
+    ask_secret,
     clock,
     count_studies,
     duration,
@@ -146,7 +147,8 @@ def migrate(
         yield from _release(client, release_study, yes=yes)
         return
     if bearer or "user" in body:
-        body |= {"user": body.get("user", ""), "secret": _secret("Token" if bearer else "Password")}
+        secret = ask_secret("Token" if bearer else "Password")
+        body |= {"user": body.get("user", ""), "secret": secret}
     if starts or stop:
         path = "/v1/migration/stop" if stop else "/v1/migration/start"
         view = client.post(path, {} if stop else body, answer_s=None)
@@ -167,12 +169,6 @@ def migrate(
         has_failed = view["failed"] or (starts and view["phase"] == "stopped")
     is_cut_off = view["completeness"] == "cut_off"
     yield Answer(view, incomplete=not (stop or detach) and (has_failed or is_cut_off))
-
-
-def _secret(name: str) -> str:
-    if sys.stdin.isatty():
-        return str(click.prompt(name, hide_input=True, err=True))
-    return sys.stdin.readline().rstrip("\r\n")
 
 
 def _release(client: Client, studies: tuple[str, ...], *, yes: bool) -> Output:

@@ -4,9 +4,11 @@ import click
 
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, ask, count_studies, day, person_name, plural
+from meshpacs.cli.options import yes_option
+from meshpacs.cli.output import Json, ask, count_studies, day, iso_day, plural
 from meshpacs.cli.run_as_service import caller_name
 from meshpacs.cli.tables import Table
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Patients and corrections": {"patient": "List priors, and confirm or reject matches."}}
@@ -39,15 +41,13 @@ def priors(study_uid: str, home: Home) -> Output:
     for each in sorted(others, key=lambda each: list(RELATIONS).index(each["relation"])):
         table.add_row(
             "certain" if each["relation"] == "same" else each["relation"],
-            _day(each["date"]),
+            iso_day(each["date"]),
             f"{each['description']} ({', '.join(each['modalities'])})".strip(),
             _patient(each["patient"]),
             ", ".join(each["holders"]),
             each["study_uid"],
         )
-    yield table
-    if not others:
-        yield "No other study of this patient was found."
+    yield table or "No other study of this patient was found."
     if any(each["relation"] == "possible" for each in others):
         yield f"Decide with `meshpacs patient confirm {study_uid} UID`, or reject."
     if found["missing"]:
@@ -58,7 +58,7 @@ def priors(study_uid: str, home: Home) -> Output:
 @click.argument("study_uid")
 @click.argument("other_uid")
 @click.option("--undo", is_flag=True, help="Take the decision back.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @node_command
 def confirm(study_uid: str, other_uid: str, *, undo: bool, yes: bool, home: Home) -> Output:
     """Say that the patients of two studies are one person.
@@ -93,7 +93,7 @@ def _decide(home: Home, study_uid: str, other_uid: str, decision: str) -> Output
 @patient.command()
 @click.argument("patient_id")
 @click.argument("other")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @node_command
 def link(patient_id: str, other: str, *, yes: bool, home: Home) -> Output:
     """Say that PATIENT_ID and OTHER belong to one person.
@@ -187,13 +187,9 @@ def _opt_out(view: Json) -> str:
 
 
 def _patient(view: Json) -> str:
-    name, born = person_name(view["patient_name"]), _day(view["birth_date"])
+    name, born = person_name(view["patient_name"]), iso_day(view["birth_date"])
     studies = f", {count_studies(view['studies'])}" if "studies" in view else ""
     return f"{_patient_id(view)}: {name}, born {born or 'unknown'}{studies}"
-
-
-def _day(date: str) -> str:
-    return f"{date[:4]}-{date[4:6]}-{date[6:]}" if len(date) == 8 else date
 
 
 def _patient_id(view: Json) -> str:

@@ -6,7 +6,8 @@ import click
 
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, clock, count_studies, day, person_name, plural, print_lines
+from meshpacs.cli.output import Json, clock, count_studies, day, plural, print_lines
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Privacy and retention": {"restrict": "Keep a patient's studies inside this clinic."}}

@@ -6,10 +6,18 @@ import time
 import click
 
 from meshpacs.cli.client import Client, NodeNotRunning
-from meshpacs.cli.options import home_option, json_option
-from meshpacs.cli.output import Json, if_interrupted, plural, print_json, progress_text, safe, size
-from meshpacs.cli.run_as_service import act_for_caller
-from meshpacs.node.core.home import Home, typable
+from meshpacs.cli.node_command import Answer, Output, home_command, node_command
+from meshpacs.cli.options import home_option
+from meshpacs.cli.output import (
+    Json,
+    if_interrupted,
+    plural,
+    print_lines,
+    progress_text,
+    size,
+    warning,
+)
+from meshpacs.node.core.home import Home
 
 COMMANDS = {"Monitoring and backup": {"s3": "Keep the images in an S3 bucket."}}
 
@@ -25,11 +33,10 @@ def s3() -> None:
 
 
 @s3.command()
-@json_option
-@home_option
-def status(*, as_json: bool, home: Home) -> int:
+@node_command
+def status(home: Home) -> Output:
     """Show where the images are. Exits with 1 if transfers fail."""
-    return _show(Client(home).get("/v1/s3"), as_json=as_json)
+    yield from _answer(Client(home).get("/v1/s3"))
 
 
 @s3.command()
@@ -42,8 +49,7 @@ def status(*, as_json: bool, home: Home) -> int:
 @click.option(
     "--take-over", is_flag=True, help="Write to the bucket's folder instead of the former node."
 )
-@json_option
-@home_option
+@home_command
 def move(
     url: str | None,
     region: str | None,
@@ -53,9 +59,8 @@ def move(
     back: bool,
     new: bool,
     take_over: bool,
-    as_json: bool,
     home: Home,
-) -> int:
+) -> Output:
     """Move the images to the bucket at URL, or back.
 
         meshpacs s3 move https://s3.example.org/north --cache-gib 500
@@ -71,8 +76,6 @@ def move(
         raise click.UsageError("Name either the bucket's URL, or --back.")
     if back and new:
         raise click.UsageError("If the bucket is lost, first move to an empty one: URL --new.")
-    home.require_node()
-    act_for_caller()
     setup = S3Setup(home)
     if back:
         setup.move_back()
@@ -83,16 +86,12 @@ def move(
         client = Client(home)
         client.post("/v1/config/reload")
     except NodeNotRunning:
-        if as_json:
-            print_json({"wanted": url or "", "running": False})
-        else:
-            click.echo("The settings are changed. The images move once the node runs.")
-        return 0
-    state = _follow(client, quiet=as_json)
-    code = _show(state, as_json=as_json)
-    if back and home.s3_restored.exists() and not as_json:
-        click.echo("The objects stay in the bucket, because this node has not taken it over.")
-    return code
+        yield Answer({"wanted": url or "", "running": False})
+        yield "The settings are changed. The images move once the node runs."
+        return
+    yield from _answer(_follow(client))
+    if back and home.s3_restored.exists():
+        yield "The objects stay in the bucket, because this node has not taken it over."
 
 
 def _login(access_key: str | None, *, is_known: bool) -> tuple[str, str] | None:
@@ -106,13 +105,13 @@ def _login(access_key: str | None, *, is_known: bool) -> tuple[str, str] | None:
     return access_key, (secret or click.prompt("Secret key", hide_input=True, err=True)).strip()
 
 
-def _follow(client: Client, *, quiet: bool) -> Json:
+def _follow(client: Client) -> Json:
     """Wait until the images have moved, or transfers keep failing."""
     worked_s, text = time.monotonic(), "connecting"
     advice = "`meshpacs s3 status` shows the progress."
     with (
         if_interrupted(lambda: f"The node goes on ({text}). {advice}"),
-        progress_text(text, quiet=quiet) as show,
+        progress_text(text) as show,
     ):
         while True:
             began_s = time.monotonic()
@@ -128,33 +127,31 @@ def _follow(client: Client, *, quiet: bool) -> Json:
             time.sleep(max(POLL_S, 5 * (time.monotonic() - began_s)))
 
 
-def _show(state: Json, *, as_json: bool) -> int:
-    if as_json:
-        print_json(state)
-    elif not state["bucket"]:
-        click.echo(f"{'The remaining' if state['lost'] else 'All'} images are on the local disk.")
+def _answer(state: Json) -> Output:
+    yield Answer(state, incomplete=state["problem"])
+    if not state["bucket"]:
+        yield f"{'The remaining' if state['lost'] else 'All'} images are on the local disk."
     else:
         moving = "" if state["wanted"] else " They are moving back."
-        click.echo(
-            f"{safe(state['bucket'])} has {plural(state['uploaded'], 'image')} "
+        yield (
+            f"{state['bucket']} has {plural(state['uploaded'], 'image')} "
             f"({size(state['uploaded_bytes'])}).{moving}\n"
             f"Only on the local disk: {plural(state['waiting'], 'image')} "
             f"({size(state['waiting_bytes'])}).\n"
             f"Cached: {size(state['cached_bytes'])} of {size(state['cache_limit_bytes'])}."
         )
         if state["deletions"]:
-            click.echo(f"Still to be deleted there: {plural(state['deletions'], 'image')}.")
+            yield f"Still to be deleted there: {plural(state['deletions'], 'image')}."
         if state["comparing"]:
-            click.echo("The bucket is being compared with the index.")
+            yield "The bucket is being compared with the index."
         if state["wanted"] and not state["key_saved"]:
             advice = "Run `meshpacs backup FOLDER`, or `meshpacs s3 key`."
-            click.echo(typable(f"No local file is removed until the key is saved. {advice}"))
-    if state["lost"] and not as_json:
+            yield f"No local file is removed until the key is saved. {advice}"
+    if state["lost"]:
         advice = "`meshpacs health` says how to get them back."
-        click.echo(typable(f"Lost: {plural(state['lost'], 'image')}. {advice}"))
-    if state["problem"] and not as_json:
-        click.secho(typable(safe(state["problem"])), err=True, fg="red")
-    return int(bool(state["problem"]))
+        yield f"Lost: {plural(state['lost'], 'image')}. {advice}"
+    if state["problem"]:
+        yield warning(state["problem"], "red")
 
 
 @s3.command()
@@ -168,10 +165,10 @@ def key(*, enter: bool, home: Home) -> None:
     setup = S3Setup(home)
     if enter:
         setup.enter_key(click.prompt("Key"))
-        click.echo("The node has the key.")
+        print_lines("The node has the key.")
         return
-    click.echo(f"Write this key on paper, and lock it away:\n\n  {setup.key()}\n")
+    print_lines(f"Write this key on paper, and lock it away:\n\n  {setup.key()}\n")
     click.pause("Then press any key.")
     click.clear()
     setup.confirm_key(click.prompt("Type it from the paper"))
-    click.echo("The paper has the right key.")
+    print_lines("The paper has the right key.")

@@ -7,12 +7,12 @@ from urllib.parse import quote
 import click
 
 from meshpacs.cli.client import FIND_S, Client, NodeNotRunning
-from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import Command, add_options
-from meshpacs.cli.output import person_name, print_lines, warning
-from meshpacs.cli.run_as_service import act_for_caller
+from meshpacs.cli.output import iso_day, print_lines, warning
 from meshpacs.cli.tables import Table
 from meshpacs.common.errors import LocalFault
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -48,12 +48,11 @@ def entry_options(command: Command) -> Command:
 @click.group()
 def schedule() -> None:
     """List, add, change and cancel entries of the worklist."""
-    act_for_caller()
 
 
 @schedule.command()
 @entry_options
-@node_command
+@home_command
 def add(*, anyway: bool, home: Home, **fields: str | None) -> Output:
     """Schedule an examination. It needs a name, a Patient ID, a modality and a description.
 
@@ -63,7 +62,6 @@ def add(*, anyway: bool, home: Home, **fields: str | None) -> Output:
     """
     from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 
-    home.require_node()
     entry = Entry(**_given(fields))
     if not anyway:
         _check_unused(home, entry)
@@ -73,13 +71,12 @@ def add(*, anyway: bool, home: Home, **fields: str | None) -> Output:
 @schedule.command()
 @click.argument("accession_number")
 @entry_options
-@node_command
+@home_command
 def change(accession_number: str, *, anyway: bool, home: Home, **fields: str | None) -> Output:
     """Change the given values of the entry with this ACCESSION_NUMBER."""
     from meshpacs.common.structs import replace
     from meshpacs.dicom.scp.worklist_entries import entry_of, find_entry, save_entry
 
-    home.require_node()
     changed = replace(entry_of(find_entry(home, accession_number)), **_given(fields))
     if not anyway and _given(fields).keys() & IDENTIFYING:
         _check_unused(home, changed)
@@ -88,12 +85,11 @@ def change(accession_number: str, *, anyway: bool, home: Home, **fields: str | N
 
 @schedule.command()
 @click.argument("accession_number")
-@node_command
+@home_command
 def cancel(accession_number: str, home: Home) -> Output:
     """Remove the entry with this ACCESSION_NUMBER from the worklist."""
     from meshpacs.dicom.scp.worklist_entries import cancel_entry
 
-    home.require_node()
     yield from _answer("Cancelled", cancel_entry(home, accession_number))
 
 
@@ -124,9 +120,7 @@ def list_day(date: str | None, home: Home) -> Output:
             "; ".join(_images(step) for step in each["performed"] if step["listed"]),
             *[_priors(each.get("priors"))] * prefetches,
         )
-    yield table
-    if not found["examinations"]:
-        yield "Nothing is scheduled for this day."
+    yield table or "Nothing is scheduled for this day."
     if found["unusable"]:
         yield warning("Files of the worklist have errors: `meshpacs dicom worklist`.")
 
@@ -174,7 +168,6 @@ def _answer(done: str, entry: "Entry") -> Output:
     from meshpacs.common.structs import asdict
 
     yield Answer(asdict(entry))
-    day, time = entry.date, entry.time
-    when = f"{day[:4]}-{day[4:6]}-{day[6:]} {time[:2]}:{time[2:4]}"
+    when = f"{iso_day(entry.date)} {entry.time[:2]}:{entry.time[2:4]}"
     what = f"{entry.modality} {entry.description} for {person_name(entry.patient_name)}"
     yield f"{done}: {what}, {when}. Accession number: {entry.accession}"

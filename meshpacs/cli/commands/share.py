@@ -34,7 +34,7 @@ def list_shares(home: Home) -> Output:
             opened += f", last {clock(each['opened_us'][-1])}"
         until, state = clock(each["until_us"]), STATES[each["state"]]
         listing.add_row(each["id"], each["study_uid"], each["by"], until, state, opened)
-    yield listing if document["shares"] else "This clinic shares nothing."
+    yield listing or "This clinic shares nothing."
 
 
 @click.command("revoke")
@@ -62,18 +62,7 @@ def revoke_share(which: str, home: Home) -> Output:
 @click.option("--download", is_flag=True, help="Visitors may download, save and print the images.")
 @click.option("--through", metavar="CLINIC", default="", help="The meeting place to use.")
 @node_command
-def share(
-    study: str,
-    *,
-    for_s: int,
-    uses: int | None,
-    code: bool,
-    series: tuple[str, ...],
-    marks: bool,
-    download: bool,
-    through: str,
-    home: Home,
-) -> Output:
+def share(study: str, uses: int | None, home: Home, **options: object) -> Output:
     """Make a link that opens one STUDY in any browser, without meshpacs.
 
         meshpacs share 1.2.826.0.1.17 --for 48h
@@ -85,10 +74,7 @@ def share(
     """
     import segno
 
-    body = {
-        "study_uid": study, "for_s": for_s, "uses": uses or 0, "code": code, "series": series,
-        "marks": marks, "through": through, "download": download,
-    }  # fmt: skip
+    body = {"study_uid": study, "uses": uses or 0, **options}
     shared = Client(home).post("/v1/shares", body)
     yield Answer(shared)
     yield shared["link"]
@@ -97,7 +83,7 @@ def share(
     yield f"It can be opened until {clock(shared['until_us'])}."
     if shared["local"]:
         yield "No meeting place is chosen, so it opens only where this node's page does."
-    if code:
+    if options["code"]:
         yield f"Tell the code by telephone: {shared['code']}"
     revoke = typable(f"`meshpacs share revoke {shared['id']}`").replace("`", "")
     yield f"To end it earlier: {revoke}"

@@ -2,9 +2,8 @@
 
 import click
 
-from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.cli.output import day
-from meshpacs.cli.run_as_service import act_for_caller
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
 
@@ -14,7 +13,6 @@ COMMANDS = {"Modalities and users": {"token": "Manage the tokens of DICOMweb cli
 @click.group()
 def token() -> None:
     """Manage the tokens of DICOMweb clients."""
-    act_for_caller()
 
 
 @token.command()
@@ -26,7 +24,7 @@ def token() -> None:
     show_default=True,
     help="viewer: search and retrieve. staff: also store. metrics: only /metrics.",
 )
-@node_command
+@home_command
 def add(name: str, role: str, home: Home) -> Output:
     """Make a token for the API client NAME and print it, alone on standard output.
 
@@ -36,38 +34,33 @@ def add(name: str, role: str, home: Home) -> Output:
     """
     from meshpacs.web.tokens import TokenRole, add_token
 
-    home.require_node()
     text = add_token(home.tokens_file, name, TokenRole(role))
     yield Answer({"name": name, "role": role, "token": text})
     yield text
 
 
 @token.command("list")
-@node_command
+@home_command
 def list_(home: Home) -> Output:
     """List the API clients that have a token."""
     from meshpacs.web.tokens import read_tokens
 
-    home.require_node()
     tokens = read_tokens(home.tokens_file)
     keys = ("name", "role", "created_us")
     yield Answer({"tokens": [{key: getattr(each, key) for key in keys} for each in tokens]})
     listing = Table("API client", "Role", "Since")
     for each in tokens:
         listing.add_row(each.name, each.role, day(each.created_us))
-    yield listing
-    if not tokens:
-        yield "No API client has a token. Make one with `meshpacs token add NAME`."
+    yield listing or "No API client has a token. Make one with `meshpacs token add NAME`."
 
 
 @token.command()
 @click.argument("name")
-@node_command
+@home_command
 def remove(name: str, home: Home) -> Output:
     """Remove the token of the API client NAME. Its next request is refused."""
     from meshpacs.web.tokens import remove_token
 
-    home.require_node()
     remove_token(home.tokens_file, name)
     yield Answer({"name": name})
     yield f"{name} can no longer use DICOMweb."

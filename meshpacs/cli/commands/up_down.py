@@ -61,13 +61,7 @@ def _node_ids(
     callback=_node_ids,
 )
 @home_option
-def up(
-    log_level: str | None,
-    log_format: str | None,
-    only_neighbour: tuple[NodeId, ...],
-    home: Home,
-    **addresses: Any,
-) -> int:
+def up(only_neighbour: tuple[NodeId, ...], home: Home, **options: Any) -> int:
     """Run the node until Ctrl-C or `meshpacs down`.
 
     Prints a line that begins with `ready` when it accepts connections. The log goes to standard
@@ -83,12 +77,7 @@ def up(
     from meshpacs.node.core.logs import log_warnings_without_text, set_up_logs
 
     home.require_node()
-    overrides = config_fields(addresses)
-    if log_level is not None:
-        overrides["log_level"] = log_level
-    if log_format is not None:
-        overrides["log_format"] = log_format
-    config = ConfigFile(home.config, overrides)
+    config = ConfigFile(home.config, config_fields(options))
     set_up_logs(config.config.log_level, config.config.log_format)
     log_warnings_without_text()
     if differing := config.overridden:

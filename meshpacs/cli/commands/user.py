@@ -1,12 +1,9 @@
 """`meshpacs user`: manages the users of the web page."""
 
-import sys
-
 import click
 
-from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import day
-from meshpacs.cli.run_as_service import act_for_caller
+from meshpacs.cli.node_command import Answer, Output, home_command
+from meshpacs.cli.output import ask_secret, day
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
 
@@ -18,7 +15,6 @@ ROLE = click.Choice(["viewer", "staff", "administrator"])
 @click.group()
 def user() -> None:
     """Manage the users of the web page."""
-    act_for_caller()
 
 
 @user.command()
@@ -31,7 +27,7 @@ def user() -> None:
     help="viewer: search and look at images. staff: also upload, attach, download, export, send "
     "and share. administrator: also correct patients and manage users, modalities and the mesh.",
 )
-@node_command
+@home_command
 def add(name: str, role: str, home: Home) -> Output:
     """Add the user NAME, and ask for a password.
 
@@ -41,47 +37,42 @@ def add(name: str, role: str, home: Home) -> Output:
     """
     from meshpacs.web.users import UserRole, add_user
 
-    home.require_node()
-    added = add_user(home.users_file, name, UserRole(role), _new_password())
+    added = add_user(home.users_file, name, UserRole(role), ask_secret("Password", twice=True))
     yield Answer({"name": added.name, "role": added.role})
     yield f"{added.name} can sign in as {added.role}."
 
 
 @user.command("list")
-@node_command
+@home_command
 def list_(home: Home) -> Output:
     """List the users of the web page."""
     from meshpacs.web.users import read_users
 
-    home.require_node()
     users = read_users(home.users_file)
     keys = ("name", "role", "created_us")
     yield Answer({"users": [{key: getattr(each, key) for key in keys} for each in users]})
     listing = Table("User", "Role", "Since")
     for each in users:
         listing.add_row(each.name, each.role, day(each.created_us))
-    yield listing
-    if not users:
-        yield "Nobody can sign in. Add a user with `meshpacs user add NAME`."
+    yield listing or "Nobody can sign in. Add a user with `meshpacs user add NAME`."
 
 
 @user.command()
 @click.argument("name")
 @click.option("--role", type=ROLE, help="Give the user this role.")
 @click.option("--password", is_flag=True, help="Ask for a new password.")
-@node_command
+@home_command
 def change(name: str, role: str | None, *, password: bool, home: Home) -> Output:
     """Give the user NAME another role or password."""
     from meshpacs.web.users import UserRole, change_user
 
-    home.require_node()
     if role is None and not password:
         raise click.UsageError("Say what to change: --role or --password.")
     changed = change_user(
         home.users_file,
         name,
         role=None if role is None else UserRole(role),
-        password=_new_password() if password else None,
+        password=ask_secret("Password", twice=True) if password else None,
     )
     yield Answer({"name": changed.name, "role": changed.role})
     yield f"{changed.name} can sign in as {changed.role}."
@@ -89,12 +80,11 @@ def change(name: str, role: str | None, *, password: bool, home: Home) -> Output
 
 @user.command()
 @click.argument("name")
-@node_command
+@home_command
 def remove(name: str, home: Home) -> Output:
     """Remove the user NAME, who is signed out at once."""
     from meshpacs.web.users import remove_user
 
-    home.require_node()
     remove_user(home.users_file, name)
     yield Answer({"name": name})
     yield f"{name} can no longer sign in."
@@ -105,7 +95,7 @@ def remove(name: str, home: Home) -> Output:
 @click.argument("title", required=False)
 @click.argument("values", nargs=-1, metavar="[KEY=VALUE]...")
 @click.option("--remove", "removing", is_flag=True, help="Remove the filter TITLE.")
-@node_command
+@home_command
 def filter_(
     name: str, title: str | None, values: tuple[str, ...], *, removing: bool, home: Home
 ) -> Output:
@@ -120,7 +110,6 @@ def filter_(
     from meshpacs.web.page.study_filters import filters_in, keep_filters, kept_filters
     from meshpacs.web.users import known_user
 
-    home.require_node()
     name = known_user(home.users_file, name).name
     if title is not None:
         if removing == bool(values):
@@ -132,13 +121,4 @@ def filter_(
     for each, fields in kept.items():
         keys = {"where": fields.pop("here") and "here", **fields}
         listing.add_row(each, " ".join(f"{key}={value}" for key, value in keys.items() if value))
-    yield listing
-    if not kept:
-        yield f"{name} keeps no filters."
-
-
-def _new_password() -> str:
-    if sys.stdin.isatty():
-        password: str = click.prompt("Password", hide_input=True, confirmation_prompt=True)
-        return password
-    return sys.stdin.readline().rstrip("\r\n")
+    yield listing or f"{name} keeps no filters."

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Modalities and users": {"viewer": "Add the OHIF viewer to the web page."}}
@@ -18,7 +18,7 @@ def viewer() -> None:
 @viewer.command()
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
 @click.option("--untried", is_flag=True, help="Accept a version that was not tried with meshpacs.")
-@node_command
+@home_command
 def add(file: Path, *, untried: bool, home: Home) -> Output:
     """Add the viewer from its npm package FILE, instead of the one that is there.
 
@@ -29,19 +29,17 @@ def add(file: Path, *, untried: bool, home: Home) -> Output:
     """
     from meshpacs.web.viewer_package import add_viewer
 
-    home.require_node()
     added = add_viewer(home.viewer, file, untried=untried)
     yield Answer({"version": added.version})
     yield f"The page has OHIF {added.version} as its full viewer."
 
 
 @viewer.command()
-@node_command
+@home_command
 def remove(home: Home) -> Output:
     """Remove the viewer from the page."""
     from meshpacs.web.viewer_package import remove_viewer
 
-    home.require_node()
     removed = remove_viewer(home.viewer)
     yield Answer({"removed": removed})
     yield "The full viewer is removed." if removed else "There is no full viewer."

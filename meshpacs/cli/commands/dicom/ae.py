@@ -4,13 +4,12 @@ The commands write the file themselves; a running node applies a change within t
 """
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from meshpacs.cli.commands.dicom.remote_ae import shared_by_others
-from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.run_as_service import act_for_caller
+from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
 
@@ -30,7 +29,6 @@ FLAGS = {
 @click.group()
 def ae() -> None:
     """Edit the list of AEs (modalities, workstations, archives) that may connect to this node."""
-    act_for_caller()
 
 
 @ae.command()
@@ -43,7 +41,7 @@ def ae() -> None:
     help="Services of the AE: echo, store, find, get, move, worklist, commit. Repeat the "
     "option for several. Default for a new AE: everything.",
 )
-@click.option("--tls", "use_tls", is_flag=True, help="Send to the AE over TLS.")
+@click.option("--tls", is_flag=True, help="Send to the AE over TLS.")
 @click.option(
     "--prefer",
     metavar="SYNTAX",
@@ -65,20 +63,8 @@ def ae() -> None:
 @click.option(
     "--may-reject", is_flag=True, help="Its rejection notes also hide images that others have sent."
 )
-@node_command
-def add(
-    title: str,
-    host: str,
-    services: tuple[str, ...],
-    prefer: str,
-    *,
-    use_tls: bool,
-    shared: bool,
-    online: bool,
-    incomplete_fails: bool,
-    may_reject: bool,
-    home: Home,
-) -> Output:
+@home_command
+def add(title: str, host: str, home: Home, **options: Any) -> Output:
     """Allow a modality or workstation (an AE) to connect to this node.
 
     A modality that stores images, and a workstation that receives them on port 11112:
@@ -94,43 +80,29 @@ def add(
     """
     from meshpacs.dicom.ae_registry import add_ae
 
-    home.require_node()
-    entry = add_ae(
-        home.ae_registry_file,
-        title,
-        host,
-        services=services,
-        prefer=prefer,
-        tls=use_tls,
-        shared=shared,
-        online=online,
-        incomplete_fails=incomplete_fails,
-        may_reject=may_reject,
-    )
+    entry = add_ae(home.ae_registry_file, title, host, **options)
     yield from _answer([entry], home)
 
 
 @ae.command()
 @click.argument("title")
 @click.option("--host", help="Remove only the entry with this address.")
-@node_command
+@home_command
 def remove(title: str, host: str | None, home: Home) -> Output:
     """Remove an AE from the list. It can no longer connect."""
     from meshpacs.dicom.ae_registry import remove_ae
 
-    home.require_node()
     removed = remove_ae(home.ae_registry_file, title, host)
     yield "Removed:"
     yield from _answer(removed, home)
 
 
 @ae.command("list")
-@node_command
+@home_command
 def list_(home: Home) -> Output:
     """Show the list, and the AEs that other clinics share."""
     from meshpacs.dicom.ae_registry import read_ae_registry
 
-    home.require_node()
     entries = read_ae_registry(home.ae_registry_file)
     shared = shared_by_others(home)
     yield from _answer(entries, home, shared=shared)

@@ -5,9 +5,10 @@ from pathlib import Path
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.commands.dicom.remote_ae import find_remote_ae, remote_ae_options
+from meshpacs.cli.commands.dicom.remote_ae import TypedAe, find_remote_ae, remote_ae_options
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import plural
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
 REQUEST_S = 200.0
@@ -39,17 +40,7 @@ REQUEST_S = 200.0
     help="How long to wait for the other archive's report.",
 )
 @node_command
-def commit(
-    ae: str,
-    called: str | None,
-    calling: str | None,
-    files: tuple[Path, ...],
-    study_uid: str,
-    wait_s: int,
-    *,
-    use_tls: bool,
-    home: Home,
-) -> Output:
+def commit(ae: TypedAe, files: tuple[Path, ...], study_uid: str, wait_s: int, home: Home) -> Output:
     """Ask another archive whether it has stored images.
 
         meshpacs dicom commit PACS --study 1.2.826.0.1.17
@@ -58,7 +49,7 @@ def commit(
     directions: this node must be running, the other archive must know its title, address and port,
     and must be listed here with the service commit. Exits with 1 unless all images are confirmed.
     """
-    remote = find_remote_ae(ae, called, calling, home, use_tls=use_tls)
+    remote = find_remote_ae(ae, home)
     report = Client(home).post(
         "/v1/dicom/commit",
         {
@@ -87,8 +78,6 @@ def _reference(file: Path) -> tuple[str, str]:
     """Return the SOP Class UID and SOP Instance UID of a file."""
     import pydicom
     from pydicom.errors import InvalidDicomError
-
-    from meshpacs.common.errors import LocalFault
 
     tags = ["SOPClassUID", "SOPInstanceUID"]
     try:

@@ -7,6 +7,7 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.commands.dicom.remote_ae import (
+    TypedAe,
     find_remote_ae,
     remote_ae_options,
     shared_by_others,
@@ -34,14 +35,12 @@ SHARED_CHECK_S = 60.0
     help="How often to measure.",
 )
 @node_command
-def echo(
-    ae: str, called: str | None, calling: str | None, times: int, *, use_tls: bool, home: Home
-) -> Output:
+def echo(ae: TypedAe, times: int, home: Home) -> Output:
     """Measure how quickly an AE answers (C-ECHO).
 
     AE is a title from `meshpacs dicom ae list`, or TITLE@HOST:PORT.
     """
-    remote = find_remote_ae(ae, called, calling, home, use_tls=use_tls)
+    remote = find_remote_ae(ae, home)
     answers = _measure(remote, times)
     yield Answer({**_connection(remote, answers.tls), "took_us": answers.took_us})
     for each_us in answers.took_us:
@@ -51,7 +50,7 @@ def echo(
 @click.command()
 @remote_ae_options
 @node_command
-def check(ae: str, called: str | None, calling: str | None, *, use_tls: bool, home: Home) -> Output:
+def check(ae: TypedAe, home: Home) -> Output:
     """Test the connection to an AE.
 
         meshpacs dicom check VIEWER
@@ -60,10 +59,10 @@ def check(ae: str, called: str | None, calling: str | None, *, use_tls: bool, ho
     the port, TLS, both AE titles and a C-ECHO. If the connection does not work, it says why and
     exits with 2. An AE that another clinic shares is tested by that clinic's node.
     """
-    if _only_shared(ae, home):
-        yield from _check_shared(ae, home)
+    if _only_shared(ae.name, home):
+        yield from _check_shared(ae.name, home)
         return
-    remote = find_remote_ae(ae, called, calling, home, use_tls=use_tls)
+    remote = find_remote_ae(ae, home)
     answers = _measure(remote, 1)
     (took_us,) = answers.took_us
     yield Answer({**_connection(remote, answers.tls), "took_us": took_us})

@@ -2,7 +2,12 @@
 
 import click
 
-from meshpacs.cli.commands.dicom.remote_ae import find_remote_ae, remote_ae_options, status_text
+from meshpacs.cli.commands.dicom.remote_ae import (
+    TypedAe,
+    find_remote_ae,
+    remote_ae_options,
+    status_text,
+)
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import LEVELS
 from meshpacs.cli.tables import Table
@@ -29,17 +34,7 @@ DEFAULT_KEYS = {
     help="Most matches to show.",
 )
 @node_command
-def find(
-    ae: str,
-    called: str | None,
-    calling: str | None,
-    keys: tuple[str, ...],
-    level: str,
-    limit: int,
-    *,
-    use_tls: bool,
-    home: Home,
-) -> Output:
+def find(ae: TypedAe, keys: tuple[str, ...], level: str, limit: int, home: Home) -> Output:
     """Search another DICOM archive, as a workstation does (C-FIND).
 
         meshpacs dicom find PACS 'PatientName=Meier*'
@@ -57,7 +52,7 @@ def find(
     from meshpacs.dicom.scu.requestor import open_association
     from meshpacs.query.parser import parse_keys
 
-    remote = find_remote_ae(ae, called, calling, home, use_tls=use_tls)
+    remote = find_remote_ae(ae, home)
     query_level = Level(level.upper())
     query_keys = parse_keys(keys or DEFAULT_KEYS[level.lower()], query_level)
     sop_class = PATIENT_ROOT_FIND if query_level is Level.PATIENT else STUDY_ROOT_FIND

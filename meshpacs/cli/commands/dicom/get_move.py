@@ -4,11 +4,12 @@ import tempfile
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import click
 
 from meshpacs.cli.commands.dicom.remote_ae import (
+    TypedAe,
     check_title,
     find_remote_ae,
     own_title,
@@ -16,9 +17,10 @@ from meshpacs.cli.commands.dicom.remote_ae import (
     status_text,
 )
 from meshpacs.cli.main import INTERRUPTED
-from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.options import LEVELS, add_options
+from meshpacs.cli.node_command import Answer, Output, home_command, node_command
+from meshpacs.cli.options import FOLDER, LEVELS, Command, add_options
 from meshpacs.cli.output import Json, Lines, listed, plural, print_lines, progress_text, warning
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -27,7 +29,6 @@ if TYPE_CHECKING:
     from meshpacs.dicom.scu.c_get_move import ReportProgress, RetrieveOrder, RetrieveResult
 
 
-Command = TypeVar("Command", bound=Callable[..., Any])
 Result = TypeVar("Result")
 
 NOTHING_FOUND = (
@@ -49,20 +50,12 @@ def selection_options(command: Command) -> Command:
 @selection_options
 @click.option(
     "--out",
-    type=click.Path(path_type=Path, file_okay=False),
+    type=FOLDER,
     help="Write the files to this folder instead of the archive, as SERIES/INSTANCE.dcm.",
 )
-@node_command
+@home_command
 def get(
-    ae: str,
-    called: str | None,
-    calling: str | None,
-    keys: tuple[str, ...],
-    level: str | None,
-    out: Path | None,
-    *,
-    use_tls: bool,
-    home: Home,
+    ae: TypedAe, keys: tuple[str, ...], level: str | None, out: Path | None, home: Home
 ) -> Output:
     """Copy a study from another DICOM archive (C-GET).
 
@@ -84,8 +77,7 @@ def get(
     from meshpacs.dicom.scu.c_get_move import get as c_get
     from meshpacs.node.incoming.receiver import TEMPORARY, open_temporary_archive
 
-    home.require_node()
-    remote = find_remote_ae(ae, called, calling, home, use_tls=use_tls)
+    remote = find_remote_ae(ae, home)
     order = _order(keys, level)
     if out is not None:
         out.mkdir(parents=True, exist_ok=True)
@@ -135,15 +127,7 @@ def get(
 )
 @node_command
 def move(
-    ae: str,
-    called: str | None,
-    calling: str | None,
-    keys: tuple[str, ...],
-    level: str | None,
-    to: str | None,
-    *,
-    use_tls: bool,
-    home: Home,
+    ae: TypedAe, keys: tuple[str, ...], level: str | None, to: str | None, home: Home
 ) -> Output:
     """Have another DICOM archive send a study (C-MOVE).
 
@@ -155,12 +139,11 @@ def move(
     """
     import trio
 
-    from meshpacs.common.errors import LocalFault
     from meshpacs.dicom.protocol.statuses import MOVE_DESTINATION_UNKNOWN, SUCCESS
     from meshpacs.dicom.scu.c_get_move import RetrieveResult
     from meshpacs.dicom.scu.c_get_move import move as c_move
 
-    remote = find_remote_ae(ae, called, calling, home, use_tls=use_tls)
+    remote = find_remote_ae(ae, home)
     order = _order(keys, level)
     if to is None and not (home.running() or {}).get("dicom"):
         raise LocalFault(
@@ -192,7 +175,6 @@ def _order(words: tuple[str, ...], level: str | None) -> "RetrieveOrder":
     Raises:
         LocalFault: a key cannot be used here, or one is missing.
     """
-    from meshpacs.common.errors import LocalFault
     from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, LEVELS, UNIQUE_KEYS, Level
     from meshpacs.dataset.dicom_json import keyword_of
     from meshpacs.dicom.scu.c_get_move import RetrieveOrder
@@ -248,12 +230,7 @@ def _run_until_ctrl_c(work: "Callable[[trio.Event], Awaitable[Result]]") -> tupl
             nursery.cancel_scope.cancel()
         return result, cancel.is_set()
 
-    try:
-        return trio.run(main)
-    except BaseExceptionGroup as group:
-        if group.subgroup(KeyboardInterrupt) is not None:
-            raise KeyboardInterrupt from None
-        raise
+    return trio.run(main)
 
 
 @contextmanager

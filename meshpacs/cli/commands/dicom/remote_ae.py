@@ -1,26 +1,41 @@
 """Resolves a command's argument AE to an address and connection settings."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from functools import wraps
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
 from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.options import add_options
 from meshpacs.cli.output import errors_only
+from meshpacs.common.addresses import AE_TITLE_RULE, is_ae_title, parse_address
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
     from meshpacs.dicom.scu.requestor import AeEndpoint
 
 
-Command = TypeVar("Command", bound=Callable[..., Any])
+class TypedAe(NamedTuple):
+    """A remote AE as the command line names it."""
+
+    name: str
+    called: str | None
+    calling: str | None
+    use_tls: bool
 
 
-def remote_ae_options(command: Command) -> Command:
-    """Add the argument AE, and the options `--called`, `--calling` and `--tls`."""
+def remote_ae_options(command: Callable[..., int]) -> Callable[..., int]:
+    """Add the argument AE, `--called`, `--calling` and `--tls`. The command gets them as `ae`."""
+
+    @wraps(command)
+    def with_ae(ae: str, **options: Any) -> int:
+        typed = TypedAe(ae, options.pop("called"), options.pop("calling"), options.pop("use_tls"))
+        return command(ae=typed, **options)
+
     return add_options(
-        command,
+        with_ae,
         click.argument("ae", metavar="AE"),
         click.option(
             "--called", metavar="TITLE", help="The remote AE title, if AE is only HOST:PORT."
@@ -39,9 +54,7 @@ def remote_ae_options(command: Command) -> Command:
     )
 
 
-def find_remote_ae(
-    ae: str, called: str | None, calling: str | None, home: Home, *, use_tls: bool
-) -> "AeEndpoint":
+def find_remote_ae(typed: TypedAe, home: Home) -> "AeEndpoint":
     """Return the AE that is meant by a listed TITLE, by TITLE@HOST:PORT or by HOST:PORT.
 
     Until the command ends, only errors are logged.
@@ -50,13 +63,12 @@ def find_remote_ae(
         LocalFault: the AE is not listed, its title is missing, or TLS is wanted and this node
             has no key.
     """
-    from meshpacs.common.addresses import parse_address
-    from meshpacs.common.errors import LocalFault
     from meshpacs.dicom.ae_registry import read_ae_registry
     from meshpacs.dicom.scu.requestor import AeEndpoint
     from meshpacs.dicom.tls_key_store import missing_key_error, read_credentials
 
     click.get_current_context().with_resource(errors_only())
+    ae, called, calling, use_tls = typed
     title, prefer = ae, ""
     before, at, address = ae.rpartition("@")
     listed = [
@@ -99,9 +111,6 @@ def find_remote_ae(
 
 def check_title(title: str) -> None:
     """Raise LocalFault if a text cannot be an AE title."""
-    from meshpacs.common.addresses import AE_TITLE_RULE, is_ae_title
-    from meshpacs.common.errors import LocalFault
-
     if not is_ae_title(title):
         raise LocalFault(f"{title!r} is not an AE title.", AE_TITLE_RULE)
 

@@ -4,7 +4,7 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, listed, plural, progress_text
+from meshpacs.cli.output import Json, listed, plural
 from meshpacs.node.core.home import Home
 
 
@@ -20,13 +20,12 @@ def send(title: str, studies: tuple[str, ...], home: Home) -> Output:
     The AE must be in `meshpacs dicom ae list`, with a port or shared by another clinic. Exits
     with 1 if some images could not be sent.
     """
-    with progress_text("searching") as show:
 
-        def report(event: Json) -> None:
-            if event["event"] == "progress" and event["total"]:
-                show(f"sent {event['sent']} of {event['total']}")
+    def describe(progress: Json) -> str:
+        return f"sent {progress['sent']} of {progress['total']}" if progress["total"] else ""
 
-        done = Client(home).follow("/v1/dicom/send", {"title": title, "studies": studies}, report)
+    body = {"title": title, "studies": studies}
+    done = Client(home).watch("/v1/dicom/send", body, "searching", describe)
     yield Answer(done, incomplete=done["failed"])
     yield f"{title} has got {plural(done['sent'], 'instance')}."
     if done["failed"]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.cli.commands.dicom.remote_ae import find_remote_ae, remote_ae_options
+from meshpacs.cli.commands.dicom.remote_ae import TypedAe, find_remote_ae, remote_ae_options
 from meshpacs.cli.main import INTERRUPTED
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Lines, listed, plural, progress_text, warning
@@ -49,15 +49,7 @@ class _Result:
 @remote_ae_options
 @click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True))
 @node_command
-def store(
-    ae: str,
-    called: str | None,
-    calling: str | None,
-    paths: tuple[Path, ...],
-    *,
-    use_tls: bool,
-    home: Home,
-) -> Output:
+def store(ae: TypedAe, paths: tuple[Path, ...], home: Home) -> Output:
     """Send images to an AE (C-STORE).
 
         meshpacs dicom store PACS /srv/images
@@ -73,7 +65,7 @@ def store(
     from meshpacs.node.outgoing.instances_from_files import FileInstances
     from meshpacs.transcoding.worker_pool import DecoderPool, Transcoder
 
-    remote = find_remote_ae(ae, called, calling, home, use_tls=use_tls)
+    remote = find_remote_ae(ae, home)
     charset = load_config(home.config).default_charset
     result = _Result()
     interrupted = False

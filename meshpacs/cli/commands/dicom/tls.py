@@ -10,8 +10,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.node_command import Answer, Output, home_command
+from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Lines, clock
+from meshpacs.common.disk import make_folder, sync_folder, write_durably, write_secret
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -34,7 +37,7 @@ def tls() -> None:
 @click.option(
     "--renew", is_flag=True, help="Replace the key and certificate. Other AEs need no change."
 )
-@node_command
+@home_command
 def init(hosts: tuple[str, ...], *, renew: bool, home: Home) -> Output:
     """Make this node's key and certificate.
 
@@ -43,14 +46,13 @@ def init(hosts: tuple[str, ...], *, renew: bool, home: Home) -> Output:
     from meshpacs.dicom.tls_key_store import create_credentials
     from meshpacs.node.core.config_file import load_config
 
-    home.require_node()
     create_credentials(home, load_config(home.config), hosts, renew=renew)
     yield from _all_answer(home)
 
 
 @tls.command()
 @click.argument("name")
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@click.argument("folder", type=FOLDER)
 @click.option(
     "--host",
     "hosts",
@@ -58,7 +60,7 @@ def init(hosts: tuple[str, ...], *, renew: bool, home: Home) -> Output:
     required=True,
     help="A name or address of the AE. Repeat the option for several.",
 )
-@node_command
+@home_command
 def issue(name: str, folder: Path, hosts: tuple[str, ...], home: Home) -> Output:
     """Make a key and certificate for an AE that cannot make its own.
 
@@ -67,12 +69,9 @@ def issue(name: str, folder: Path, hosts: tuple[str, ...], home: Home) -> Output
     NAME is its AE title. Copy the three files in FOLDER to the AE: NAME.key,
     NAME.pem and authority.pem. The node keeps no copy of the key, and trusts the certificate.
     """
-    from meshpacs.common.disk import write_durably, write_secret
-    from meshpacs.common.errors import LocalFault
     from meshpacs.dicom import tls_key_store
     from meshpacs.dicom.x509_certificates import make_certificate, read_certificates
 
-    home.require_node()
     _check_name(name)
     if name.casefold() == "authority":
         raise LocalFault(
@@ -105,7 +104,7 @@ def issue(name: str, folder: Path, hosts: tuple[str, ...], home: Home) -> Output
 @tls.command()
 @click.argument("name")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@node_command
+@home_command
 def trust(name: str, file: Path, home: Home) -> Output:
     """Trust the certificate of another AE.
 
@@ -115,10 +114,8 @@ def trust(name: str, file: Path, home: Home) -> Output:
     FILE can also be the certificate of an authority that signs for several AEs; choose any
     other name for it. A certificate that was trusted as NAME before is replaced.
     """
-    from meshpacs.common.errors import LocalFault
     from meshpacs.dicom.x509_certificates import read_certificates, select_trusted
 
-    home.require_node()
     _check_name(name)
     try:
         certificates = select_trusted(read_certificates(file.read_bytes(), str(file)))
@@ -131,14 +128,11 @@ def trust(name: str, file: Path, home: Home) -> Output:
 
 @tls.command()
 @click.argument("name")
-@node_command
+@home_command
 def remove(name: str, home: Home) -> Output:
     """Stop trusting the certificate of NAME. Open connections are not closed."""
-    from meshpacs.common.disk import sync_folder
-    from meshpacs.common.errors import LocalFault
     from meshpacs.dicom import tls_key_store
 
-    home.require_node()
     trusted = tls_key_store.read_trusted(home)
     if name not in trusted:
         raise LocalFault(
@@ -151,15 +145,13 @@ def remove(name: str, home: Home) -> Output:
 
 
 @tls.command("list")
-@node_command
+@home_command
 def list_(home: Home) -> Output:
     """Show this node's certificate and the trusted ones."""
-    home.require_node()
     yield from _all_answer(home)
 
 
 def _check_name(name: str) -> None:
-    from meshpacs.common.errors import LocalFault
 
     if not 1 <= len(name) <= 64 or not name.isprintable() or name != name.strip():
         raise LocalFault(f"{name!r} cannot be used as a name.", "Use its AE title, such as CT1.")
@@ -167,7 +159,6 @@ def _check_name(name: str) -> None:
 
 def _write_trusted(home: Home, name: str, certificates: Iterable["Certificate"]) -> None:
     """Save certificates alone: a private key in the same file is not copied."""
-    from meshpacs.common.disk import make_folder, write_durably
     from meshpacs.dicom.tls_key_store import trusted_file
     from meshpacs.dicom.x509_certificates import as_pem
 

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.cli.output import errors_only, warning
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
@@ -36,7 +36,7 @@ COLUMNS = ("date", "time", "modality", "station", "step", "patient_name", "patie
 
 @click.command()
 @click.option("--title", help="Show only what the modality with this AE title gets, such as CT1.")
-@node_command
+@home_command
 def worklist(title: str | None, home: Home) -> Output:
     """Show scheduled examinations (modality worklist).
 
@@ -47,7 +47,6 @@ def worklist(title: str | None, home: Home) -> Output:
     from meshpacs.dicom.scp.modality_worklist import Worklist
     from meshpacs.node.core.config_file import load_config
 
-    home.require_node()
     config = load_config(home.config)
     entries = Worklist.of(home, config)
     folder = entries.folder
