@@ -2,8 +2,15 @@
 
 from enum import IntEnum
 
-from meshpacs.common.phrases import phrase
+from meshpacs.common.phrases import PLACEHOLDER, Phrase, phrase
 from meshpacs.common.structs import Frozen
+
+SUBJECTS = frozenset((
+    "asker", "calling", "entry", "expires", "file", "folder", "name", "new", "outcome", "path",
+    "person", "what", "which",
+))  # fmt: skip
+"""The placeholders that tell two problems of one template apart, such as `CT1` from `CT2`. Other
+values, such as numbers, times and causes, may change while a problem lasts."""
 
 
 class Health(IntEnum):
@@ -21,6 +28,24 @@ class Problem(Frozen):
     what: str
     mend: str = ""
 
+    @property
+    def identity(self) -> str:
+        """A text that stays the same until the problem ends, for alerts and metrics.
+
+        It is the template with only its `SUBJECTS` filled in. A message that adds an explanation
+        to a `{problem}`, or is `joined`, has the identity of that first part.
+        """
+        return _identity(self.what).removesuffix(".")
+
     def format(self, **values: object) -> "Problem":
         """The problem with its two templates filled; see `phrases.py`."""
         return Problem(self.level, phrase(self.what, **values), phrase(self.mend, **values))
+
+
+def _identity(message: str) -> str:
+    if not isinstance(message, Phrase):
+        return message
+    if first := message.values.get("problem") or message.values.get("part0"):
+        return _identity(first)
+    subjects = {name: _identity(text) for name, text in message.values.items() if name in SUBJECTS}
+    return PLACEHOLDER.sub(lambda found: subjects.get(found["name"], "…"), message.template)

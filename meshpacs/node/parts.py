@@ -264,10 +264,7 @@ class NodeParts:
         self.history = MeshHistory(context, self.status, self.copies)
         self.query_path = QueryPath(context)
         self.notifier = Notifier(
-            lambda: context.config.config,
-            self.health.report,
-            context.home.notified,
-            lambda: context.names().values(),
+            lambda: context.config.config, self.health.report, context.home.notified
         )
 
     def _create_research(self, context: NodeContext, notes: NoteStore) -> None:

@@ -7,7 +7,6 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from meshpacs.node.health.alerts import identity
 from meshpacs.node.health.views import CounterView, HealthView, PeerState, PeerView, StatusView
 from meshpacs.node.replication.views import CopiesView, PopularStudyView
 from meshpacs.node.service import NodeService
@@ -116,9 +115,8 @@ def collect(
         # `what` has numbers that change. An alert needs a label that stays until the problem ends.
         labels=("trouble", "what", "mend"),
     )
-    names = [status.name, *(peer.name for peer in peers)]
     for problem in health.troubles:
-        labels = identity(problem, names), problem.what, problem.mend
+        labels = problem.identity, problem.what, problem.mend
         troubles.add_metric(labels, int(problem.level))
     yield troubles
     reachable = Gauge("meshpacs_member_up", "Whether it answers", labels=("name",))

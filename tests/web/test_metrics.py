@@ -4,6 +4,7 @@ import re
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.node.health.views import HealthView
 from meshpacs.web.app import web_app
@@ -37,7 +38,7 @@ async def test_an_alert_stays_while_the_numbers_in_its_text_change():
     status, peers = await node.status.report(), await node.status.peers()
     copies = await node.copies.overview()
     for hours in (5, 6):
-        what = f"{peers[0].name} has been absent for {hours} hours."
+        what = phrase("{name} has been absent for {n} hours.", name=peers[0].name, n=hours)
         health = HealthView(Health.DEGRADED, "Nord", (Problem(Health.DEGRADED, what),), ())
         found = collect(health, status, peers, copies, ())
         text = "".join(line for metric in found for line in metric.lines)
@@ -45,4 +46,4 @@ async def test_an_alert_stays_while_the_numbers_in_its_text_change():
         (sample,) = metrics["meshpacs_trouble"].samples
         assert sample.labels["what"] == what
         names.add(sample.labels["trouble"])
-    assert names == {f"{peers[0].name} has been absent for …"}
+    assert names == {f"{peers[0].name} has been absent for … hours"}

@@ -1,6 +1,5 @@
 """Sends problems as alerts by mail or to a webhook, once each."""
 
-import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -29,30 +28,28 @@ SETTLE_S = 600.0
 OWED = 50
 """Maximum problems that wait for a failing channel while another one works."""
 
-_NUMBER = r"(?<!\w)\d+(?:[.,:-]\d+)*(?: [a-z]+){0,2}"
-"""A number or a time, and up to two words after it, which may have a plural."""
-
-_FURTHER = r"(?<=\w{5})(?:\.|, and) .*"
-"""The text after the first statement. Five letters before the full stop rule out `Prof.`"""
 
 Channel = Callable[[Config, Sequence[Problem], Sequence[Problem]], None]
 Alert = tuple[tuple[Problem, ...], tuple[Problem, ...]]
 """New problems, and those that are over."""
 
 
+class SentProblem(Problem):
+    """A problem in the file of sent alerts."""
+
+    key: str = ""
+    """Its identity. Releases up to 0.3.0 stored none: such an entry counts only if a present
+    problem has its text, as nothing else tells whether it is over."""
+
+
 class Notifier:
     """Watches the problems that `health` reports."""
 
     def __init__(
-        self,
-        config: Callable[[], Config],
-        health: Callable[[], Awaitable[HealthView]],
-        file: Path,
-        names: Callable[[], Iterable[str]] = tuple,
+        self, config: Callable[[], Config], health: Callable[[], Awaitable[HealthView]], file: Path
     ) -> None:
-        """`file` keeps the sent problems over restarts. `names` returns those of all clinics."""
-        self._file = JsonFile(file, tuple[Problem, ...])
-        self._names = names
+        """`file` keeps the sent problems over restarts."""
+        self._file = JsonFile(file, tuple[SentProblem, ...])
         self._config = config
         self._health = health
         self._since_s: dict[str, float] = {}
@@ -85,12 +82,16 @@ class Notifier:
         Raises:
             Unavailable: the mail server or webhook has refused.
         """
-        found, names = (await self._health()).troubles, tuple(self._names())
-        problems = {identity(problem, names): problem for problem in found}
+        problems = {problem.identity: problem for problem in (await self._health()).troubles}
         if self._sent is None:
             # `health` reports some problems late, so their absence proves nothing yet.
             seen_s = now_s + SETTLED_US / SECOND
-            self._sent = {identity(old, names): (old, seen_s) for old in self._file.read()}
+            keys = {problem.what: key for key, problem in problems.items()}
+            self._sent = {
+                key: (Problem(old.level, old.what, old.mend), seen_s)
+                for old in self._file.read()
+                if (key := old.key or keys.get(old.what))
+            }
         self._since_s = {key: self._since_s.get(key, now_s) for key in problems}
         for key in problems.keys() & self._sent.keys():
             self._sent[key] = (problems[key], now_s)
@@ -142,7 +143,10 @@ class Notifier:
 
     async def _write_sent(self) -> None:
         """Write the sent problems. Errors are only logged: the disk may be the problem."""
-        sent = [problem for problem, _ in (self._sent or {}).values()]
+        sent = [
+            SentProblem(problem.level, problem.what, problem.mend, key)
+            for key, (problem, _) in (self._sent or {}).items()
+        ]
         with logged("notifications_not_written"):
             await trio.to_thread.run_sync(self._file.write, tuple(sent))
 
@@ -180,15 +184,3 @@ def _channels(config: Config) -> dict[Channel, object]:
     if config.notify_webhook:
         channels[post_webhook] = config.notify_webhook, config.notify_format, config.notify_ca
     return channels
-
-
-def identity(problem: Problem, names: Iterable[str]) -> str:
-    """The part of a problem's text that stays the same until the problem ends.
-
-    Left out are numbers with their nouns (`1 study has`, `2 studies have`), and all after the first
-    statement, such as a changing cause. Names stay: `CT1` and `CT2` are two problems.
-    """
-    kept = "|".join(re.escape(name) for name in sorted(names, key=len, reverse=True) if name)
-    pattern = rf"({kept or '(?!)'})|({_NUMBER})|{_FURTHER}"
-    text = re.sub(pattern, lambda found: found[1] or ("…" if found[2] else ""), problem.what)
-    return text.removesuffix(".")

@@ -357,9 +357,9 @@ class StatusReporter:
             problems.append(
                 Problem(
                     Health.DEGRADED,
-                    "{reports} of storage commitment for {calling} {outcome}. {what}",
+                    "{reports} of storage commitment for {calling} {outcome}. {cause}",
                     remedy,
-                ).format(reports=reports, calling=calling, outcome=outcome, what=what)
+                ).format(reports=reports, calling=calling, outcome=outcome, cause=what)
             )
         return view, problems
 

@@ -145,12 +145,12 @@ def _owed(copies: CopiesView, absent: Collection[NodeId], *, alone: bool, settle
     `settled`: this node has run long enough to have made some.
     """
     studies = counted(copies.owed, "study has", "studies have")
-    what = phrase("{studies} too few copies.", studies=studies)
+    once = ""
     if copies.only_here:
         some = counted(copies.only_here, "exists", "exist")
         place = phrase("once") if copies.deleted or copies.missing else phrase("here")
-        template = "{studies} too few copies, and {some} only {place}."
-        what = phrase(template, studies=studies, some=some, place=place)
+        once = phrase(", and {some} only {place}", some=some, place=place)
+    what = phrase("{studies} too few copies{once}.", studies=studies, once=once)
     if gone := [member.name for member in copies.members if member.gone and member.holds]:
         what = joined(what, phrase("Copies at {names} do not count.", names=", ".join(gone)))
     taking = [member for member in copies.members if member.takes_part and not member.gone]
@@ -159,9 +159,9 @@ def _owed(copies: CopiesView, absent: Collection[NodeId], *, alone: bool, settle
     spaces = [member.offered_bytes - member.used_bytes for member in asked]
     if alone:
         remedy = "Invite another clinic, and make backups until it has joined."
-        return Problem(Health.FINE, "{what} There is no other clinic in the mesh.", remedy).format(
-            what=what
-        )
+        return Problem(
+            Health.FINE, "{problem} There is no other clinic in the mesh.", remedy
+        ).format(problem=what)
     if len(taking) < copies.least - 1:
         some = phrase(
             "Only {clinics}",
@@ -173,48 +173,48 @@ def _owed(copies: CopiesView, absent: Collection[NodeId], *, alone: bool, settle
         )
         if sum(not member.gone for member in copies.members) < copies.least - 1:
             remedy = "Invite more clinics, or set a lower copies.least in config.toml."
-        return Problem(Health.DEGRADED, "{what} {which} part in making copies.", remedy).format(
-            what=what, which=some if taking else phrase("No other clinic takes")
+        return Problem(Health.DEGRADED, "{problem} {which} part in making copies.", remedy).format(
+            problem=what, which=some if taking else phrase("No other clinic takes")
         )
     if len(allowed) < copies.least - 1:
         return Problem(
             Health.DEGRADED,
-            "{what} copies.members allows too few of the clinics that take part.",
+            "{problem} copies.members allows too few of the clinics that take part.",
             "Add clinics to copies.members in config.toml.",
-        ).format(what=what)
+        ).format(problem=what)
     if copies.deleted and len(allowed) < copies.least:
         return Problem(
             Health.DEGRADED,
-            "{what} {deleted} of them cannot get enough, after being deleted here.",
+            "{problem} {deleted} of them cannot get enough, after being deleted here.",
             "`meshpacs fetch STUDY_UID` brings a study back. Or invite another clinic.",
-        ).format(what=what, deleted=copies.deleted)
+        ).format(problem=what, deleted=copies.deleted)
     if (failing := [member.name for member in asked if member.failing]) and max(spaces) <= 0:
         return Problem(
             Health.DEGRADED,
-            "{what} The archive's disk at {names} is missing.",
+            "{problem} The archive's disk at {names} is missing.",
             "Ask that clinic to run `meshpacs status`.",
-        ).format(what=what, names=", ".join(failing))
+        ).format(problem=what, names=", ".join(failing))
     if spaces and max(spaces) <= 0 and copies.owed > copies.missing + copies.lost:
         remedy = (
             "Ask them to raise copies.space_gib in their config.toml. This node hears of it within "
             "an hour."
         )
         return Problem(
-            Health.DEGRADED, "{what} The other clinics offer no more space for copies.", remedy
-        ).format(what=what)
+            Health.DEGRADED, "{problem} The other clinics offer no more space for copies.", remedy
+        ).format(problem=what)
     if copies.ready_s is not None:
         level = Health.DEGRADED if copies.late and settled else Health.FINE
-        return Problem(level, "{what} They will be copied in {about}.").format(
-            what=what, about=_about(copies.ready_s)
+        return Problem(level, "{problem} They will be copied in {about}.").format(
+            problem=what, about=_about(copies.ready_s)
         )
     if copies.late and settled:
         return Problem(
             Health.DEGRADED,
-            "{what} {late} arrived more than three days ago, and no copy was made lately.",
+            "{problem} {late} arrived more than three days ago, and no copy was made lately.",
             "`meshpacs copies` shows what is planned, `meshpacs peers` who can be reached.",
-        ).format(what=what, late=copies.late)
-    return Problem(Health.FINE, "{what} Other clinics get them as soon as they can.").format(
-        what=what
+        ).format(problem=what, late=copies.late)
+    return Problem(Health.FINE, "{problem} Other clinics get them as soon as they can.").format(
+        problem=what
     )
 
 

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
 from meshpacs.node.core.config import Config
@@ -12,10 +13,10 @@ from meshpacs.node.core.config_file import parse_config
 from meshpacs.node.health import alerts as notifications
 from meshpacs.node.health.alerts import SETTLE_S, Notifier
 from meshpacs.node.health.views import HealthView
+from meshpacs.node.replication.checks import _owed
+from tests.node.sample_views import COPIES
 
 CONFIG = Config("Nord", notify_mail=("eva@example.org",), notify_webhook="http://127.0.0.1/x")
-
-NAMES = ("North 1", "North 2")
 
 
 class Sink:
@@ -30,7 +31,7 @@ class Sink:
         self.restart()
 
     def restart(self):
-        self.notifier = Notifier(lambda: CONFIG, self.health, self.file, lambda: NAMES)
+        self.notifier = Notifier(lambda: CONFIG, self.health, self.file)
 
     async def health(self):
         return HealthView(Health.FINE, "Nord", tuple(self.troubles), ())
@@ -46,7 +47,7 @@ class Sink:
 async def test_a_trouble_that_lasts_is_sent_once_and_its_end_too(monkeypatch, tmp_path):
     sink = Sink(monkeypatch, tmp_path)
     for minute in range(30):
-        await sink.look(minute, f"{minute + 2} studies have too few copies.")
+        await sink.look(minute, phrase("{n} studies have too few copies.", n=minute + 2))
     (only,) = sink.sent
     assert only == (["12 studies have too few copies."], [])
     for minute in range(30, 50):
@@ -60,7 +61,10 @@ async def test_clinics_whose_names_differ_by_a_number_have_troubles_of_their_own
     sink = Sink(monkeypatch, tmp_path)
     for minute in range(60):
         absent = ["North 1", "North 2"][: 1 + minute // 30]
-        await sink.look(minute, *(f"{name} is absent for {minute} hours." for name in absent))
+        await sink.look(
+            minute,
+            *(phrase("{name} is absent for {n} hours.", name=name, n=minute) for name in absent),
+        )
     first, second = (new for new, _ in sink.sent)
     assert first == ["North 1 is absent for 10 hours."]
     assert second == ["North 2 is absent for 40 hours."]
@@ -70,7 +74,10 @@ async def test_machines_whose_titles_differ_by_a_number_have_troubles_of_their_o
     monkeypatch, tmp_path
 ):
     sink = Sink(monkeypatch, tmp_path)
-    whats = [f"The certificate of CT{number} expires in {number} days." for number in (1, 2)]
+    whats = [
+        phrase("{what} expires.", what=phrase("The key of {name}", name=f"CT{number}"))
+        for number in (1, 2)
+    ]
     for minute in range(30):
         await sink.look(minute, *whats)
     assert sink.sent == [(whats, [])]
@@ -79,9 +86,13 @@ async def test_machines_whose_titles_differ_by_a_number_have_troubles_of_their_o
 @pytest.mark.parametrize(
     ("before", "after"),
     [
-        ("North 1 cannot be reached. It refuses.", "North 1 cannot be reached. No answer in 5 s."),
-        ("1 study has too few copies.", "2 studies have too few copies, and 1 exists only here."),
-        ("The disk has damaged 1 image so far.", "The disk has damaged 2 images so far."),
+        [phrase("{name} is off. {error}", name="North 1", error=each) for each in ("A.", "B.")],
+        [phrase("Damaged: {images}.", images=counted(n, "image", "images")) for n in (1, 2)],
+        ("The disk is full.", joined("The disk is full.", "So is the other one.")),
+        [
+            _owed(replace(COPIES, **changed), (), alone=False, settled=True).what
+            for changed in ({"owed": 1, "only_here": 0}, {"owed": 2, "only_here": 1, "least": 9})
+        ],
     ],
 )
 async def test_a_trouble_whose_cause_or_extent_changes_is_not_sent_as_over(
@@ -95,7 +106,7 @@ async def test_a_trouble_whose_cause_or_extent_changes_is_not_sent_as_over(
 
 async def test_emergencies_of_two_people_are_two_troubles(monkeypatch, tmp_path):
     sink = Sink(monkeypatch, tmp_path)
-    whats = [f"Prof. {name} has emergency access, until 10:30." for name in ("Behn", "Voss")]
+    whats = [phrase("{person} has emergency access.", person=name) for name in ("Behn", "Voss")]
     for minute in range(30):
         await sink.look(minute, *whats)
     assert sink.sent == [(whats, [])]
@@ -209,3 +220,20 @@ async def test_a_refused_recipient_is_reported_and_the_others_get_one_mail(monke
 def test_wrong_addresses_are_refused_when_the_file_is_read(line):
     with pytest.raises(LocalFault, match="notify"):
         parse_config(f'name = "Nord"\n[notify]\n{line}\n', "config.toml")
+
+
+async def test_a_problem_whose_number_changes_over_a_restart_is_sent_once(monkeypatch, tmp_path):
+    sink = Sink(monkeypatch, tmp_path)
+    for minute in range(120):
+        await sink.look(minute, phrase("{n} are lost.", n=minute))
+        if minute == 20:
+            sink.restart()
+    assert sink.sent == [(["10 are lost."], [])]
+
+
+async def test_alerts_of_an_earlier_release_are_never_wrongly_sent_as_over(monkeypatch, tmp_path):
+    sink = Sink(monkeypatch, tmp_path)
+    sink.file.write_text('[{"level": 1, "what": "1 lost."}, {"level": 1, "what": "1 late."}]')
+    for minute in range(120):
+        await sink.look(minute, phrase("{n} lost.", n=1), phrase("{n} late.", n=2))
+    assert sink.sent == [(["2 late."], [])]
