@@ -9,10 +9,11 @@ import re
 import shutil
 import sys
 import textwrap
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from functools import partial
+from functools import cache, partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import click
@@ -138,6 +139,19 @@ def text(value: object, style: str = "") -> "Text":
 def print_json(document: Json) -> None:
     """Print one document for programs."""
     click.echo(json.dumps(document, indent=2, ensure_ascii=False))
+
+
+def indented(lines: Iterable[str]) -> Iterator[str]:
+    return (f"  {line}" for line in lines)
+
+
+@cache
+def labels(section: str) -> dict[str, str]:
+    """The page's English names of states and reasons, which commands use, too."""
+    import tomllib
+
+    file = Path(__file__).parents[1] / "web" / "page" / "text" / "en" / f"{section}.toml"
+    return tomllib.loads(file.read_text("utf-8"))
 
 
 def listed(entries: Sequence[str], *, err: bool = False) -> Lines:

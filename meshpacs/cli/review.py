@@ -15,6 +15,7 @@ from meshpacs.cli.output import (
     Json,
     Lines,
     is_for_script,
+    labels,
     listed,
     plural,
     print_lines,
@@ -27,29 +28,6 @@ if TYPE_CHECKING:
     from meshpacs.cli.client import Client
 
 POLL_S = 0.2
-
-REASONS = {
-    "document": "a PDF, CDA or scanned document",
-    "raw_data": "raw data",
-    "recording": "video or sound",
-    "unknown_class": "a private SOP class",
-    "not_dicom": "no DICOM instance",
-    "unreadable": "damaged or unreadable",
-    "too_large": "too large",
-    "needs_pixel": "compressed; needs `pip install 'meshpacs[pixel]'`",
-    "undecodable": "its pixels cannot be decoded",
-    "may_have_text": "may have text in its pixels; look at it in the review",
-    "chosen": "left out in the review",
-    "duplicate": "another file has its SOP Instance UID",
-    "two_patients": "its study has images of two patients",
-    "unavailable": "restricted, or not in the archive",
-}
-
-WARNINGS = {
-    "faces": "Head scans and photographs can show a face. Nothing is defaced.",
-    "no_ocr": "Not all images were searched for text. `pip install 'meshpacs[ocr]'` does that.",
-    "no_pictures": "The review has no pictures without `pip install 'meshpacs[pixel]'`.",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +106,9 @@ def run_review(client: "Client", name: str, options: ReviewOptions) -> Json:
 
 def _left_out(row: Json) -> str:
     what = f"{row['modality']} {row['description']}".strip() or row["study_uid"]
-    return f"{what} ({plural(row['instances'], 'instance')}): {REASONS[row['why']]}"
+    return (
+        f"{what} ({plural(row['instances'], 'instance')}): {labels('review')['why_' + row['why']]}"
+    )
 
 
 def review_lines(view: Json) -> Lines:
@@ -139,4 +119,4 @@ def review_lines(view: Json) -> Lines:
     masked = sum(bool(each["masks"]) for each in view["series"])
     yield f"Masks: in {masked} of {len(view['series'])} series."
     for key in view["warnings"]:
-        yield warning(WARNINGS[key])
+        yield warning(labels("review")[key])

@@ -6,6 +6,7 @@ members get the English text.
 """
 
 import re
+from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from typing import Any
 
@@ -57,6 +58,12 @@ def joined(*parts: str, by: str = " ") -> str:
     """Join messages, each of which is translated by itself. Empty ones are left out."""
     values = {f"part{number}": phrase(part) for number, part in enumerate(parts) if part}
     return phrase(by.join(f"{{{name}}}" for name in values), **values)
+
+
+def naming(template: str, names: Iterable[str]) -> Iterator[str]:
+    """Yield a message that lists `{names}`, unless there are none."""
+    if listed := ", ".join(names):
+        yield phrase(template, names=listed)
 
 
 def counted(number: int, one: str, many: str) -> str:

@@ -144,7 +144,13 @@ def test_ctrl_c_says_what_was_done_and_how_to_go_on(
         ctrl_c()
 
     view = defaultdict(
-        lambda: None, phase="copying", listed=3, waiting=1, uploaded=1, uploaded_bytes=5000
+        lambda: None,
+        phase="copying",
+        unreleased=0,
+        listed=3,
+        waiting=1,
+        uploaded=1,
+        uploaded_bytes=5000,
     )
     monkeypatch.setattr(Client, "__init__", lambda *_: None)
     monkeypatch.setattr(Client, "lines", lines)

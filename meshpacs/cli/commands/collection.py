@@ -246,22 +246,20 @@ def _answer(view: Json) -> Output:
     for clinic, state in rows:
         yield f"{clinic:{max(len(name) for name, _ in rows)}}  {state}"
     if view["own"]:
-        yield from _own_lines(view, view["own"])
+        yield from _own_lines(view)
     if view["failure"]:
         yield view["failure"]
 
 
-def _own_lines(view: Json, own: Json) -> Lines:
-    name = view["name"]
-    if own["unconfirmed"]:
-        yield f"No confirmation of deletions yet from {', '.join(own['unconfirmed'])}."
-    if view["community"] and own["decision"] == "waiting":
+def _own_lines(view: Json) -> Lines:
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.research.collections.findings import request_findings
+    from meshpacs.node.research.collections.views import OwnPartView
+
+    name, own = view["name"], from_json(OwnPartView, view["own"])
+    yield from request_findings(own)
+    if view["community"] and own.decision == "waiting":
         yield f"Next: `meshpacs collection accept {name}`, or decline."
-    if own["new_studies"] and own["decision"] != "declined":
-        if own["rare_words"]:
-            words = ", ".join(own["rare_words"])
-            yield f"Check the query: these words are rare here, or in a name: {words}."
-        matches = f"{count_studies(own['new_studies'])} of {plural(own['new_patients'], 'patient')}"
+    if own.new_studies and own.decision != "declined":
+        matches = f"{count_studies(own.new_studies)} of {plural(own.new_patients, 'patient')}"
         yield f"Not released: {matches}. Next: `meshpacs collection review {name}`."
-    if own["is_partial"]:
-        yield "The text index is still being filled, so more may match."

@@ -1,12 +1,17 @@
 """`meshpacs conflicts`: lists duplicate instances, and activates the chosen versions."""
 
+from typing import TYPE_CHECKING
+
 import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, Line, Lines, clock, listed, plural
+from meshpacs.cli.output import Json, Line, Lines, clock, indented, listed, plural
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home, typable
+
+if TYPE_CHECKING:
+    from meshpacs.node.corrections.views import VersionsView
 
 COMMANDS = {
     "Patients and corrections": {
@@ -56,8 +61,13 @@ def conflicts(study_uid: str | None, *, use: str | None, remove: bool, home: Hom
     yield from conflict_lines(document["studies"], lost)
 
 
-def conflict_lines(studies: list[Json], lost: int = 0) -> Lines:
+def conflict_lines(documents: list[Json], lost: int = 0) -> Lines:
     """Yield the versions of each study side by side. `lost` images have none that is used."""
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.corrections.findings import version_findings
+    from meshpacs.node.corrections.views import VersionsView
+
+    studies = [from_json(VersionsView, each) for each in documents]
     if lost:
         yield (
             f"The disk has lost the active version of {plural(lost, 'image')}; another one is "
@@ -65,66 +75,33 @@ def conflict_lines(studies: list[Json], lost: int = 0) -> Lines:
         )
     elif not studies:
         yield Line("No conflicts: no duplicate instances differ.", "green")
-    corrected = [study for study in studies if not study["undecided"] and not study["kept"]]
+    corrected = [study for study in studies if not study.undecided and not study.kept]
     if corrected:
         withdraw = typable("`meshpacs conflicts` STUDY_UID --use first").replace("`", "")
         yield f"Corrected studies; to withdraw a correction: {withdraw}"
         yield from listed([correction(study) for study in reversed(corrected)])
         yield ""
     for study in (each for each in studies if each not in corrected):
-        yield f"Study {study['study_uid']}"
-        for sentence in sentences(study):
-            yield f"  {sentence}"
-        if study["differences"]:
+        yield f"Study {study.study_uid} ({study.origin}, {clock(study.arrived_us)})"
+        yield from indented(version_findings(study))
+        if study.differences:
             listing = Table("Attribute", "Active", "Inactive")
-            for each in study["differences"]:
-                listing.add_row(each["keyword"], each["used"], each["other"])
+            for each in study.differences:
+                listing.add_row(each.keyword, each.used, each.other)
             yield listing
-        for option, meaning in choices(study):
-            command = typable(f"`meshpacs conflicts {study['study_uid']}").lstrip("`")
-            yield f"  {command} {option}   {meaning}"
+        command = typable(f"`meshpacs conflicts {study.study_uid}").lstrip("`")
+        first = "keeps" if study.undecided else "activates"
+        yield f"  {command} --use newer   activates the newer version"
+        yield f"  {command} --use first   {first} the first version"
+        if not study.undecided:
+            yield f"  {command} --remove   removes the inactive versions"
         yield ""
 
 
-def correction(study: Json) -> str:
+def correction(study: "VersionsView") -> str:
     """Say how a study's description was corrected."""
-    changes = ", ".join(
-        f"{e['keyword']} {e['used'] or 'empty'} (was {e['other'] or 'empty'})"
-        for e in study["differences"]
-    )
+    changes = ", ".join(f"{each.keyword} {each.change}" for each in study.differences)
     return (
-        f"{study['study_uid']}, {study['origin']}, {clock(study['arrived_us'])}: "
+        f"{study.study_uid}, {study.origin}, {clock(study.arrived_us)}: "
         f"{changes or 'only attributes that no list shows'}"
     )
-
-
-def sentences(study: Json) -> list[str]:
-    """Say which versions were received, and which is active."""
-    source = f"{study['origin']}, {clock(study['arrived_us'])}"
-    lines = []
-    if study["undecided"]:
-        images = plural(study["undecided"], "image")
-        lines.append(f"{images} received again with different content ({source}). Which is right?")
-        if study["same_image"]:
-            lines.append("The pixel data is the same. Only the metadata differs.")
-        elif study["same_image"] is False:
-            lines.append("The pixel data differs.")
-    elif study["corrected"]:
-        lines.append(f"The metadata was corrected ({source}).")
-    if study["kept"]:
-        lines.append(f"{plural(study['kept'], 'other version')} kept.")
-    return lines
-
-
-def choices(study: Json) -> list[tuple[str, str]]:
-    """The options that make sense for a study, and what each does."""
-    if study["undecided"]:
-        return [
-            ("--use newer", "activates the newer version"),
-            ("--use first", "keeps the first version"),
-        ]
-    return [
-        ("--use newer", "activates the newer version"),
-        ("--use first", "activates the first version"),
-        ("--remove", "removes the inactive versions"),
-    ]

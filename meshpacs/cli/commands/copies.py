@@ -17,6 +17,7 @@ from meshpacs.cli.output import (
     count_studies,
     day,
     duration,
+    labels,
     listed,
     plural,
     size,
@@ -30,14 +31,8 @@ COMMANDS = {"Studies": {"copies": "Show the replication: which clinics hold whic
 SLOW_S = 7 * 86_400
 """Estimated time for the missing copies above which a portable disk is probably faster."""
 
-REASONS = {
-    "least": "too little for a further copy",
-    "demand": "enough for {wanted} copies",
-    "most": "limited by copies.most",
-    "copying": "{wanted} copies are wanted, and being made",
-    "no_place": "{wanted} copies are wanted, and no allowed clinic that is online can take one",
-    "surplus": "{wanted} copies are enough",
-}
+
+FACTS = ("owners", "restricted_by", "erased_by", "waiting", "held_by", "kept_until", "allowed")
 
 STATE_COLOURS = {
     "origin": "green",
@@ -170,7 +165,7 @@ def popular_lines(view: Json) -> Lines:
     for study in view["studies"]:
         days = study["days_ago"]
         last = f"{plural(days, 'day')} ago" if days else "today"
-        reason = REASONS[study["reason"]].format(**study)
+        reason = labels("copy_reasons")[study["reason"]].format(**study)
         listing.add_row(
             study["study_uid"],
             study["coordinator"],
@@ -179,17 +174,12 @@ def popular_lines(view: Json) -> Lines:
             str(study["cached"]),
             f"used by {plural(study['clinics'], 'clinic')}, last {last}: {reason}",
         )
+    texts = labels("popular")
     yield listing
-    if view["studies"]:
-        days = view["half_life_days"]
-        yield f"Demand: the clinics that have used it. Each counts half after {days} days."
-    else:
-        yield "No use of a study is known."
-    if view["unheard"]:
-        yield Line(f"No answer from {', '.join(view['unheard'])}.", "yellow")
-    if view["outdated"]:
-        names = ", ".join(view["outdated"])
-        yield f"The studies of {names} are missing: that needs version 0.3.0 there."
+    yield texts["what"].format(n=view["half_life_days"]) if listing else texts["none"]
+    for key in ("unheard", "outdated"):
+        if view[key]:
+            yield Line(texts[key].format(names=", ".join(view[key])), "yellow")
 
 
 def _state(member: Json) -> tuple[str, str]:
@@ -222,17 +212,10 @@ def study_lines(view: Json) -> Lines:
     if view["erased"]:
         yield f"Erased from it: {plural(view['erased'], 'image')} (`meshpacs erase --list`)."
     owners = [f"{each['name']} ({plural(each['instances'], 'image')})" for each in view["owners"]]
-    for label, names in (
-        ("Owned by", owners),
-        ("Restricted by", view["restricted_by"]),
-        ("Erased by", view["erased_by"]),
-        ("May still be shown by", view["waiting"]),
-        ("Legal hold by", view["held_by"]),
-        ("Must be kept until", [view["kept_until"]] if view["kept_until"] else []),
-        ("Copies are allowed at", view["allowed"]),
-    ):
-        if names:
-            yield f"{label} {', '.join(names)}."
+    facts = view | {"owners": owners, "kept_until": [view["kept_until"]]}
+    for key in FACTS:
+        if names := ", ".join(facts[key]):
+            yield f"{labels('copies')[key]} {names}."
     listing = Table("Clinic", "Copy", "Images", "Confirmed", "Lease until", right=("Images",))
     for copy in view["copies"]:
         listing.add_row(

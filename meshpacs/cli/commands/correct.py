@@ -110,22 +110,15 @@ def _move(client: Client, body: Json, *, yes: bool) -> Output:
     yield "`meshpacs erase --list` shows which clinics have hidden the wrong ones."
 
 
-def _change_lines(view: Json) -> Lines:
+def _change_lines(document: Json) -> Lines:
     """Yield what changes in each study, and what does not."""
-    if not view["studies"]:
-        yield "Nothing changes: the patient is shown like this already."
-    for study in view["studies"]:
-        date, images = iso_day(study["study_date"]), plural(study["images"], "image")
-        described = ", ".join(filter(None, (date, study["description"], images)))
-        yield f"Study {study['study_uid']}: {described}"
-        changes = (
-            f"{each['keyword']}: {each['used'] or 'empty'} (was {each['other'] or 'empty'})"
-            for each in study["differences"]
-        )
-        yield from listed(list(changes))
-    for study in view["elsewhere"]:
-        names = " or ".join(study["names"])
-        yield f"Only {names} can correct the study {study['study_uid']}."
-    if view["differing"]:
-        others = plural(view["differing"], "other study keeps", "other studies keep")
-        yield f"{others} another name or birth date with this Patient ID. --patient corrects all."
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.corrections.findings import correction_findings
+    from meshpacs.node.corrections.views import PatientCorrectionView
+
+    view = from_json(PatientCorrectionView, document)
+    for study in view.studies:
+        parts = iso_day(study.study_date), study.description, plural(study.images, "image")
+        yield f"Study {study.study_uid}: {', '.join(filter(None, parts))}"
+        yield from listed([f"{each.keyword}: {each.change}" for each in study.differences])
+    yield from correction_findings(view)

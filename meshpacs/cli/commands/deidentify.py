@@ -7,8 +7,8 @@ import click
 
 from meshpacs.cli.node_command import Answer, Output, json_command
 from meshpacs.cli.options import FOLDER
-from meshpacs.cli.output import Json, Lines, listed, plural, progress_text
-from meshpacs.cli.review import POLL_S, REASONS, review_lines, word_options
+from meshpacs.cli.output import Json, Lines, labels, listed, plural, progress_text
+from meshpacs.cli.review import POLL_S, review_lines, word_options
 from meshpacs.common.errors import ungrouped
 
 COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies of DICOM files."}}
@@ -125,6 +125,7 @@ def _lines(done: Json) -> Lines:
     yield from review_lines(done["review"])
     if done["left_out"]:
         yield f"Left out: {plural(len(done['left_out']), 'file')}."
-        yield from listed([f"{each['path']}: {REASONS[each['why']]}" for each in done["left_out"]])
+        texts = labels("review")
+        yield from listed([f"{e['path']}: {texts['why_' + e['why']]}" for e in done["left_out"]])
     index = Path(done["review_in"], "index.html")
     yield f"To review words and pictures, open {index}. That folder identifies patients."

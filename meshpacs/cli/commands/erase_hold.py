@@ -5,7 +5,7 @@ import click
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
-from meshpacs.cli.output import Json, Lines, ask, clock, day, plural, size
+from meshpacs.cli.output import Json, Lines, ask, clock, day, indented, labels, plural, size
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
@@ -25,17 +25,9 @@ STATES = {
 }
 
 RESTRICTION_STATES = {
+    "applies": "applies to all clinics but its owner, {owner}",
     "waiting": "applies; hidden copies are deleted only after the founding clinic's approval",
     "stopped": "has ended",
-}
-
-RECEIPTS = {
-    "deleted": "deleted at",
-    "hidden": "hidden at",
-    "postponed": "not hidden yet at",
-    "heard": "no copy reported by",
-    "open": "no word yet from",
-    "unsupported": "unknown to the version at",
 }
 
 
@@ -120,83 +112,42 @@ def _confirm(look: Json, *, yes: bool) -> None:
         ask("Erase it at all clinics?", *_sentences(look))
 
 
-def _sentences(view: Json) -> list[str]:
+def _sentences(document: Json) -> Lines:
     """Say what is or would be erased, of whom, who else has it, and what is left to do."""
-    verb = "erased" if view["erased"] else "can be erased"
-    lines = [f"{plural(view['instances'], 'instance')} {verb}, {size(view['bytes'])}."]
-    if view["waiting"]:
-        approve = f"meshpacs erase {view['study_uid']} --approve"
-        lines = [f"More than 20 studies in an hour: the founding clinic must approve: {approve}"]
-    for patient in view["patients"]:
-        who = f"{person_name(patient['name'])}, Patient ID {patient['patient_id']}"
-        several = len(view["patients"]) > 1
-        lines.append(f"  {who}" + (f": series {' '.join(patient['series'])}" * several))
-    if view["others"]:
-        count, owners = plural(view["others"], "instance"), ", ".join(view["owners"])
-        lines.append(f"{count} also received at {owners}: these stay until they are erased there.")
-        if view["former_owners"]:
-            lines.append("For a clinic that has left the mesh, the founding clinic can do so.")
-    if view["copies"] and view["instances"]:
-        names = ", ".join(holder["name"] for holder in view["copies"])
-        listed = ": `meshpacs erase --list` shows who has hidden them." if view["erased"] else "."
-        lines.append(f"Copies at {names}{listed}")
-    if view["unheard"]:
-        names = ", ".join(member["name"] for member in view["unheard"])
-        lines.append(f"No answer from {names}. They erase their copies when they are back.")
-    if view["unsupporting"]:
-        names = ", ".join(member["name"] for member in view["unsupporting"])
-        lines.append(
-            f"Ask {names} to update, or to delete the copy: that version does not know "
-            "this erasure."
-        )
-    return lines + _trace_sentences(view["traces"], done=bool(view["ids"]))
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.erasure.findings import plan_findings
+    from meshpacs.node.erasure.views import EraseView
+
+    # The JSON has each member's name beside its id, and the view has one table of names.
+    members: Json = {"copies": {each["node"]: each["instances"] for each in document["copies"]}}
+    members |= {key: [e["node"] for e in document[key]] for key in ("unheard", "unsupporting")}
+    names = {each["node"]: each["name"] for key in members for each in document[key]}
+    view = from_json(EraseView, document | members | {"names": names})
+    if view.waiting:
+        approve = f"meshpacs erase {view.study_uid} --approve"
+        yield f"More than 20 studies in an hour: the founding clinic must approve: {approve}"
+    else:
+        verb = "erased" if view.erased else "can be erased"
+        yield f"{plural(view.instances, 'instance')} {verb}, {size(view.bytes)}."
+    for patient in view.patients:
+        series = f": series {' '.join(patient.series)}" if len(view.patients) > 1 else ""
+        yield f"  {person_name(patient.name)}, Patient ID {patient.patient_id}{series}"
+    yield from plan_findings(view)
 
 
-def _trace_sentences(traces: Json, *, done: bool) -> list[str]:
-    """Say what else names the patient at this clinic."""
-    lines, verb = [], "Removed" if done else "This also removes"
-    if count := traces["decisions_removed"]:
-        lines.append(f"{verb} the names in {plural(count, 'decision')} about matches, for good.")
-    if entries := ", ".join(traces["entries_removed"]):
-        lines.append(f"{verb} from the worklist: {entries}.")
-    if count := traces["decisions_kept"]:
-        lines.append(
-            f"The name stays in {plural(count, 'decision')} about matches, as the patient may have "
-            "further images. To remove it, take them back on the web page of either patient."
-        )
-    if entries := ", ".join(traces["entries_kept"]):
-        lines.append(
-            f"The name stays in the worklist: {entries}. `meshpacs schedule cancel "
-            "ACCESSION_NUMBER` removes an entry."
-        )
-    return lines
+def _erasure_lines(document: Json) -> Lines:
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.erasure.findings import erasure_findings
+    from meshpacs.node.erasure.views import ErasureView
 
-
-def _erasure_lines(erasure: Json) -> Lines:
-    study = erasure["study_uid"] or "a study that was never here"
-    if erasure["instances"]:
-        study = f"{plural(erasure['instances'], 'instance')} of {study}"
-    yield (
-        f"{erasure['id']}  {clock(erasure['at_us'])}  {study}, by {erasure['name']} "
-        f"({erasure['reason']})"
-    )
-    state, owner = STATES[erasure["state"]], erasure["kept_by"]
-    if erasure["state"] != "applies":
-        yield f"  {RESTRICTION_STATES.get(erasure['state'], state) if owner else state}"
-        return
-    receipts = [each for each in erasure["receipts"] if each["name"] != erasure["kept_by"]]
-    if owner:
-        state += f" to all clinics but its owner, {owner}"
-    if erasure["held_by"]:
-        names = ", ".join(erasure["held_by"])
-        state += f"; hidden copies are kept for the legal hold of {names}"
-    elif any(each["state"] not in ("deleted", "heard") for each in receipts):
-        state += f"; hidden copies are deleted on {day(erasure['delete_us'])}"
-        state += ", if the owner has the study" if owner else ""
-    yield f"  {state}"
-    for receipt, words in RECEIPTS.items():
-        if found := [each["name"] for each in receipts if each["state"] == receipt]:
-            yield f"  {words} {', '.join(found)}"
+    erasure = from_json(ErasureView, document)
+    study = erasure.study_uid or "a study that was never here"
+    if erasure.instances:
+        study = f"{plural(erasure.instances, 'instance')} of {study}"
+    yield (f"{erasure.id}  {clock(erasure.at_us)}  {study}, by {erasure.name} ({erasure.reason})")
+    states = STATES | RESTRICTION_STATES if erasure.kept_by else STATES
+    yield f"  {states[erasure.state].format(owner=erasure.kept_by)}"
+    yield from indented(erasure_findings(erasure, day(erasure.delete_us)))
 
 
 @click.command()
@@ -234,4 +185,4 @@ def hold(study_uid: str | None, *, reason: str, off: bool, list_all: bool, home:
         since = f"{held['name']}, {held['reason']}, {clock(held['at_us'])}"
         yield f"{study} {words} ({since})."
         if held["erased"] and not off:
-            yield "  Its erased images stay hidden, and are not deleted."
+            yield f"  {labels('privacy')['held_erased']}"

@@ -20,6 +20,7 @@ from meshpacs.cli.output import (
     count_studies,
     is_for_script,
     iso_day,
+    labels,
     milliseconds,
     plural,
     safe,
@@ -78,16 +79,6 @@ COUNTED = {
 """Attributes that are shown with a noun, in singular and plural."""
 
 NOUNS = {"PATIENT": "patient", "STUDY": "study", "SERIES": "series", "IMAGE": "image"}
-
-STATUSES = {
-    "truncated": "{name} has more rows than it returned; search for less, or use --json for all.",
-    "refused": "{name} refused to answer.",
-    "busy": "{name} was too busy to answer.",
-    "unsupported": "{name} runs a version that does not support this kind of query.",
-    "text-off": "{name} has switched its text index off.",
-    "duplicated": "The home of {name} runs twice, and only one of the two was searched.",
-    "failed": "{name} could not search its own archive; its status says why.",
-}
 
 
 @click.command()
@@ -312,8 +303,10 @@ def _missing(member: Json) -> str:
             minutes = abs(member["skew_us"]) / 60e6
             direction = "ahead of" if member["skew_us"] > 0 else "behind"
             return f"The clock of {name} is {minutes:.0f} min {direction} ours; it cannot answer."
+        case "truncated":
+            return f"{name} has more rows than it returned; search for less, or use --json for all."
         case status:
-            return STATUSES.get(status, f"{{name}}: {status}").format(name=name)
+            return labels("studies").get(status, f"{{name}}: {status}").format(name=name)
 
 
 def _conclusion(found: Json) -> str:

@@ -7,7 +7,7 @@ import click
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
-from meshpacs.cli.output import Json, Lines, ask, clock, count_studies, listed, warning
+from meshpacs.cli.output import Json, Lines, ask, clock, listed, warning
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_private, parse_address
 from meshpacs.node.core.home import Home
@@ -128,25 +128,15 @@ def retire(who: str, *, yes: bool, except_restricted: bool, home: Home) -> Outpu
         yield "It makes no copies by itself: fetch its studies at another clinic."
 
 
-def _only_there_lines(view: Json) -> Lines:
+def _only_there_lines(document: Json) -> Lines:
     """Say which studies would be lost with a member."""
-    name, count = view["name"], len(view["only_there"])
-    if count:
-        least = "" if view["complete"] else "at least "
-        studies = count_studies(count)
-        yield f"No other clinic that answered has all of {least}{studies}:"
-        yield from listed(view["only_there"])
-    elif not view["complete"]:
-        yield f"{name} did not answer completely; it may have studies alone."
-    if view["restricted"]:
-        restricted = count_studies(view["restricted"])
-        yield f"{name} has restricted {restricted}, which no other clinic gets."
-    if view["unreleased"]:
-        yield (
-            f"{name} has not released {count_studies(view['unreleased'])} from its migration, of "
-            "which no other clinic gets copies.\nAsk it to keep a backup, or to run: meshpacs "
-            "migrate --release"
-        )
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.membership.findings import departure_findings
+    from meshpacs.node.membership.views import DepartureView
+
+    view = from_json(DepartureView, document)
+    yield from departure_findings(view)
+    yield from listed(view.only_there)
 
 
 @click.command()

@@ -4,7 +4,7 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -19,6 +19,7 @@ from meshpacs.cli.output import (
     duration,
     if_interrupted,
     is_for_script,
+    labels,
     plural,
     print_lines,
     progress_bar,
@@ -31,6 +32,9 @@ from meshpacs.common.disk import disk_faults, remove_file, replace_file
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
+if TYPE_CHECKING:
+    from meshpacs.node.migration.views import MigrationView, VerificationView
+
 COMMANDS = {"Studies": {"migrate": "Copy the whole archive of another PACS, and verify it."}}
 
 LOOK_S = 0.25
@@ -38,32 +42,6 @@ LOOK_S = 0.25
 
 LINE_S = 30.0
 """Seconds between two lines of progress, if they do not go to a terminal."""
-
-PHASES = {
-    "listing": "listing the studies",
-    "copying": "copying",
-    "verifying": "verifying",
-    "outside_hours": "waiting for its hours",
-    "following": "waiting for new studies",
-    "finished": "finished",
-    "stopped": "stopped",
-}
-
-DOUBTS = {
-    "unproven": "The source cannot list all studies in one answer, so the list is not proven "
-    "complete: it lacks any study without a date whose Patient ID is empty or unusual.",
-    "cut_off": "The list is probably incomplete: the source cuts answers off that cannot be "
-    "divided further. Raise its limit on matches.",
-}
-
-FINDINGS = {
-    "equal": "in both archives",
-    "missing_here": "missing here",
-    "damaged_here": "damaged here",
-    "only_here": "only here",
-    "erased_here": "erased here",
-    "deleted_here": "deleted here",
-}
 
 
 @click.command()
@@ -131,6 +109,8 @@ def migrate(
 
     Exits with 1 if a study has failed, the list is cut off, or the archives differ.
     """
+    from meshpacs.node.core.view_json import to_json
+
     body = {name: value for name, value in options.items() if value not in (None, ())}
     verify = body["verify"]
     starts = bearer or verify or len(body) > 1
@@ -151,24 +131,32 @@ def migrate(
         body |= {"user": body.get("user", ""), "secret": secret}
     if starts or stop:
         path = "/v1/migration/stop" if stop else "/v1/migration/start"
-        view = client.post(path, {} if stop else body, answer_s=None)
+        view = _view(client.post(path, {} if stop else body, answer_s=None))
     else:
-        view = client.get("/v1/migration")
+        view = _view(client.get("/v1/migration"))
     if starts and not detach:
         view = _watch(client, view, verify=verify)
         if verify and report is None:
             report = Path(time.strftime("migration-%Y%m%d-%H%M%S.csv"))
     yield from sentences(view)
+    document = to_json(view)
     if report is not None:
         _write_report(client, report)
-        view["report"] = str(report.absolute())
-        yield f"The report is in {view['report']}."
+        document["report"] = str(report.absolute())
+        yield f"The report is in {document['report']}."
     if verify:
-        has_failed = not (view["verification"] or {}).get("agrees")
+        has_failed = not (view.verification and view.verification.agrees)
     else:
-        has_failed = view["failed"] or (starts and view["phase"] == "stopped")
-    is_cut_off = view["completeness"] == "cut_off"
-    yield Answer(view, incomplete=not (stop or detach) and (has_failed or is_cut_off))
+        has_failed = view.failed > 0 or (starts and view.phase == "stopped")
+    is_cut_off = view.completeness == "cut_off"
+    yield Answer(document, incomplete=not (stop or detach) and (has_failed or is_cut_off))
+
+
+def _view(document: Json) -> "MigrationView":
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.migration.views import MigrationView
+
+    return from_json(MigrationView, document)
 
 
 def _release(client: Client, studies: tuple[str, ...], *, yes: bool) -> Output:
@@ -195,11 +183,7 @@ def _write_report(client: Client, file: Path) -> None:
             remove_file(partial, missing_ok=True)
 
 
-def _is_verifying(view: Json) -> bool:
-    return view["verification"] is not None and not view["verification"]["ended_us"]
-
-
-def _watch(client: Client, view: Json, *, verify: bool) -> Json:
+def _watch(client: Client, view: "MigrationView", *, verify: bool) -> "MigrationView":
     """Show the progress until the end."""
     if not is_for_script():
         hint = "The node goes on if you press Ctrl-C. `meshpacs migrate` shows the progress."
@@ -209,91 +193,85 @@ def _watch(client: Client, view: Json, *, verify: bool) -> Json:
     ends = "following", "finished", "stopped"
     advice = "`meshpacs migrate` shows the progress, and `meshpacs migrate --stop` ends it."
     with (
-        if_interrupted(lambda: f"The node goes on ({_progress(view)[1]}). {advice}"),
+        if_interrupted(lambda: f"The node goes on ({_progress(view)}). {advice}"),
         progress_bar("") as update,
     ):
-        while _is_verifying(view) if verify else view["phase"] not in ends:
-            done, text = _progress(view)
-            update(completed=done, total=view["listed"] or None, description=safe(text))
+        while view.is_verifying if verify else view.phase not in ends:
+            text = _progress(view)
+            update(completed=view.done, total=view.listed or None, description=safe(text))
             if is_logged and time.monotonic() >= due_s:
                 due_s = time.monotonic() + LINE_S
                 print_lines(warning(text))
             time.sleep(LOOK_S)
-            view = client.get("/v1/migration", may_take_long=True)
+            view = _view(client.get("/v1/migration", may_take_long=True))
     return view
 
 
-def _progress(view: Json) -> tuple[int, str]:
-    """The number of studies that are done, and a line of text about the progress."""
-    is_verifying = _is_verifying(view)
-    done = view["verification"]["studies"] if is_verifying else view["listed"] - view["waiting"]
-    text = f"{PHASES[view['phase']]}: {done} of {count_studies(view['listed'])}"
-    if view["expected_bytes"] and not is_verifying:
-        text += f", {size(view['copied_bytes'])} of about {size(view['expected_bytes'])}"
-    if view["remaining_us"] and not is_verifying:
-        text += f", about {duration(view['remaining_us'])} left"
-    return done, f"waiting: {view['obstacle']}" if view["obstacle"] else text
+def _progress(view: "MigrationView") -> str:
+    text = f"{labels('migration')[view.phase]}: {view.done} of {count_studies(view.listed)}"
+    if view.expected_bytes and not view.is_verifying:
+        text += f", {size(view.copied_bytes)} of about {size(view.expected_bytes)}"
+    if view.remaining_us and not view.is_verifying:
+        text += f", about {duration(view.remaining_us)} left"
+    return f"waiting: {view.obstacle}" if view.obstacle else text
 
 
-def sentences(view: Json) -> Iterator[str]:
+def sentences(view: "MigrationView") -> Iterator[str]:
     """The state of a migration, and what is to be done."""
-    if view["phase"] == "none":
+    if view.phase == "none":
         yield "No migration was started. `meshpacs migrate --help` says how."
     else:
-        yield f"Migration from {view['source']}: {PHASES[view['phase']]}."
+        yield f"Migration from {view.source}: {labels('migration')[view.phase]}."
         yield from _copy_sentences(view)
-    if (verified := view["verification"]) is not None:
+    if (verified := view.verification) is not None:
         yield from _verification_sentences(verified)
-    if view["unreleased"]:
+    if view.unreleased:
         yield (
-            f"Not released: {count_studies(view['unreleased'])}. Other clinics neither find nor "
+            f"Not released: {count_studies(view.unreleased)}. Other clinics neither find nor "
             "keep them until `meshpacs migrate --release`."
         )
 
 
-def _copy_sentences(view: Json) -> Iterator[str]:
-    if view["obstacle"]:
-        yield f"It waits: {view['obstacle']}"
-    if limits := [*view["hours"], *view["speed"]]:
+def _copy_sentences(view: "MigrationView") -> Iterator[str]:
+    from meshpacs.node.migration.findings import migration_findings
+
+    if view.obstacle:
+        yield f"It waits: {view.obstacle}"
+    if limits := [*view.hours, *view.speed]:
         yield f"Hours and speed: {'; '.join(limits)}."
-    listed = count_studies(view["listed"])
-    if view["expected_instances"]:
-        listed += f" with {plural(view['expected_instances'], 'instance')}"
-    yield f"Listed{' so far' * (view['completeness'] == 'unknown')}: {listed}."
-    if doubt := DOUBTS.get(view["completeness"]):
-        yield f"{doubt} Compare the number of studies with that which the source shows."
-    instances = plural(view["copied_instances"], "instance")
-    yield f"Copied: {count_studies(view['copied'])}, {instances}, {size(view['copied_bytes'])}."
-    if view["waiting"]:
-        rest = f"Still to copy: {count_studies(view['waiting'])}"
-        if view["expected_bytes"]:
-            rest += f", about {size(view['expected_bytes'] - view['copied_bytes'])}"
-        if view["remaining_us"]:
-            rest += f", in about {duration(view['remaining_us'])}"
+    listed = count_studies(view.listed)
+    if view.expected_instances:
+        listed += f" with {plural(view.expected_instances, 'instance')}"
+    yield f"Listed{' so far' * (view.completeness == 'unknown')}: {listed}."
+    instances = plural(view.copied_instances, "instance")
+    yield f"Copied: {count_studies(view.copied)}, {instances}, {size(view.copied_bytes)}."
+    if view.waiting:
+        rest = f"Still to copy: {count_studies(view.waiting)}"
+        if view.expected_bytes:
+            rest += f", about {size(view.expected_bytes - view.copied_bytes)}"
+        if view.remaining_us:
+            rest += f", in about {duration(view.remaining_us)}"
         yield f"{rest}."
-    if not view["fits"]:
-        yield "The disk is probably too small for the rest."
-    if view["left_out"]:
-        yield f"Left out because they were erased or deleted here: {view['left_out']}."
-    if view["failed"]:
-        yield f"Failed: {count_studies(view['failed'])}."
-        for each in view["failures"]:
-            yield f"  {each['study_uid']} ({each['date'] or 'no date'}): {each['reason']}"
-        if view["failed"] > len(view["failures"]):
+    yield from migration_findings(view)
+    if view.left_out:
+        yield f"Left out because they were erased or deleted here: {view.left_out}."
+    if view.failed:
+        yield f"Failed: {count_studies(view.failed)}."
+        for each in view.failures:
+            yield f"  {each.study_uid} ({each.date or 'no date'}): {each.reason}"
+        if view.failed > len(view.failures):
             yield "  `meshpacs migrate --report FILE` lists all."
-    if view["phase"] in ("stopped", "finished") and (view["failed"] or view["waiting"]):
-        yield f"`meshpacs migrate {quoting.quote(view['source'])}` copies what is missing."
+    if view.phase in ("stopped", "finished") and (view.failed or view.waiting):
+        yield f"`meshpacs migrate {quoting.quote(view.source)}` copies what is missing."
 
 
-def _verification_sentences(verified: Json) -> Iterator[str]:
-    studies, findings = count_studies(verified["studies"]), verified["findings"]
-    if not verified["ended_us"]:
+def _verification_sentences(verified: "VerificationView") -> Iterator[str]:
+    studies, findings = count_studies(verified.studies), verified.findings
+    if not verified.ended_us:
         yield f"Verified so far: {studies}."
     else:
-        verdict = " All agree." * verified["agrees"]
-        yield f"Verified ({clock(verified['ended_us'])}): {studies}.{verdict}"
-    for name, text in FINDINGS.items():
-        if findings[name]:
-            yield f"  {plural(findings[name], 'instance')} {text}"
-    if findings["not_compared"]:
-        yield f"  {count_studies(findings['not_compared'])} not compared completely"
+        verdict = " All agree." * verified.agrees
+        yield f"Verified ({clock(verified.ended_us)}): {studies}.{verdict}"
+    for name, count in findings.items():
+        if count:
+            yield f"  {labels('migration')[name]}: {count}"

@@ -5,7 +5,7 @@ import click
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
-from meshpacs.cli.output import Json, ask, count_studies, day, iso_day, plural
+from meshpacs.cli.output import Json, ask, count_studies, day, indented, iso_day, plural
 from meshpacs.cli.run_as_service import caller_name
 from meshpacs.cli.tables import Table
 from meshpacs.dataset.person_names import person_name
@@ -150,6 +150,10 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> 
     Released studies are withdrawn. Exits with 1 if this clinic owns no study of the patient, and
     until all who have received any have confirmed their deletion; repeat it to look again.
     """
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.research.collections.findings import opt_out_findings
+    from meshpacs.node.research.collections.views import OptOutView
+
     if listing == (patient_id is not None):
         raise click.UsageError("Give a PATIENT_ID, or --list.")
     client, body = Client(home), {"patient": patient_id, "off": off}
@@ -157,33 +161,18 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> 
         found = client.get("/v1/patients/opt-outs", may_take_long=True)
     else:
         found = client.post("/v1/patients/opt-out", body, answer_s=None)
-    views = found["patients"]
-    is_open = any(each["deleted"] < each["studies"] for view in views for each in view["receipts"])
-    is_unknown = not listing and not any(view["studies"] or view["receipts"] for view in views)
+    views = [from_json(OptOutView, each) for each in found["patients"]]
+    is_open = any(each.deleted < each.studies for view in views for each in view.receipts)
+    is_unknown = not listing and not any(view.studies or view.receipts for view in views)
     yield Answer(found, incomplete=not off and (is_open or is_unknown))
-    ended = "The opt-out has ended. Withdrawn studies wait for a new release."
-    yield "\n".join(map(_opt_out, views)) or (ended if off else "Nobody has opted out.")
-
-
-def _opt_out(view: Json) -> str:
-    names = ", ".join(person_name(name) for name in view["names"])
-    who = f"{_patient_id(view['patient'])}{f' ({names})' if names else ''}"
-    lines = [f"{who} has opted out of research and teaching here on {day(view['at_us'])}."]
-    for each in view["receipts"]:
-        done = "has confirmed" if each["deleted"] == each["studies"] else "has NOT yet confirmed"
-        lines.append(
-            f"  {each['reader']} has received {count_studies(each['studies'])} for "
-            f"{each['collection']}, and {done} the deletion."
-        )
-    if view["receipts"]:
-        lines.append("  Data sets that were exported cannot be recalled.")
-    elif view["studies"]:
-        lines.append("  Nobody has received a study from this clinic.")
-    else:
-        lines.append("  This clinic owns no study with this Patient ID. Check it, and its case.")
-    if owners := ", ".join(view["other_owners"]):
-        lines.append(f"  It does not hold for the studies of {owners}: enter it there, too.")
-    return "\n".join(lines)
+    for view in views:
+        names = ", ".join(map(person_name, view.names))
+        who = f"{view.patient} ({names})" if names else view.patient
+        yield f"{who} has opted out of research and teaching here on {day(view.at_us)}."
+        yield from indented(finding for finding, _ in opt_out_findings(view))
+    if not views:
+        ended = "The opt-out has ended. Withdrawn studies wait for a new release."
+        yield ended if off else "Nobody has opted out."
 
 
 def _patient(view: Json) -> str:

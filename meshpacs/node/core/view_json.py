@@ -8,11 +8,13 @@ duration. Ids are hexadecimal, enumerations are written as their values. A membe
 from collections.abc import Callable, Mapping
 from enum import Enum
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar, cast, get_args, get_type_hints
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.problems import Health
 from meshpacs.common.structs import field_values
+
+View = TypeVar("View")
 
 Json = dict[str, Any]
 
@@ -41,6 +43,27 @@ def to_json(value: object) -> Any:
             fields = field_values(value)
             assert fields is not None
             return {name: to_json(item) for name, item in fields.items()}
+
+
+def from_json(kind: type[View], document: object) -> View:
+    """The reverse of `to_json`, for commands. msgspec's `convert` would read ids as base64."""
+    return cast("View", _from_json(kind, document))
+
+
+def _from_json(kind: Any, value: Any) -> Any:
+    kind, parts = getattr(kind, "__supertype__", kind), get_args(kind)
+    if value is None:
+        return None
+    if type(None) in parts:
+        return _from_json(parts[0], value)
+    if isinstance(value, list):
+        return tuple(_from_json(parts[0], item) for item in value)
+    if isinstance(value, dict) and parts:
+        return {_from_json(parts[0], k): _from_json(parts[1], item) for k, item in value.items()}
+    if isinstance(value, dict):  # a node of another release may have more keys, or fewer
+        kinds = get_type_hints(kind)
+        return kind(**{name: _from_json(kinds[name], value[name]) for name in kinds.keys() & value})
+    return bytes.fromhex(value) if kind is bytes else kind(value)
 
 
 def member_json(node: NodeId, names: Mapping[NodeId, str]) -> Json:

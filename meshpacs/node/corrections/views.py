@@ -28,6 +28,10 @@ class DifferenceView(Frozen):
     used: str
     other: str
 
+    @property
+    def change(self) -> str:
+        return f"{self.used or 'empty'} (was {self.other or 'empty'})"
+
 
 class VersionsView(Frozen):
     """A study with duplicate instances whose contents differ."""

@@ -99,3 +99,13 @@ class MigrationView(Frozen):
     failures: tuple[FailedStudy, ...] = ()
     """The newest failures; the report has all."""
     verification: VerificationView | None = None
+
+    @property
+    def is_verifying(self) -> bool:
+        return self.verification is not None and not self.verification.ended_us
+
+    @property
+    def done(self) -> int:
+        """The listed studies that the present phase has dealt with."""
+        verified = self.verification
+        return verified.studies if verified and self.is_verifying else self.listed - self.waiting

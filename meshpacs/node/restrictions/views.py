@@ -51,3 +51,9 @@ class RestrictionView(Frozen):
     """Clinics that have received and restricted one of the studies, too. Their users see it."""
     still_restricted: tuple[str, ...] = ()
     """After the end of a restriction: restricted Patient IDs that cover some of its studies."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a clinic may still show a study, or one stays restricted after the end."""
+        showing = self.waiting or self.unsupporting or self.other_owners or self.former_owners
+        return bool(showing or self.still_restricted)

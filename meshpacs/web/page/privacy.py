@@ -147,7 +147,6 @@ class PrivacyViews(Views):
             reason=reason,
             series=" ".join(series),
             plan=_digest(view),
-            named=lambda nodes: [self._node.context.name_of(node) for node in nodes],
             has_changed="plan" in form,
         )
 

@@ -21,6 +21,12 @@ from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import person_name
 from meshpacs.dicom.association_driver import SILENCE_S
+from meshpacs.node.corrections.findings import correction_findings, version_findings
+from meshpacs.node.erasure.findings import erasure_findings, plan_findings
+from meshpacs.node.membership.findings import departure_findings
+from meshpacs.node.migration.findings import migration_findings
+from meshpacs.node.research.collections.findings import opt_out_findings, request_findings
+from meshpacs.node.restrictions.findings import restriction_doubts, restriction_findings
 from meshpacs.node.service import NodeService
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.admin_json import EventStream
@@ -44,7 +50,14 @@ TEMPLATES = Environment(
     undefined=StrictUndefined,
 )
 
-TEMPLATES.globals["readable"] = person_name
+FINDINGS = (
+    restriction_doubts, restriction_findings, erasure_findings, plan_findings,
+    departure_findings, correction_findings, version_findings, opt_out_findings,
+    migration_findings, request_findings,
+)  # fmt: skip
+"""The functions by which templates say the same about a view as commands do."""
+
+TEMPLATES.globals |= {"readable": person_name} | {each.__name__: each for each in FINDINGS}
 
 LANGUAGE_COOKIE = "meshpacs-language"
 

@@ -327,7 +327,7 @@ def test_conflicts_are_settled_by_one_command(node: Served) -> None:
     [
         ({"same_image": False}, "The pixel data differs"),
         ({"undecided": 0, "corrected": True}, "PatientName Mutser^Eva (was Muster^Eva)"),
-        ({"undecided": 0, "corrected": True, "kept": 1}, "The metadata was corrected (from CT1"),
+        ({"undecided": 0, "corrected": True, "kept": 1}, "The metadata was corrected."),
         ({"undecided": 0, "kept": 2}, "--remove   removes the inactive versions"),
     ],
 )
@@ -685,7 +685,7 @@ def test_expired_studies_are_erased_by_one_command(node: Served) -> None:
 
 def test_erasures_are_listed_with_what_each_clinic_has_done(node: Served) -> None:
     listed = node.run("erase", "--list").stdout
-    for words in ("by Nord (wrong-patient)", "hidden at Nord", "no word yet from Süd",
+    for words in ("by Nord (wrong-patient)", "hidden at Nord", "No word yet from Süd",
                   "a study that was never here", "waits for the founding clinic"):  # fmt: skip
         assert words in listed, words
     assert "was stopped" in node.run("erase", "1.2.3", "--stop").stdout
@@ -704,7 +704,7 @@ def test_the_owner_of_a_restricted_study_is_not_listed_as_lacking_it(node: Serve
     node.mesh.erasures.erasures = erasures
     assert node.run("erase", "--list").stdout.splitlines()[1:] == [
         "  applies to all clinics but its owner, Nord",
-        "  no copy reported by Süd",
+        "  No copy reported by Süd.",
     ]
 
 

@@ -1,7 +1,7 @@
 """Finds the templates of all messages in the source, without running it.
 
 A message is an argument `what` or `mend` of an error or a `Problem`, or a call of `phrase`,
-`joined` or `counted`. Names are followed to the literals that they stand for.
+`joined`, `naming` or `counted`. Names are followed to the literals that they stand for.
 """
 
 import ast
@@ -192,6 +192,8 @@ def _message(call):
         _, definition, *_ = *ancestry(call.scope.parent), None
     classes = {each.name: each for each in ancestry(definition)}
     if definition is not None and definition.home.name == PHRASES:
+        if definition.name == "naming":
+            return Message(call, call.args[:1], values={"names": call.args[1]})
         values = {k.arg: k.value for k in call.keywords if definition.name == "phrase"}
         is_text = definition.name in ("phrase", "joined")
         return Message(call, call.args if is_text else [], values=values)

@@ -5,7 +5,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from meshpacs.cli.commands.copies import REASONS
 from meshpacs.dicom.ae_registry import read_ae_registry
 from meshpacs.mesh.protocol.messages import CopyReason
 from meshpacs.node.replication.popular import PopularStudies
@@ -53,7 +52,6 @@ async def test_the_most_used_studies_are_listed_with_their_reasons(browser, monk
 
 @pytest.mark.parametrize("reason", [each.name.lower() for each in CopyReason])
 def test_each_reason_for_copies_has_its_texts(reason):
-    assert reason in REASONS
     assert all(texts_in(each)(f"copy_reasons.{reason}", wanted=3) for each in languages())
 
 

@@ -17,7 +17,7 @@ async def test_an_administrator_corrects_one_study_or_all(tmp_path):
         typed = {"name": "Muster, Hanna", "sex": "F"}
         preview = (await person.post(path, typed)).body.decode()
         assert "Muster, Hanna" in preview
-        assert "One other study" in preview
+        assert "1 other study" in preview
         assert "Muster, Anna" in (await person.get("/patients/1.1")).body.decode()
         done = typed | {"all": "on", "confirmed": "yes"}
         assert 'name="all"' in (await person.post(path, typed | {"all": "on"})).body.decode()

@@ -98,8 +98,8 @@ async def test_a_clinic_is_revoked_after_a_look_at_what_only_it_has(browser):
     node = browser.south.context.node
     browser.south.service.restrictions.unreleased.add("1.99")
     page = text(await browser.get(f"/mesh/revoke?node={node.hex()}"))
-    assert "has all of this study" in page
-    assert "has not released one migrated study" in page
+    assert "has all of 1 study" in page
+    assert "has not released 1 study from its migration" in page
     assert node in browser.node.context.roster.members()
     for other in ("<i>South", node.hex()[:8], browser.node.node.hex()):
         assert (await browser.post("/mesh/revoke", {"node": other})).status == 400

@@ -19,7 +19,7 @@ async def test_a_request_is_reviewed_released_and_a_patient_opts_out(tmp_path):
         await found.lab.service.collections.create("lungs", ["North"], **terms)
         assert "/requests" in await page("/studies")
         assert "2 studies of 2 patients match" in await page("/requests")
-        assert "could identify a patient: pneumothorax" in await page()
+        assert "in a name: pneumothorax" in await page()
         assert (await browser.post("/requests/lungs", {"action": "release"})).status == 400
 
         collection = found.at(found.north)
@@ -35,7 +35,7 @@ async def test_a_request_is_reviewed_released_and_a_patient_opts_out(tmp_path):
         back = (await browser.post("/privacy/opt-out", form)).headers["location"]
         await found.settled(found.north)
         for path in (back, "/settings/privacy"):
-            assert "Lab has received one study for lungs. The deletion is conf" in await page(path)
+            assert "Lab has received 1 study for lungs, and has confirmed" in await page(path)
 
         await browser.post("/requests/lungs", {"action": "decline", "reason": "<zz>"})
         assert "Declined: &lt;zz&gt;" in await page()

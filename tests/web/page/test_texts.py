@@ -42,3 +42,11 @@ def test_each_reason_why_an_image_is_not_shown_has_a_text():
     reasons = set(re.findall(r'throw new Undecodable\("(\w+)"', script))
     assert "throw new Error" not in script
     assert reasons == {name for name in texts_in("en").section("images") if "pixels_" in name}
+
+
+def test_each_text_that_a_template_names_exists():
+    for file in (files("meshpacs.web.page") / "templates").iterdir():
+        for section, name in re.findall(
+            r"""\bt\(["'](\w+)\.(\w+)["'](?:[,)]| if)""", file.read_text("utf-8")
+        ):
+            assert name in texts_in("en").section(section), file.name

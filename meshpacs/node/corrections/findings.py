@@ -1,0 +1,35 @@
+"""Findings about corrections and duplicate instances, for commands and the page."""
+
+from collections.abc import Iterator
+
+from meshpacs.common.phrases import counted, phrase
+from meshpacs.node.corrections.views import PatientCorrectionView, VersionsView
+
+
+def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
+    """The studies that a correction does not change."""
+    if not view.studies:
+        yield phrase("Nothing changes: the patient is shown like this already.")
+    for study in view.elsewhere:
+        names, uid = ", ".join(study.names), study.study_uid
+        yield phrase("Only {names} can correct the study {uid}.", names=names, uid=uid)
+    if view.differing:
+        yield phrase(
+            "{others} another name or birth date with this Patient ID. --patient corrects all.",
+            others=counted(view.differing, "other study keeps", "other studies keep"),
+        )
+
+
+def version_findings(view: VersionsView) -> Iterator[str]:
+    """The versions of a study's images that were received, and how they differ."""
+    if view.undecided:
+        some = counted(view.undecided, "image", "images")
+        yield phrase("{some} received again with different content. Which is right?", some=some)
+    elif view.corrected:
+        yield phrase("The metadata was corrected.")
+    if view.same_image:
+        yield phrase("The pixel data is the same. Only the metadata differs.")
+    elif view.same_image is False:
+        yield phrase("The pixel data differs.")
+    if view.kept:
+        yield phrase("{some} kept.", some=counted(view.kept, "other version", "other versions"))

@@ -1,0 +1,74 @@
+"""Findings about erasures, for `meshpacs erase` and the page."""
+
+from collections.abc import Iterator
+
+from meshpacs.common.phrases import counted, naming, phrase
+from meshpacs.node.core.view_json import member_json
+from meshpacs.node.erasure.views import EraseView, ErasureView, TracesView
+
+RECEIPTS = {
+    "deleted": "Copies deleted at {names}.",
+    "hidden": "Copies hidden at {names}.",
+    "postponed": "Not hidden yet at {names}.",
+    "heard": "No copy reported by {names}.",
+    "open": "No word yet from {names}.",
+    "unsupported": "Ask {names} to update, or to delete the copy: that version does not know this "
+    "erasure.",
+}
+
+
+def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
+    """The progress of each clinic. `day` is `delete_us` as the reader writes it."""
+    if view.state != "applies":
+        return
+    receipts = [each for each in view.receipts if each.name != view.kept_by]
+    yield from naming("Hidden copies are kept for the legal hold of {names}.", view.held_by)
+    if not view.held_by and any(each.state not in ("deleted", "heard") for each in receipts):
+        condition = phrase(", if the owner has the study") if view.kept_by else ""
+        yield phrase("Hidden copies are deleted on {day}{condition}.", day=day, condition=condition)
+    for state in RECEIPTS:  # noqa: PLC0206 - the test of translations follows only subscripts
+        yield from naming(RECEIPTS[state], (each.name for each in receipts if each.state == state))
+
+
+def plan_findings(view: EraseView) -> Iterator[str]:
+    """The other holders of the instances that are or would be erased, and the steps left."""
+    copies, unheard, unsupporting = (
+        [member_json(node, view.names)["name"] for node in nodes]
+        for nodes in (view.copies, view.unheard, view.unsupporting)
+    )
+    if view.others:
+        yield phrase(
+            "{instances} also received at {names}: these stay until they are erased there.",
+            instances=counted(view.others, "instance", "instances"),
+            names=", ".join(view.owners),
+        )
+    left = "{names} has left the mesh. The founding clinic can erase its part."
+    yield from naming(left, view.former_owners)
+    if view.instances:
+        listed = "Copies at {names}: `meshpacs erase --list` shows who has hidden them."
+        yield from naming(listed if view.erased else "Copies at {names}.", copies)
+    yield from naming(
+        "No answer from {names}. They erase their copies when they are back.", unheard
+    )
+    yield from naming(RECEIPTS["unsupported"], unsupporting)
+    yield from _traces(view.traces, phrase("Removed" if view.ids else "This also removes"))
+
+
+def _traces(traces: TracesView, verb: str) -> Iterator[str]:
+    """The other records at this clinic that name the patient."""
+    if traces.decisions_removed:
+        some = counted(traces.decisions_removed, "decision", "decisions")
+        yield phrase("{verb} the names in {some} about matches, for good.", verb=verb, some=some)
+    if entries := ", ".join(traces.entries_removed):
+        yield phrase("{verb} from the worklist: {entries}.", verb=verb, entries=entries)
+    if traces.decisions_kept:
+        yield phrase(
+            "The name stays in {some} about matches, as the patient may have further images. To "
+            "remove it, take them back on the web page of either patient.",
+            some=counted(traces.decisions_kept, "decision", "decisions"),
+        )
+    yield from naming(
+        "The name stays in the worklist: {names}. `meshpacs schedule cancel ACCESSION_NUMBER` "
+        "removes an entry.",
+        traces.entries_kept,
+    )

@@ -1,0 +1,26 @@
+"""Findings about a member that leaves, for `meshpacs retire`, `revoke` and the page."""
+
+from collections.abc import Iterator
+
+from meshpacs.common.phrases import counted, phrase
+from meshpacs.node.membership.views import DepartureView
+
+
+def departure_findings(view: DepartureView) -> Iterator[str]:
+    """The studies that would be lost with a member. The list of `only_there` is to follow."""
+
+    def about(template: str, studies: int = 0) -> str:
+        return phrase(template, name=view.name, studies=counted(studies, "study", "studies"))
+
+    if not view.complete:
+        yield about("{name} did not answer completely; it may have studies alone.")
+    if view.restricted:
+        yield about("{name} has restricted {studies}, which no other clinic gets.", view.restricted)
+    if view.unreleased:
+        yield about(
+            "{name} has not released {studies} from its migration, of which no other clinic gets "
+            "copies. Ask it to keep a backup, or to run: meshpacs migrate --release",
+            view.unreleased,
+        )
+    if view.only_there:
+        yield about("No other clinic that answered has all of {studies}:", len(view.only_there))

@@ -1,0 +1,66 @@
+"""Findings about a restriction, for `meshpacs restrict` and the page."""
+
+from collections.abc import Iterator
+
+from meshpacs.common.phrases import naming, phrase
+from meshpacs.node.restrictions.views import RestrictionView
+
+
+def restriction_doubts(view: RestrictionView) -> Iterator[str]:
+    """Signs that the Patient ID is not that of the one patient who was meant."""
+    if view.restricted and not view.studies and not view.foreign_owners:
+        yield phrase(
+            "This clinic owns no study with this Patient ID. Check it, unless the patient is still"
+            " to come."
+        )
+    if view.restricted and len(view.patient_names) > 1 and not view.linked:
+        yield phrase(
+            "Several names have this Patient ID. If they are different patients, add the issuer: "
+            "ID^^^ISSUER."
+        )
+
+
+def restriction_findings(view: RestrictionView) -> Iterator[str]:
+    """The studies that are covered, the progress of other clinics, and the steps that are left."""
+    for id_ in view.still_restricted:
+        yield phrase("Studies stay restricted under {id}: `meshpacs restrict {id} --off`.", id=id_)
+    if not view.restricted:
+        return
+    yield from naming("This includes the linked Patient IDs: {names}.", view.linked)
+    yield from naming(
+        "Studies with this Patient ID that are owned by {names} are still shown. If that is "
+        "the same person, ask there to restrict them.",
+        view.foreign_owners,
+    )
+    absent = "Not in this archive, and restricted wherever a copy turns up: {names}."
+    yield from naming(absent, view.absent_studies)
+    for moved in view.moved:
+        yield phrase(
+            "The study {uid} has the Patient ID {id} now. If that is another person: `meshpacs "
+            "restrict {id} --off`."
+            if moved.patient
+            else "The study {uid} has no Patient ID now.",
+            uid=moved.study_uid,
+            id=moved.patient,
+        )
+    yield from naming(
+        "Copies hidden at {names}.", (n for n in view.hidden if n not in view.deleted)
+    )
+    yield from naming("Copies deleted at {names}.", view.deleted)
+    yield from naming("No word yet from {names}.", view.waiting)
+    yield from naming(
+        "No answer from {names}. Further studies of yours there are restricted once it answers.",
+        (name for name in view.unheard if name not in view.waiting),
+    )
+    yield from naming(
+        "Ask these to update, and to delete their copies: {names}.", view.unsupporting
+    )
+    shown = "Also received, and still shown, by {names}. Ask them to restrict the patient, too."
+    yield from naming(shown, view.other_owners)
+    restricted = "Also received and restricted by {names}, whose users see them."
+    yield from naming(restricted, view.restricting_owners)
+    yield from naming(
+        "Also received by the former member {names}, so its copies are still shown. A founder "
+        "can hand its studies to this clinic: meshpacs handover OLD --to NEW",
+        view.former_owners,
+    )

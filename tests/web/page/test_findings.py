@@ -1,0 +1,66 @@
+"""Commands and the page say the same about a view, the page also in German."""
+
+from functools import partial
+
+import pytest
+
+from meshpacs.common.patient_id import PatientId
+from meshpacs.node.core.view_json import from_json, to_json
+from meshpacs.node.corrections.findings import correction_findings, version_findings
+from meshpacs.node.corrections.views import PatientCorrectionView, UncorrectableView, VersionsView
+from meshpacs.node.erasure.findings import erasure_findings, plan_findings
+from meshpacs.node.erasure.views import EraseView, ErasureView, TracesView
+from meshpacs.node.membership.findings import departure_findings
+from meshpacs.node.membership.views import DepartureView
+from meshpacs.node.migration.findings import migration_findings
+from meshpacs.node.migration.views import Completeness, MigrationView, Phase
+from meshpacs.node.research.collections.findings import opt_out_findings, request_findings
+from meshpacs.node.research.collections.views import OptOutView, OwnPartView, Receipt
+from meshpacs.node.restrictions.findings import restriction_doubts, restriction_findings
+from meshpacs.node.restrictions.views import MovedStudy, RestrictionView
+from meshpacs.node.study_state.views import ReceiptState, ReceiptView
+from meshpacs.web.page.advice import advice_html
+
+NODE, SOME = bytes(range(32)), ("<i>Ost",)
+RECEIPTS = tuple(ReceiptView(NODE, *SOME, state) for state in ReceiptState)
+RESTRICTION = RestrictionView(
+    "7", "", "eva", 1, True, ("A", "B"), 0, hidden=SOME, unheard=SOME, former_owners=SOME,
+    moved=(MovedStudy("1.1", "<i>8"), MovedStudy("1.2", "")),
+)  # fmt: skip
+PLAN = EraseView(
+    "1.1", True, False, 2, 9, 1, {NODE: 2}, (NODE,), (NODE,), owners=SOME, former_owners=SOME,
+    traces=TracesView(1, 2, SOME, SOME), names={NODE: SOME[0]},
+)  # fmt: skip
+ERASURE = ErasureView("ab", "1.1", NODE, "Nord", "test", 1, 2, "applies", RECEIPTS, kept_by="Nord")
+OPT_OUT = OptOutView(PatientId("7", ""), "eva", 1, (), 1, SOME, (Receipt("lungs", "Lab", 2, 1),))
+MIGRATION = MigrationView(Phase.COPYING, 0, completeness=Completeness.CUT_OFF, fits=False)
+
+
+@pytest.mark.parametrize(
+    ("findings", "view", "count"),
+    [
+        (restriction_doubts, RESTRICTION, 2),
+        (restriction_findings, RESTRICTION, 5),
+        (plan_findings, PLAN, 9),
+        (partial(erasure_findings, day="1.2."), ERASURE, 7),
+        (departure_findings, DepartureView(NODE, *SOME, True, True, False, ("1.1",), 1, 2), 4),
+        (
+            correction_findings,
+            PatientCorrectionView((), (UncorrectableView("1", SOME),), 2, False),
+            3,
+        ),
+        (version_findings, VersionsView("1.1", 0, 2, True, False, (), 1, ""), 3),
+        (lambda view: dict(opt_out_findings(view)), OPT_OUT, 3),
+        (
+            request_findings,
+            OwnPartView("", "", "", 0, 0, "", 1, 1, 1, 0, SOME, 1, 1, SOME, True),
+            3,
+        ),
+        (migration_findings, MIGRATION, 2),
+    ],
+)
+def test_a_command_gets_the_pages_view_and_each_finding_is_translated(findings, view, count):
+    assert from_json(type(view), to_json(view) | {"of_a_later_release": 1}) == view
+    shown = [advice_html("de", each) for each in findings(view)]
+    assert len(set(shown)) == count
+    assert [each for each in shown if "{" in each or "<i>" in each or 'lang="en"' in each] == []
