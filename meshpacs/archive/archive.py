@@ -353,9 +353,9 @@ class Archive:
 
     def selections(self) -> tuple[str, ...]:
         """Selections whose stages were neither adopted nor discarded."""
-        with self._storage.index.reading() as con:
-            rows = con.execute("SELECT selection FROM stages ORDER BY opened_us, selection")
-            return tuple(selection for (selection,) in rows)
+        return self._storage.index.column(
+            "SELECT selection FROM stages ORDER BY opened_us, selection"
+        )
 
     def adopt(self, selection: str, *, partial: bool = False) -> AdoptReport:
         """Make the instances of a stage visible, all at once.
@@ -485,9 +485,9 @@ class Archive:
 
     def study_uids(self) -> tuple[str, ...]:
         """The Study Instance UIDs of all visible studies."""
-        with self._storage.index.reading() as con:
-            rows = con.execute("SELECT DISTINCT study_uid FROM studies ORDER BY study_uid")
-            return tuple(study_uid for (study_uid,) in rows)
+        return self._storage.index.column(
+            "SELECT DISTINCT study_uid FROM studies ORDER BY study_uid"
+        )
 
     def series_uids(self, only: Iterable[str] | None = None) -> list[tuple[str, str]]:
         """Series and Study Instance UID of all series, in the order of arrival, or of some."""
@@ -501,9 +501,9 @@ class Archive:
 
     def partial_studies(self) -> tuple[str, ...]:
         """Studies of which only a part was fetched."""
-        with self._storage.index.reading() as con:
-            rows = con.execute("SELECT study_uid FROM partial_studies ORDER BY study_uid")
-            return tuple(study_uid for (study_uid,) in rows)
+        return self._storage.index.column(
+            "SELECT study_uid FROM partial_studies ORDER BY study_uid"
+        )
 
     def position_after_open(self, position: ChangePosition | None) -> ChangePosition:
         """Convert a position stored by an earlier process into one valid for `changed_studies`.
@@ -521,6 +521,14 @@ class Archive:
                 for uid in study_uids
                 if not con.execute("SELECT 1 FROM studies WHERE study_uid = ?", (uid,)).fetchone()
             )
+
+    def absent_studies_from(self, origins: Iterable[bytes]) -> set[str]:
+        """The studies of which these nodes have signed a manifest, and of which nothing is here."""
+        absent = (
+            "SELECT study_uid FROM manifests WHERE origin = ?"
+            " AND study_uid NOT IN (SELECT study_uid FROM studies)"
+        )
+        return {uid for origin in origins for uid in self._storage.index.column(absent, origin)}
 
     def set_decoder(self, decode: Decode) -> None:
         """Set the decoder that lets duplicates be compared even if their pixels are compressed."""
@@ -606,9 +614,7 @@ class Archive:
         """
         with disk_faults(self.folder):
             self._storage.blobs.try_storing()
-        self._storage.index.write(
-            lambda tx: tx.con.execute("INSERT OR REPLACE INTO facts VALUES ('disk', x'')")
-        )
+        self._storage.index.execute("INSERT OR REPLACE INTO facts VALUES ('disk', x'')")
         self.require_space(LEAF_BYTES, "an instance")
 
     # Corrections
@@ -626,9 +632,10 @@ class Archive:
 
     def unpublished_corrections(self) -> tuple[tuple[str, Micros], ...]:
         """Studies whose correction was changed here, and when."""
-        with self._storage.index.reading() as con:
-            rows = con.execute("SELECT study_uid, at_us FROM corrections WHERE NOT published")
-            return tuple((study_uid, Micros(at_us)) for study_uid, at_us in rows)
+        rows = self._storage.index.fetch_all(
+            "SELECT study_uid, at_us FROM corrections WHERE NOT published"
+        )
+        return tuple((study_uid, Micros(at_us)) for study_uid, at_us in rows)
 
     def set_published(self, study_uid: str, at_us: Micros, *, whole: bool = True) -> None:
         """Note that the correction made at `at_us` has been published in signed notes.
@@ -658,42 +665,33 @@ class Archive:
 
     def manifests(self, study_uid: str) -> dict[bytes, tuple[int, bytes]]:
         """The latest manifest of each owner of a study: version and signed bytes."""
-        with self._storage.index.reading() as con:
-            rows = con.execute(
-                "SELECT origin, version, signed FROM manifests WHERE study_uid = ? ORDER BY origin",
-                (study_uid,),
-            )
-            return {origin: (version, signed) for origin, version, signed in rows}
+        rows = self._storage.index.fetch_all(
+            "SELECT origin, version, signed FROM manifests WHERE study_uid = ? ORDER BY origin",
+            study_uid,
+        )
+        return {origin: (version, signed) for origin, version, signed in rows}
 
     def remove_manifests(self, study_uid: str, origin: bytes, version: int) -> None:
         """Remove an owner's manifest of a study, up to this version."""
-        self._storage.index.write(
-            lambda tx: tx.con.execute(
-                "DELETE FROM manifests WHERE study_uid = ? AND origin = ? AND version <= ?",
-                (study_uid, origin, version),
-            )
+        self._storage.index.execute(
+            "DELETE FROM manifests WHERE study_uid = ? AND origin = ? AND version <= ?",
+            study_uid,
+            origin,
+            version,
         )
 
     def lacks_manifests(self) -> bool:
         """Whether manifests were lost with an earlier index."""
-        with self._storage.index.reading() as con:
-            return con.execute("SELECT 1 FROM facts WHERE name = 'unlisted'").fetchone() is not None
+        return bool(self._storage.index.fetch_one("SELECT 1 FROM facts WHERE name = 'unlisted'"))
 
     def note_manifests_complete(self) -> None:
         """Note that the lost manifests have been recovered."""
-        self._storage.index.write(
-            lambda tx: tx.con.execute("DELETE FROM facts WHERE name = 'unlisted'")
-        )
+        self._storage.index.execute("DELETE FROM facts WHERE name = 'unlisted'")
 
     def keep_boot(self, node: bytes, boot: int) -> None:
         """Store a member's boot number."""
-
-        def save(tx: IndexTransaction) -> None:
-            tx.con.execute("INSERT OR REPLACE INTO boots VALUES (?, ?)", (node, boot))
-
-        self._storage.index.write(save)
+        self._storage.index.execute("INSERT OR REPLACE INTO boots VALUES (?, ?)", node, boot)
 
     def boots(self) -> dict[bytes, int]:
         """The highest boot number known of each member."""
-        with self._storage.index.reading() as con:
-            return dict(con.execute("SELECT node, boot FROM boots ORDER BY node"))
+        return dict(self._storage.index.fetch_all("SELECT node, boot FROM boots ORDER BY node"))

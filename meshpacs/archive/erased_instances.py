@@ -256,11 +256,10 @@ class HiddenStudies:
 
     def stages(self) -> tuple[tuple[str, str, int], ...]:
         """Unfinished fetches: the selection, the study's UID, and the time of the beginning."""
-        with self._storage.index.reading() as con:
-            rows = con.execute(
-                "SELECT selection, record, opened_us FROM stages JOIN staged USING (selection)"
-                " GROUP BY selection ORDER BY selection"
-            ).fetchall()
+        rows = self._storage.index.fetch_all(
+            "SELECT selection, record, opened_us FROM stages JOIN staged USING (selection)"
+            " GROUP BY selection ORDER BY selection"
+        )
         return tuple(
             (selection, header_of(unpack(record)).study_uid, opened_us)
             for selection, record, opened_us in rows

@@ -5,28 +5,12 @@ import tarfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from tempfile import mkstemp
-from typing import Protocol
 
 from meshpacs.archive.contents import Contents
-from meshpacs.archive.context import Storage
 from meshpacs.archive.index.stored_corrections import Correction
 from meshpacs.common.disk import disk_faults, remove_file, replace_file, write_all
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.instances import InstanceEntry, exported_name
-
-
-class _Archive(Protocol):
-    _storage: Storage
-
-
-def absent_studies_from(archive: _Archive, origins: Iterable[bytes]) -> set[str]:
-    """The studies of which these nodes have signed a manifest, and of which nothing is here."""
-    absent = (
-        "SELECT study_uid FROM manifests WHERE origin = ?"
-        " AND study_uid NOT IN (SELECT study_uid FROM studies)"
-    )
-    with archive._storage.index.reading() as con:  # noqa: SLF001
-        return {uid for origin in origins for (uid,) in con.execute(absent, (origin,))}
 
 
 def export_study(

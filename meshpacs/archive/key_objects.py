@@ -31,13 +31,12 @@ def new_key_objects(storage: Storage) -> tuple[KeyObject, ...]:
 
     if not storage.index.fetch_one("SELECT 1 FROM facts WHERE name = ?", "key_objects"):
         storage.index.write(add_earlier)
-    with storage.index.reading() as con:
-        rows = con.execute("SELECT sop_uid, study_uid, came_from FROM key_objects LIMIT 100")
-        return tuple(map(KeyObject._make, rows))
+    rows = storage.index.fetch_all(
+        "SELECT sop_uid, study_uid, came_from FROM key_objects LIMIT 100"
+    )
+    return tuple(map(KeyObject._make, rows))
 
 
 def forget_key_object(storage: Storage, sop_uid: str) -> None:
     """Remove a Key Object Selection from the queue once it has been examined."""
-    storage.index.write(
-        lambda tx: tx.con.execute("DELETE FROM key_objects WHERE sop_uid = ?", (sop_uid,))
-    )
+    storage.index.execute("DELETE FROM key_objects WHERE sop_uid = ?", sop_uid)

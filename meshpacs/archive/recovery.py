@@ -95,7 +95,7 @@ def open_index(path: Path, blobs: BlobStore, report: RepairReport, *, check: boo
     except IndexDamaged:
         set_index_aside(path)
         index = Index(path, blobs.sync_folder)
-    facts = _facts(index)
+    facts = index.column("SELECT name FROM facts")
     # `made` is written after the first comparison. Without it the index is new, or rebuilding it
     # was interrupted: in both cases it may lack rows of blobs.
     report.is_new_index = "made" not in facts
@@ -107,18 +107,13 @@ def open_index(path: Path, blobs: BlobStore, report: RepairReport, *, check: boo
 def _open_checked(path: Path, blobs: BlobStore, *, check: bool) -> Index:
     index = Index(path, blobs.sync_folder)
     try:
-        facts = _facts(index)
+        facts = index.column("SELECT name FROM facts")
         if "clean" not in facts and (check or "made" not in facts):
             index.check()
     except BaseException:
         index.close()
         raise
     return index
-
-
-def _facts(index: Index) -> frozenset[str]:
-    with index.reading() as con:
-        return frozenset(name for (name,) in con.execute("SELECT name FROM facts"))
 
 
 def set_index_aside(path: Path) -> None:
@@ -232,14 +227,13 @@ def compare_files(storage: Storage, report: RepairReport) -> Iterator[None]:
 
 def compare_study(storage: Storage, report: RepairReport, study_uid: str) -> None:
     """Compare one study with its files: others may delete their copies if this archive has it."""
-    with storage.index.reading() as con:
-        rows = con.execute(
-            "SELECT root, transfer_syntax, fetched, offset + size_bytes"
-            " FROM studies JOIN series USING (study) JOIN instances USING (series)"
-            " JOIN contents c USING (content) WHERE study_uid = ?"
-            " AND NOT EXISTS (SELECT 1 FROM uploaded WHERE content = c.content)",
-            (study_uid,),
-        ).fetchall()
+    rows = storage.index.fetch_all(
+        "SELECT root, transfer_syntax, fetched, offset + size_bytes"
+        " FROM studies JOIN series USING (study) JOIN instances USING (series)"
+        " JOIN contents c USING (content) WHERE study_uid = ?"
+        " AND NOT EXISTS (SELECT 1 FROM uploaded WHERE content = c.content)",
+        study_uid,
+    )
     names = [
         name
         for root, syntax, fetched, size in rows

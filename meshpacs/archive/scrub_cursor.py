@@ -50,11 +50,7 @@ class Rereading:
     def keep(self, progress: RereadProgress) -> None:
         """Store the progress durably."""
         packed = msgspec.msgpack.encode(progress)
-        self._index.write(
-            lambda tx: tx.con.execute(
-                "INSERT OR REPLACE INTO facts VALUES ('reread', ?)", (packed,)
-            )
-        )
+        self._index.execute("INSERT OR REPLACE INTO facts VALUES ('reread', ?)", packed)
 
     def next(self, after: int) -> NextImage | None:
         """The first image after this row; None if there is none."""

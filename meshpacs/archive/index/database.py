@@ -229,6 +229,20 @@ class Index:
             row: tuple[Any, ...] | None = con.execute(statement, values).fetchone()
             return row
 
+    def fetch_all(self, statement: str, *values: object) -> list[Any]:
+        """All rows of one statement."""
+        with self.reader() as con:
+            return con.execute(statement, values).fetchall()
+
+    def column(self, statement: str, *values: object) -> tuple[Any, ...]:
+        """The values of one statement that has one column."""
+        with self.reader() as con:
+            return tuple(value for (value,) in con.execute(statement, values))
+
+    def execute(self, statement: str, *values: object) -> None:
+        """Run one statement that changes the index; see `write`."""
+        self.write(lambda tx: tx.con.execute(statement, values))
+
     @contextmanager
     def reader(self) -> Iterator[sqlite3.Connection]:
         """A connection for one statement, which needs no transaction to see one state."""

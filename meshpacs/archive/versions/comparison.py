@@ -246,13 +246,12 @@ def source_of(storage: Storage, name: BlobName, offset: int) -> str:
 
 def senders(storage: Storage, study_uid: str) -> dict[str, str]:
     """The `source_of` each instance of a study, by its SOP Instance UID."""
-    with storage.index.reading() as con:
-        rows = con.execute(
-            "SELECT sop_uid, root, transfer_syntax, fetched, offset FROM instances"
-            " JOIN series USING (series) JOIN studies USING (study) JOIN contents USING (content)"
-            " WHERE study_uid = ?",
-            (study_uid,),
-        ).fetchall()
+    rows = storage.index.fetch_all(
+        "SELECT sop_uid, root, transfer_syntax, fetched, offset FROM instances"
+        " JOIN series USING (series) JOIN studies USING (study) JOIN contents USING (content)"
+        " WHERE study_uid = ?",
+        study_uid,
+    )
     return {
         sop_uid: source_of(storage, BlobName(Digest(root), syntax, fetched=bool(fetched)), offset)
         for sop_uid, root, syntax, fetched, offset in rows

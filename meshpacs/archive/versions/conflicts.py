@@ -92,11 +92,7 @@ def settle_old(storage: Storage) -> bool:
         _settle(storage, conflict)
     if found:
         last = found[-1].number
-        storage.index.write(
-            lambda tx: tx.con.execute(
-                "INSERT OR REPLACE INTO facts VALUES ('compared', ?)", (last,)
-            )
-        )
+        storage.index.execute("INSERT OR REPLACE INTO facts VALUES ('compared', ?)", last)
     if len(found) == OLD_CONFLICTS:
         return True
     if storage.corrections is CorrectionPolicy.NEWER:

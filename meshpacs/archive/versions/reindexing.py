@@ -141,16 +141,15 @@ def fill_new_attributes(storage: Storage) -> bool:
 
     Only the first file of each study is read. An interrupted run continues after the next start.
     """
-    with storage.index.reading() as con:
-        rows = con.execute(
-            "SELECT study, root, transfer_syntax, fetched, offset, size_bytes, sop_class,"
-            " sop_uid FROM studies t CROSS JOIN instances ON instance ="
-            "  (SELECT min(instance) FROM series s JOIN instances USING (series)"
-            "   WHERE s.study = t.study) CROSS JOIN contents USING (content)"
-            " WHERE study <= (SELECT value FROM facts WHERE name = 'unfilled')"
-            " ORDER BY study DESC LIMIT ?",
-            (FILLED_AT_ONCE,),
-        ).fetchall()
+    rows = storage.index.fetch_all(
+        "SELECT study, root, transfer_syntax, fetched, offset, size_bytes, sop_class,"
+        " sop_uid FROM studies t CROSS JOIN instances ON instance ="
+        "  (SELECT min(instance) FROM series s JOIN instances USING (series)"
+        "   WHERE s.study = t.study) CROSS JOIN contents USING (content)"
+        " WHERE study <= (SELECT value FROM facts WHERE name = 'unfilled')"
+        " ORDER BY study DESC LIMIT ?",
+        FILLED_AT_ONCE,
+    )
     headers = [
         (study, _read_header(storage, BlobName(Digest(root), syntax, fetched=bool(fetched)), *rest))
         for study, root, syntax, fetched, *rest in rows

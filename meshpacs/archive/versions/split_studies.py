@@ -10,14 +10,13 @@ from meshpacs.archive.index.writer import complete_study
 
 def join_split_studies(index: Index) -> int:
     """Join the rows of each study whose patient may be the same; returns how many were joined."""
-    with index.reading() as con:
-        split = con.execute(
-            "SELECT DISTINCT a.study_uid"  # noqa: S608
-            " FROM (SELECT study_uid FROM studies GROUP BY study_uid HAVING count(*) > 1)"
-            " JOIN studies a USING (study_uid) JOIN studies b USING (study_uid)"
-            " JOIN patients p ON p.patient = a.patient JOIN patients q ON q.patient = b.patient"
-            f" WHERE a.study < b.study AND {_MAY_BE_SAME}"
-        ).fetchall()
+    split = index.fetch_all(
+        "SELECT DISTINCT a.study_uid"  # noqa: S608
+        " FROM (SELECT study_uid FROM studies GROUP BY study_uid HAVING count(*) > 1)"
+        " JOIN studies a USING (study_uid) JOIN studies b USING (study_uid)"
+        " JOIN patients p ON p.patient = a.patient JOIN patients q ON q.patient = b.patient"
+        f" WHERE a.study < b.study AND {_MAY_BE_SAME}"
+    )
     return sum(index.write(partial(_join, study_uid=study_uid)) for (study_uid,) in split)
 
 

@@ -124,12 +124,11 @@ class Stage:
 
     def entries(self) -> tuple[InstanceEntry, ...]:
         """The durable instances, in the order in which they were received."""
-        with self.storage.index.reading() as con:
-            rows = con.execute(
-                "SELECT record, transfer_syntax, size_bytes, root"
-                " FROM staged JOIN contents USING (content) WHERE selection = ? ORDER BY staged",
-                (self.selection,),
-            ).fetchall()
+        rows = self.storage.index.fetch_all(
+            "SELECT record, transfer_syntax, size_bytes, root"
+            " FROM staged JOIN contents USING (content) WHERE selection = ? ORDER BY staged",
+            self.selection,
+        )
         return tuple(
             entry_of(header_of(unpack(record)), Content(syntax, size, Digest(root)))
             for record, syntax, size, root in rows

@@ -15,7 +15,6 @@ from typing import Protocol
 import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
-from meshpacs.archive.export import absent_studies_from
 from meshpacs.archive.index.search import START, Position
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import LocalFault, Unavailable
@@ -315,7 +314,7 @@ class ArchiveExport:
         ours = {own, *filter(ownership.is_ours, node.context.chosen_names())}
         signed, expected = set[str](), set[str]()
         if not self._query.keys:
-            signed = await self._read(partial(absent_studies_from, self._archive, ours))
+            signed = await self._read(partial(self._archive.absent_studies_from, ours))
             expected = await node.copies.studies_from(ours)  # also after the loss of a disk
             if ours != {own}:  # a predecessor's studies may be known only to the holders
                 expected.update((await node.own_studies.lacking()).studies)
