@@ -39,7 +39,7 @@ from meshpacs.common.ids import Digest
 from meshpacs.common.instances import DIGEST_BYTES, Content, LeafDigests
 from meshpacs.common.limits import MAX_FILE_META_BYTES
 from meshpacs.common.structs import Mutable
-from meshpacs.dataset.part10 import read_file_meta
+from meshpacs.dataset.part10 import file_meta_of
 
 BATCH = 128
 """Blobs whose rows change in one transaction."""
@@ -446,8 +446,7 @@ def examine_blob(
         Refused: it is not what its name says, or cannot be stored.
     """
     head = file.read(MAX_FILE_META_BYTES)
-    preface = read_file_meta(head, whole=True)
-    assert preface is not None, "read_preface decides or refuses, as the file is complete"
+    preface = file_meta_of(head)
     if name is None:
         said = Digest(head[preface.offset - DIGEST_BYTES : preface.offset])
         name = BlobName(said, preface.transfer_syntax, fetched=False)

@@ -6,6 +6,7 @@
 import re
 import zlib
 from collections.abc import Callable
+from typing import BinaryIO
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_COMPRESSION_RATIO, MAX_HEADER_BYTES
@@ -28,6 +29,16 @@ def memory_reader(data: bytes | bytearray | memoryview) -> Read:
     """A `Read` function for data in memory."""
     view = memoryview(data)
     return lambda offset, count: bytes(view[offset : offset + count])
+
+
+def file_reader(file: BinaryIO, start: int, size: int) -> Read:
+    """A `Read` function for the `size` bytes of an open file from `start` on."""
+
+    def read(offset: int, count: int) -> bytes:
+        file.seek(start + offset)
+        return file.read(max(0, min(count, size - offset)))
+
+    return read
 
 
 class Truncated(Refused):

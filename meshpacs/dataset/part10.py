@@ -82,6 +82,13 @@ def check_syntax(uid: str) -> str:
     return uid
 
 
+def file_meta_of(head: Head, *, directory: bool = False) -> FileMeta:
+    """`read_file_meta` if no more bytes will come, so that it decides or refuses."""
+    meta = read_file_meta(head, whole=True, directory=directory)
+    assert meta is not None
+    return meta
+
+
 def read_file_meta(head: Head, *, whole: bool, directory: bool = False) -> FileMeta | None:
     """Read the beginning of a file; None if that needs more bytes than `head` has.
 

@@ -23,7 +23,7 @@ from meshpacs.common.errors import LocalFault, Reason, Refused
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Mutable, field
-from meshpacs.dataset.part10 import read_file_meta
+from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.deidentification import store
 from meshpacs.deidentification.jobs import Why
 from meshpacs.deidentification.pseudonyms import KEY_BYTES, Pseudonyms
@@ -132,8 +132,7 @@ class Folders:
                 content = path.read_bytes()
             except OSError as error:
                 raise unreadable_source(error) from error
-            meta = read_file_meta(content, whole=True)
-            assert meta is not None
+            meta = file_meta_of(content)
             return meta.transfer_syntax, [content[meta.offset :]]
 
         return await trio.to_thread.run_sync(read)

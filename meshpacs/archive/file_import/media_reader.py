@@ -30,9 +30,9 @@ from meshpacs.common.limits import (
     MAX_ZIP_MEMBERS,
 )
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.byte_stream import FileWindow
+from meshpacs.dataset.byte_stream import FileWindow, file_reader
 from meshpacs.dataset.header_scanner import Scanner
-from meshpacs.dataset.part10 import MEDIA_DIRECTORY, read_file_meta
+from meshpacs.dataset.part10 import MEDIA_DIRECTORY, file_meta_of
 
 CHUNK_BYTES = 1024 * 1024
 
@@ -210,17 +210,11 @@ def read_directory(file: BinaryIO) -> list[tuple[str, ...]]:
         Refused: it is a malformed DICOMDIR.
     """
     head = file.read(MAX_FILE_META_BYTES)
-    preface = read_file_meta(head, whole=True, directory=True)
-    assert preface is not None, "read_preface decides or refuses, as the file is complete"
+    preface = file_meta_of(head, directory=True)
     if preface.media_class != MEDIA_DIRECTORY:
         return []
     size = file.seek(0, os.SEEK_END) - preface.offset
-
-    def read(at: int, count: int) -> bytes:
-        file.seek(preface.offset + at)
-        return file.read(count)
-
-    window = FileWindow(read, size)
+    window = FileWindow(file_reader(file, preface.offset, size), size)
     scanner = Scanner(window, "latin_1", items_limit=MAX_ZIP_MEMBERS, kept_limit=MAX_HEADER_BYTES)
     record = scanner.run({RECORDS: {FILE_ID: "CS"}}, preface.transfer_syntax)
     found: dict[tuple[str, ...], None] = {}

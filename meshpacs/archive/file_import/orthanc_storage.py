@@ -15,7 +15,7 @@ from typing import BinaryIO
 from meshpacs.common.disk import unreadable_source
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_COMPRESSION_RATIO, MAX_HEADER_BYTES, MIB
-from meshpacs.dataset.byte_stream import InflatedWindow
+from meshpacs.dataset.byte_stream import InflatedWindow, file_reader
 from meshpacs.dataset.header_scanner import PIXELS, Scanner
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
@@ -87,12 +87,7 @@ def _is_only_header(file: BinaryIO, file_size: int) -> bool:
         Refused: the content is no DICOM file, or its header is malformed.
     """
     start = SIZE_BYTES + 2
-
-    def read(offset: int, count: int) -> bytes:
-        file.seek(start + offset)
-        return file.read(count)
-
-    window = InflatedWindow(read, file_size - start)
+    window = InflatedWindow(file_reader(file, start, file_size - start), file_size - start)
     head = window.peek(META_BYTES)
     meta = read_file_meta(head, whole=len(head) < META_BYTES)
     if meta is None or meta.transfer_syntax in DEFLATED_SYNTAXES:

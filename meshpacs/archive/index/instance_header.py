@@ -3,12 +3,13 @@
 import math
 from collections.abc import Iterable
 from functools import cache
-from typing import cast
+from os import SEEK_END
+from typing import BinaryIO, cast
 
 import msgpack
 
 from meshpacs.common.errors import Reason, Refused
-from meshpacs.common.limits import MAX_SCANNED_BYTES
+from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_SCANNED_BYTES
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
     ATTRIBUTES,
@@ -21,9 +22,9 @@ from meshpacs.dataset.attributes import (
     element,
     first_text,
 )
-from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read
+from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read, file_reader
 from meshpacs.dataset.header_scanner import Scanner, Wanted
-from meshpacs.dataset.part10 import check_uid
+from meshpacs.dataset.part10 import FileMeta, check_uid, file_meta_of
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 
 SOP_CLASS_UID = 0x0008_0016
@@ -71,6 +72,15 @@ class Header(Frozen):
 @cache
 def _tags_of(levels: tuple[Level, ...]) -> frozenset[int]:
     return frozenset({TIMEZONE_OFFSET}).union(*(TAGS[level] for level in levels))
+
+
+def scan_file(file: BinaryIO, default: str) -> tuple[FileMeta, int, Header]:
+    """A file's meta information, the size of its data set, and the header; see `scan`."""
+    meta = file_meta_of(file.read(MAX_FILE_META_BYTES + 140))
+    size = file.seek(0, SEEK_END) - meta.offset
+    read, syntax = file_reader(file, meta.offset, size), meta.transfer_syntax
+    header = scan(read, size, syntax, default, sop_class=meta.media_class, sop_uid=meta.media_uid)
+    return meta, size, header
 
 
 def scan(

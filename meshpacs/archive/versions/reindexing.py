@@ -16,6 +16,7 @@ from meshpacs.archive.index.writer import add_to_series, complete_study, remove_
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Digest
 from meshpacs.dataset.attributes import SINCE_0_3, TIMEZONE_OFFSET, Level
+from meshpacs.dataset.byte_stream import file_reader
 
 T = TypeVar("T")
 
@@ -79,19 +80,8 @@ def _read_header(
     """The header in a file; None if the disk has lost it."""
     try:
         with storage.blobs.open(name) as file:
-
-            def read(at: int, count: int) -> bytes:
-                file.seek(offset + at)
-                return file.read(min(count, size - at))
-
-            return scan(
-                read,
-                size,
-                name.transfer_syntax,
-                storage.codec,
-                sop_class=sop_class,
-                sop_uid=sop_uid,
-            )
+            read, syntax = file_reader(file, offset, size), name.transfer_syntax
+            return scan(read, size, syntax, storage.codec, sop_class=sop_class, sop_uid=sop_uid)
     except (OSError, Refused):
         return None
 

@@ -37,11 +37,12 @@ from meshpacs.common.instances import (
 )
 from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_INSTANCE_BYTES
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.dataset.byte_stream import Read, memory_reader
+from meshpacs.dataset.byte_stream import Read, file_reader, memory_reader
 from meshpacs.dataset.part10 import (
     FileMeta,
     check_syntax,
     check_uid,
+    file_meta_of,
     make_file_meta,
     read_file_meta,
 )
@@ -254,14 +255,13 @@ class InstanceWriter:
     def _examine(self) -> WrittenInstance:
         """Read the header of what was written, and check it."""
         if self._head is not None:
-            preface = read_file_meta(self._head, whole=True)
-            assert preface is not None, "read_preface decides or refuses, as the file is complete"
+            preface = file_meta_of(self._head)
             self._begin_data(preface, memoryview(self._head))
         self.hash_held()
         leaves, root = self._digests.finish()
         content = Content(self._transfer_syntax, self._digests.size, root)
         if len(self._in_memory) < content.size_bytes:
-            read = _file_reader(self._file, self._offset, content)
+            read = file_reader(self._file, self._offset, content.size_bytes)
         else:
             read = memory_reader(self._in_memory)
         header = scan_data(self._storage, read, content, self._media, is_new=self._is_new)
@@ -456,15 +456,7 @@ def scan_file(
     storage: Storage, file: BinaryIO, offset: int, content: Content, media: AnnouncedInstance
 ) -> Header:
     """Read the header of a data set that begins at `offset` in a file; see `scan_data`."""
-    return scan_data(storage, _file_reader(file, offset, content), content, media)
-
-
-def _file_reader(file: BinaryIO, offset: int, content: Content) -> Read:
-    def read(at: int, count: int) -> bytes:
-        file.seek(offset + at)
-        return file.read(min(count, content.size_bytes - at))
-
-    return read
+    return scan_data(storage, file_reader(file, offset, content.size_bytes), content, media)
 
 
 def scan_data(

@@ -28,7 +28,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.encoding import KNOWN, UNDIVIDED, read_data_set
-from meshpacs.dataset.part10 import read_file_meta
+from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, LITTLE_ENDIAN_SYNTAXES
 from meshpacs.dicom.protocol.identifiers import SCHEDULED_STEPS
 from meshpacs.dicom.scp.worklist_values import FORMS, fitted, formed
@@ -117,8 +117,7 @@ def read_steps(file: Path, charset: str) -> tuple[tuple[Step, ...], tuple[str, .
 
 
 def _read_dicom(data: bytes, codec: str) -> Record:
-    preface = read_file_meta(data, whole=True)
-    assert preface is not None, "the file is complete"
+    preface = file_meta_of(data)
     if preface.transfer_syntax not in LITTLE_ENDIAN_SYNTAXES:
         raise LocalFault("It is neither Explicit nor Implicit VR Little Endian.")
     explicit, body = preface.transfer_syntax == EXPLICIT_LITTLE, data[preface.offset :]

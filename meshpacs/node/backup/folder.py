@@ -49,7 +49,7 @@ from meshpacs.common.ids import Digest
 from meshpacs.common.instances import LeafDigests
 from meshpacs.common.limits import MAX_FILE_META_BYTES
 from meshpacs.common.structs import Frozen, field
-from meshpacs.dataset.part10 import read_file_meta
+from meshpacs.dataset.part10 import file_meta_of
 
 FORMAT = 1
 
@@ -321,8 +321,7 @@ def is_image_intact(path: Path, name: BlobName) -> bool:
 def _read_image(file: BinaryIO, write: Callable[[bytes], None] = lambda _: None) -> Digest:
     """Read an image, pass on its bytes, and return the digest that names it."""
     head = file.read(MAX_FILE_META_BYTES)
-    meta = read_file_meta(head, whole=True)
-    assert meta is not None, "the whole file was given"
+    meta = file_meta_of(head)
     digests = LeafDigests()
     digests.update(memoryview(head)[meta.offset :])
     write(head)

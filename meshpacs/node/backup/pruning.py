@@ -16,19 +16,17 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from meshpacs.archive.files.blob_store import BlobName
-from meshpacs.archive.index.instance_header import Header, scan
+from meshpacs.archive.index.instance_header import Header, scan_file
 from meshpacs.archive.writers.restoring import SavedInstance
 from meshpacs.common.disk import open_private
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND
-from meshpacs.common.limits import MAX_FILE_META_BYTES
 from meshpacs.common.structs import (
     Frozen,
     Mutable,
     field,
     replace,
 )
-from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, ErasureState
 from meshpacs.node.backup.catalog import (
     SCHEMA,
@@ -249,17 +247,6 @@ def _header(path: Path) -> Header | None:
     """The header of an image; None if the file is damaged."""
     with open_private(path, "rb") as file:
         try:
-            meta = read_file_meta(file.read(MAX_FILE_META_BYTES), whole=True)
-            assert meta is not None, "the whole file was given"
-            offset = meta.offset
-
-            def read(at: int, count: int) -> bytes:
-                file.seek(offset + at)
-                return file.read(count)
-
-            return scan(
-                read, path.stat().st_size - offset, meta.transfer_syntax, "latin_1",
-                sop_class=meta.media_class, sop_uid=meta.media_uid,
-            )  # fmt: skip
+            return scan_file(file, "latin_1")[2]
         except Refused:
             return None

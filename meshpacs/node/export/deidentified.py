@@ -14,7 +14,8 @@ from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_EXPORT_PICTURES
-from meshpacs.dataset.part10 import read_file_meta
+from meshpacs.dataset.byte_stream import memory_reader
+from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.deidentification.views import ReviewView
 from meshpacs.json_xml.json_reader import Json
@@ -77,13 +78,9 @@ class DeidentifiedMedium:
         )
 
     async def _add(self, new_file: NewFile, original_study: str, file: bytes) -> None:
-        meta = read_file_meta(file, whole=True)
-        assert meta is not None
+        meta = file_meta_of(file)
         data = memoryview(file)[meta.offset :]
-
-        def read(at: int, count: int) -> bytes:
-            return bytes(data[at : at + count])
-
+        read = memory_reader(data)
         written = await trio.to_thread.run_sync(
             write_json, read, len(data), EXPLICIT_LITTLE, "utf_8", ""
         )

@@ -22,7 +22,6 @@ from meshpacs.common.errors import LocalFault, MeshError, Refused
 from meshpacs.common.instances import InstanceEntry, study_root
 from meshpacs.common.limits import MAX_EXPORT_CONVERTED_BYTES, MAX_EXPORT_PICTURES
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import (
     ENCAPSULATED_PDF,
     EXPLICIT_LITTLE,
@@ -162,10 +161,9 @@ class Medium:
                     syntax = EXPLICIT_LITTLE
             if data_set is None:
                 data_set = await stack.enter_async_context(study.data_set(entry, syntax))
-            meta = make_file_meta(entry.sop_class, entry.sop_uid, syntax)
-            write = await stack.enter_async_context(new_file(path, len(meta) + data_set.size))
-            await write(meta)
-            for piece in data_set.pieces:
+            file = data_set.as_file(entry, syntax)
+            write = await stack.enter_async_context(new_file(path, file.size))
+            for piece in file.pieces:
                 if isinstance(piece, memoryview):
                     await write(piece)
                 else:

@@ -13,7 +13,6 @@ import trio
 from meshpacs.archive.index.stored_corrections import Correction, pack_correction
 from meshpacs.common.errors import MeshError, Reason, Refused, ungrouped
 from meshpacs.common.instances import InstanceEntry, leaf, study_root
-from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import tag_of
 from meshpacs.node.export.archive_folder import ArchiveFolder, Place, WrittenFile, WrittenStudy
@@ -66,8 +65,7 @@ def _write(
     folder: ArchiveFolder, path: str, study: OpenStudy, entry: InstanceEntry, data_set: DataSet
 ) -> WrittenFile:
     def pieces() -> Iterator[bytes | memoryview]:
-        yield make_file_meta(entry.sop_class, entry.sop_uid, entry.transfer_syntax)
-        for piece in data_set.pieces:
+        for piece in data_set.as_file(entry, entry.transfer_syntax).pieces:
             trio.from_thread.check_cancelled()
             if isinstance(piece, memoryview):
                 yield piece

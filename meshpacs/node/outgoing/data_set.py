@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from meshpacs.common.instances import InstanceEntry, leaf_count
 from meshpacs.common.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
+from meshpacs.dataset.part10 import make_file_meta
 
 Leaf = tuple[InstanceEntry, int]
 """A stored chunk that is still to be read: its instance and its number."""
@@ -15,6 +16,11 @@ Piece = memoryview | Leaf
 class DataSet(NamedTuple):
     size: int
     pieces: Sequence[Piece]
+
+    def as_file(self, entry: InstanceEntry, syntax: str) -> "DataSet":
+        """The instance as a Part 10 file: these pieces after preamble and file meta information."""
+        meta = make_file_meta(entry.sop_class, entry.sop_uid, syntax)
+        return DataSet(len(meta) + self.size, [memoryview(meta), *self.pieces])
 
 
 def data_set_of(entry: InstanceEntry, beginning: bytes = b"", first_leaf: int = 0) -> DataSet:

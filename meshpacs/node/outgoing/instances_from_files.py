@@ -8,20 +8,18 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO
 
 import trio
 
 from meshpacs.archive.file_import.importer import SKIPPED
 from meshpacs.archive.file_import.media_reader import Media, MediaFile, UnreadableSource
-from meshpacs.archive.index.instance_header import Header, scan
+from meshpacs.archive.index.instance_header import scan_file
 from meshpacs.common.disk import unreadable_source
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.instances import InstanceEntry, content_root
-from meshpacs.common.limits import LEAF_BYTES, MAX_FILE_META_BYTES
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.character_sets import default_codec
-from meshpacs.dataset.part10 import FileMeta, read_file_meta
 from meshpacs.node.outgoing.data_set import DataSet, data_set_of, in_memory, needs_padding
 from meshpacs.transcoding.worker_pool import Transcoder
 
@@ -83,7 +81,7 @@ class FileInstances:
                     out.write(chunk)
         try:
             with path.open("rb") as file:
-                preface, size, header = self._read_header(file)
+                preface, size, header = scan_file(file, self._codec)
         except OSError as error:
             raise unreadable_source(error) from None
         entry = InstanceEntry(
@@ -91,26 +89,6 @@ class FileInstances:
             preface.transfer_syntax, size, content_root(size, b""),
         )  # fmt: skip
         return entry, _Location(path, preface.offset, source.name)
-
-    def _read_header(self, file: BinaryIO) -> tuple[FileMeta, int, Header]:
-        """File meta information, size of the data set, and its header."""
-        preface = read_file_meta(file.read(MAX_FILE_META_BYTES + 140), whole=True)
-        assert preface is not None, "a whole file has a preface or is refused"
-        size = file.seek(0, 2) - preface.offset
-
-        def read(at: int, count: int) -> bytes:
-            file.seek(preface.offset + at)
-            return file.read(count)
-
-        header = scan(
-            read,
-            size,
-            preface.transfer_syntax,
-            self._codec,
-            sop_class=preface.media_class,
-            sop_uid=preface.media_uid,
-        )
-        return preface, size, header
 
     @property
     def name(self) -> str:

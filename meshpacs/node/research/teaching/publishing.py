@@ -15,7 +15,7 @@ from meshpacs.common.ids import SECOND
 from meshpacs.common.limits import MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.dataset.part10 import read_file_meta
+from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dataset.words import word_spans
 from meshpacs.deidentification import rules
@@ -198,8 +198,7 @@ class Publishing:
             )
             descriptor = await rendered(study, key, describing(draft.frame))
             case = replace(case, descriptor=descriptor, thumbnail=await rendered(study, key, small))
-        meta = read_file_meta(first, whole=True)
-        assert meta is not None
+        meta = file_meta_of(first)
         values = read_attributes(first[meta.offset :], EXPLICIT_LITTLE, "utf_8")
         async with study.frames(key) as frames:
             return [case_file(case, values, key, has_frames=frames.count > 1)]

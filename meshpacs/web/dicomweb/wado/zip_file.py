@@ -6,7 +6,6 @@ import trio
 from starlette.types import ASGIApp
 
 from meshpacs.common.instances import InstanceEntry, exported_name
-from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.node.export.packing import zip_stream
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances
@@ -38,16 +37,13 @@ async def send_zip(
                 continue
             missing.remove(entry)
             name = f"series-{series[entry.series_uid]:03}/{exported_name(entry).name}"
-            meta = make_file_meta(entry.sop_class, entry.sop_uid, entry.transfer_syntax)
-            async with (
-                source.data_set(entry, entry.transfer_syntax) as data_set,
-                new_file(name, len(meta) + data_set.size) as write,
-            ):
-                await write(meta)
-                for piece in data_set.pieces:
-                    await write(
-                        piece if isinstance(piece, memoryview) else await source.leaf(*piece)
-                    )
+            async with source.data_set(entry, entry.transfer_syntax) as data_set:
+                file = data_set.as_file(entry, entry.transfer_syntax)
+                async with new_file(name, file.size) as write:
+                    for piece in file.pieces:
+                        await write(
+                            piece if isinstance(piece, memoryview) else await source.leaf(*piece)
+                        )
         if missing:
             raise missing_instances(len(missing))
         reading.cancel_scope.cancel()
