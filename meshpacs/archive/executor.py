@@ -8,7 +8,7 @@ must know whether it has happened.
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import TypeVar, TypeVarTuple
 
 import structlog
 import trio
@@ -24,6 +24,7 @@ from meshpacs.query.query import Query, Row
 log = structlog.get_logger()
 
 T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
 
 SEARCHES = 4
 """Maximum concurrent searches. SQLite releases the GIL while it reads."""
@@ -157,13 +158,15 @@ class ArchiveExecutor:
             self.archive.search_page, query, after, limiter=self._searches, abandon_on_cancel=True
         )
 
-    async def read(self, work: Callable[[], T]) -> T:
+    async def read(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Run a read in a thread. If cancelled, it ends by itself and its result is dropped."""
-        return await trio.to_thread.run_sync(work, limiter=self._reads, abandon_on_cancel=True)
+        return await trio.to_thread.run_sync(
+            work, *arguments, limiter=self._reads, abandon_on_cancel=True
+        )
 
-    async def write(self, work: Callable[[], T]) -> T:
+    async def write(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Run a write in a thread, to its end even if cancelled."""
-        return await trio.to_thread.run_sync(work, limiter=self._writes)
+        return await trio.to_thread.run_sync(work, *arguments, limiter=self._writes)
 
     async def run_in_store_thread(self, work: Callable[[], None]) -> bool:
         """Run work that keeps its thread as long as an association sends instances.

@@ -7,7 +7,6 @@ study. The study itself is not fetched.
 import unicodedata
 from collections.abc import Container
 from datetime import UTC, datetime
-from functools import partial
 
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault, Unavailable
@@ -102,7 +101,7 @@ class Attachments:
             NoHolderFound: no clinic that answers has the study.
         """
         person = await self._patients.person_of(study_uid)
-        is_owner = await self._executor.read(partial(self._ownership.owns, study_uid))
+        is_owner = await self._executor.read(self._ownership.owns, study_uid)
         if not is_owner and study_uid in await self._gate.withheld(LinkVisitor()):
             raise LocalFault(
                 "The patient is restricted at another clinic, and an attachment would show the "
@@ -165,7 +164,7 @@ class Attachments:
     async def _learn_owners(self, study_uid: str) -> None:
         """Keep the manifests of a study that is not here, so that its owners' corrections apply."""
         context = self._finder.context
-        if await self._executor.read(partial(context.archive.study_entries, study_uid)):
+        if await self._executor.read(context.archive.study_entries, study_uid):
             return
         holders = {*(await self._patients.person_of(study_uid)).study.holders} - {context.node}
         if not await ask_manifests(context, self._manifests, study_uid, sorted(holders)):

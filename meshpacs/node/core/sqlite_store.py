@@ -71,6 +71,10 @@ class SqliteStore:
         if self._connection is not None:
             await trio.to_thread.run_sync(self._connection.close)
 
+    async def call(self, work: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> T:
+        """`do` for a method of a table, which has the connection already."""
+        return await self.do(lambda _: work(*arguments, **keywords))
+
     async def execute(self, statement: str, *values: object) -> list[Any]:
         """Run one statement as `do` does, and return its rows."""
         return await self.do(lambda con: con.execute(statement, values).fetchall())

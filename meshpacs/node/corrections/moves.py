@@ -6,7 +6,6 @@ first copy, so that it can be continued after a crash, and undone.
 """
 
 from collections.abc import Sequence
-from functools import partial
 from hashlib import sha256
 from uuid import UUID
 
@@ -84,9 +83,7 @@ class SeriesMoves:
             LocalFault: this clinic does not own or hold both, or the part cannot be erased.
         """
         async with self._moving:
-            entries, view = await self._context.executor.read(
-                lambda: self._check(source, part, target)
-            )
+            entries, view = await self._context.executor.read(self._check, source, part, target)
             instances = {entry.sop_uid: entry.series_uid for entry in entries}
             await self._erasures.erase(source, REASON, instances, confirmed=False)
             if not confirmed:
@@ -181,7 +178,7 @@ class SeriesMoves:
         stored = {entry.sop_uid for entry in present}
         for entry in entries:
             if move.new_uid(entry.sop_uid) not in stored:
-                await executor.write(partial(store, entry, await _data_set(source, entry)))
+                await executor.write(store, entry, await _data_set(source, entry))
 
     async def undo(self, source: str, part: StudyPart, target: str, *, confirmed: bool) -> MoveView:
         """Undo the last move of this part. Unless `confirmed`, a dry run.
@@ -204,7 +201,7 @@ class SeriesMoves:
                 )
             move = found[-1]
             new_uids = [*map(move.new_uid, move.instances)]
-            here = await executor.read(lambda: archive.entries_of(target, new_uids))
+            here = await executor.read(archive.entries_of, target, new_uids)
             copies = new_uids if move.erasures else [entry.sop_uid for entry in here]
             if copies:
                 await self._erasures.erase(target, REASON, copies, confirmed=False)

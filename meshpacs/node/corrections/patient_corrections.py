@@ -222,7 +222,7 @@ class PatientCorrections:
         in_study = found.matches
         if part:
             archive = self._context.archive
-            entries = await self._context.executor.read(lambda: archive.study_entries(study_uid))
+            entries = await self._context.executor.read(archive.study_entries, study_uid)
             part.select(study_uid, entries)
             query = _query(STUDY_INSTANCE_UID, study_uid)
             tags = (*query.returns, SERIES_INSTANCE_UID, SOP_INSTANCE_UID)

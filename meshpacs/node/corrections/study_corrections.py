@@ -82,10 +82,10 @@ class Corrections:
         archive, executor, store = self._context.archive, self._context.executor, self._store
         for study_uid in sorted(study_uids):
             if store.table.notes.about(store.digest(study_uid), Act.CORRECT):
-                await executor.write(partial(self._use_notes_about, study_uid))
+                await executor.write(self._use_notes_about, study_uid)
         if waiting := tuple(self._without_manifests):
             for study_uid in await executor.read(lambda: list(filter(archive.manifests, waiting))):
-                await executor.write(partial(self._use_notes_about, study_uid))
+                await executor.write(self._use_notes_about, study_uid)
 
     async def publish(self) -> None:
         """Sign notes for the corrections that were made here."""
@@ -108,11 +108,11 @@ class Corrections:
         """
         archive, store = self._context.archive, self._store
         digest, whole = store.digest(study_uid), True
-        correction = await self._context.executor.read(lambda: archive.correction(study_uid))
+        correction = await self._context.executor.read(archive.correction, study_uid)
         owners = await self._context.executor.read(lambda: self.ownership.parts(study_uid).keys())
         signed = {rule: note for note, rule in _rules(store, study_uid, owners)}
         latest_s = max((note.note.at_s for note in signed.values()), default=0)
-        own = await self._context.executor.read(lambda: self.ownership.owns(study_uid))
+        own = await self._context.executor.read(self.ownership.owns, study_uid)
         as_founder = not own and self._context.is_founder
         for number, rule in enumerate(reversed(correction)):  # the newest is the first
             content = write_rule(rule)
@@ -208,7 +208,7 @@ class Corrections:
         """
         self._holds.check_not_held(study_uid)
         archive = self._context.archive
-        return await self._context.executor.write(lambda: archive.remove_versions(study_uid))
+        return await self._context.executor.write(archive.remove_versions, study_uid)
 
 
 def use_notes(

@@ -102,7 +102,7 @@ class ErasedCopies:
     async def _count_hour(self) -> None:
         """Count an hour for the hidden studies, and have the notes applied again."""
         if hidden := await self._context.executor.read(self._hidden):
-            await self._store.do(lambda _: self._store.table.count_hour(hidden))
+            await self._store.call(self._store.table.count_hour, hidden)
         self._applier.wake()
 
     async def _correct_times(self) -> None:
@@ -142,7 +142,7 @@ class ErasedCopies:
                 postponed = await self._hide_erased()
                 hidden = await self._context.executor.read(self._hidden)
                 table = self._store.table
-                uids = await self._store.do(lambda _: table.study_uids()) if hidden else {}
+                uids = await self._store.call(table.study_uids) if hidden else {}
                 for study in hidden:
                     with logged("erasures_not_applied"):
                         await self._finish(study, uids.get(study, ""))
@@ -204,23 +204,23 @@ class ErasedCopies:
         if not await self._has_manifests(study_uid):
             log.info("owners_unknown", study=study_uid, reason="not all clinics answer")
             own_entries = self._context.archive.own_entries
-            own += await self._context.executor.read(partial(own_entries, study_uid))
+            own += await self._context.executor.read(own_entries, study_uid)
         await self._store.name_study(study_uid)
-        is_shown = await self._context.executor.read(partial(self._shows_unlisted, study_uid))
+        is_shown = await self._context.executor.read(self._shows_unlisted, study_uid)
         with trio.CancelScope(shield=True):  # so that listeners hear of all that is hidden
             try:
                 if is_shown:  # or successive retrievals could keep it visible
                     await self._fetcher.stop_fetches(study_uid)
                 with self._fetcher.block_fetches(study_uid):
                     patient, count = await self._context.executor.write(
-                        partial(self._hide, study_uid, study.hex(), own)
+                        self._hide, study_uid, study.hex(), own
                     )
             except LocalFault:  # it is being fetched
                 self._applier.wake()
                 return False
             if count:
                 log.info("study_hidden", study=study_uid, instances=count)
-                await self._store.do(lambda _: self._store.table.reset_hours(study))
+                await self._store.call(self._store.table.reset_hours, study)
                 acts = {each.note.act for each in self._store.table.notes.erasures(study)}
                 reason = "erased at all clinics"
                 if Act.RESTRICT in acts:
@@ -287,7 +287,7 @@ class ErasedCopies:
         if (
             study_uid
             and step is not HiddenStep.RESTORE
-            and not await self._context.executor.read(partial(hidden.manifests, name))
+            and not await self._context.executor.read(hidden.manifests, name)
             and not await self._has_manifests(study_uid)
         ):
             return  # hidden while its owners were unknown: some instances may not be erased
@@ -321,7 +321,7 @@ class ErasedCopies:
         """Whether the neighbours' clocks, or else this node's uptime, confirm the week is over."""
         if await self._offsets():
             return await self.is_clock_right(DELETE_OFFSET_S)
-        hours = await self._store.do(lambda _: self._store.table.hidden_hours(study))
+        hours = await self._store.call(self._store.table.hidden_hours, study)
         return hours >= UNCONFIRMED_HOURS
 
     async def _unconfirmed(self, study: Digest, study_uid: str) -> set[Digest]:

@@ -40,7 +40,7 @@ class LegalHolds:
             Unavailable: the mesh could not be asked, or the disk is failing.
         """
         digest, archive = self._store.digest(study_uid), self._context.archive
-        here = await self._context.executor.read(lambda: archive.study_entries(study_uid))
+        here = await self._context.executor.read(archive.study_entries, study_uid)
         if not here and not self._store.table.notes.about(digest, *WITHDRAWALS):
             located = await locate_study(self._context, study_uid)
             if not located.holders:
@@ -112,7 +112,7 @@ class LegalHolds:
         return await self._hold_views(found)
 
     async def _hold_views(self, found: Collection[SignedNote]) -> tuple[HoldView, ...]:
-        uids = await self._store.do(lambda _: self._store.table.study_uids())
+        uids = await self._store.call(self._store.table.study_uids)
         if any(hold.note.about not in uids for hold in found):  # another clinic placed the hold
             archive, digest = self._context.archive, self._store.digest
             uids |= await self._context.executor.read(

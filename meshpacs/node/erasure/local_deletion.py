@@ -69,7 +69,7 @@ class StudyDeletion:
             Unavailable: the mesh could not be asked, or the disk is failing.
         """
         archive = self._context.archive
-        entries = await self._context.executor.read(lambda: archive.study_entries(study_uid))
+        entries = await self._context.executor.read(archive.study_entries, study_uid)
         holdings = await self._states.holdings(study_uid)
         return await self.delete_with(
             holdings, study_uid, entries, even_if_last=even_if_last, confirmed=confirmed

@@ -166,7 +166,7 @@ class Erasures:
                 self._holds.check_not_held(uid)
                 await self._retention.check(uid)  # checks each patient in the study
                 plan = await self._context.executor.read(
-                    partial(plan_erasure, self._context, self._ownership, Selection(uid))
+                    plan_erasure, self._context, self._ownership, Selection(uid)
                 )
                 traces = await self._traces.find(plan)
                 notes[uid] = await self._sign(plan, EraseReason.EXPIRED, 0)
@@ -213,7 +213,7 @@ class Erasures:
             at_s += 1
         for origin, names in plan.names.items():
             if origin == node and not names:
-                version = await self._context.executor.write(partial(self._end_manifest, study_uid))
+                version = await self._context.executor.write(self._end_manifest, study_uid)
                 write = partial(store.write, Act.ERASE, number=version)
             else:
                 as_founder = not self._ownership.is_ours(origin)
@@ -365,7 +365,7 @@ class Erasures:
         return await self._erasure_views(found)
 
     async def _erasure_views(self, found: Collection[SignedNote]) -> tuple[ErasureView, ...]:
-        uids = await self._store.do(lambda _: self._store.table.study_uids())
+        uids = await self._store.call(self._store.table.study_uids)
         name_of, receipts = cache(self._context.name_of), Receipts(self._context, self._exchange)
         holders = [each.node for each in self._context.roster.members().values() if each.answers]
 

@@ -103,7 +103,7 @@ class RestrictedCopies:
     async def _read(self, peer: NodeId, message: ReadHidden) -> HiddenPart:
         """Answer only an owner of a restricted study, and only with its own instances."""
         table, study, offset = self._store.table, message.study, max(0, message.offset)
-        study_uid = (await self._store.do(lambda _: table.study_uids())).get(study, "")
+        study_uid = (await self._store.call(table.study_uids)).get(study, "")
         if not study_uid or not table.notes.restrictions(study):
             return HiddenPart("", b"")
         archive, read = self._context.archive, self._context.executor.read
@@ -159,7 +159,7 @@ class RestrictedCopies:
         hidden = await trio.to_thread.run_sync(self._hidden_elsewhere)
         if not hidden:
             return
-        named = await self._store.do(lambda _: table.study_uids())
+        named = await self._store.call(table.study_uids)
         uids = {study: named[study] for study, _ in hidden if study in named}
         count_here = partial(self._context.archive.instance_counts, uids.values())
         here = await self._context.executor.read(count_here)
@@ -170,7 +170,7 @@ class RestrictedCopies:
             if study in uids:  # its manifests are read again only if something has changed
                 state = here[uids[study]], count, table.compared_s(holder)
                 if self._whole.get((study, holder)) == state or await self._context.executor.read(
-                    partial(self._is_whole, uids[study], count)
+                    self._is_whole, uids[study], count
                 ):
                     self._whole[study, holder] = state
                     continue
@@ -190,7 +190,7 @@ class RestrictedCopies:
             if owner in self._context.other_archives()
             and now_s > self._asked.get((study, owner), (-inf, 0))[0] + LOOK_S
         ]
-        if owners and not await self._context.executor.read(partial(self._is_whole, study_uid, 1)):
+        if owners and not await self._context.executor.read(self._is_whole, study_uid, 1):
             self._asked |= {(study, owner): (now_s, 0) for owner in owners}
             work = partial(self._fetch, study)
             await ask_members(self._context.connections, owners, work, inf, "owner_silent")
@@ -201,7 +201,7 @@ class RestrictedCopies:
             return ()
         with logged("study_not_named"):  # `_read` must also find what emergency access shows here
             await self._store.name_study(study_uid)
-        if await self._context.executor.read(partial(self._lacking, study_uid)):
+        if await self._context.executor.read(self._lacking, study_uid):
             return self._context.other_archives()  # the owners may never have got that part
         return owners
 

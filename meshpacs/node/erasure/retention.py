@@ -64,7 +64,7 @@ class Retention:
             return
         keys = ((STUDY_INSTANCE_UID, (study_uid,)),)
         query = Query(Level.STUDY, keys, returns=(STUDY_DATE, BIRTH_DATE))
-        if not await self._context.executor.read(lambda: self._ownership.owns(study_uid)):
+        if not await self._context.executor.read(self._ownership.owns, study_uid):
             return
         rows, _ = await self._context.executor.search(query)
         if not rows:  # it was deleted here

@@ -91,7 +91,7 @@ class Medium:
         """
         for each in self._selected:
             with self._context.events.reading(each.study.uid):
-                patients = await self._context.executor.read(partial(arrange, each))
+                patients = await self._context.executor.read(arrange, each)
                 for patient, all_series in patients.items():
                     await self._write_study(new_file, each, patient, all_series)
         entries = [entry for each in self._selected for entry in each.entries]

@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager
-from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Self
 
@@ -224,7 +223,7 @@ class TemporaryFile:
         self._unwritten.clear()
 
     async def read(self, start: int, count: int) -> bytes:
-        return await self._executor.read(partial(self.read_in_thread, start, count))
+        return await self._executor.read(self.read_in_thread, start, count)
 
     def read_in_thread(self, start: int, count: int) -> bytes:
         if self._file is None:

@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import asynccontextmanager
 from copy import copy
-from functools import partial
 from typing import Any
 
 import trio
@@ -165,8 +164,8 @@ class Migration:
         """Let replication evaluate released studies again, also after a crash."""
         executor, unreleased = self._context.executor, self._unreleased
         while uids := await executor.read(unreleased.untold):
-            await executor.write(partial(self._context.archive.note_changed, uids))
-            await executor.write(partial(unreleased.note_told, uids))
+            await executor.write(self._context.archive.note_changed, uids)
+            await executor.write(unreleased.note_told, uids)
 
     # ------------------------------------------------------------ commands
 
@@ -253,7 +252,7 @@ class Migration:
                 raise LocalFault("{uid} is no migrated study that waits for its release.").format(
                     uid=uid
                 )
-        count = await self._context.executor.write(partial(self._unreleased.release, study_uids))
+        count = await self._context.executor.write(self._unreleased.release, study_uids)
         self._releases.wake()
         for uid in study_uids or ():
             self._audit.note(Event.CHANGED, uid, detail="migrated study released")
@@ -292,7 +291,7 @@ class Migration:
         rest = max(0, rest + waiting.uncounted * copied.size_bytes // copied.studies)
         now_s, bytes_s = self._context.clock.wall_s(), work and work.bytes_s
         left_s = settings.seconds_for(rest, bytes_s, now_s) if bytes_s and rest else None
-        space = await self._context.executor.read(partial(space_left, self._context))
+        space = await self._context.executor.read(space_left, self._context)
         return replace(
             view,
             expected_bytes=every.size_bytes + rest,

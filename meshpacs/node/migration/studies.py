@@ -1,7 +1,6 @@
 """`StudyCopier`: copies one study from the source, or compares it with this archive."""
 
 from collections.abc import Callable, Iterator
-from functools import partial
 
 import trio
 
@@ -182,14 +181,14 @@ class StudyCopier:
         """The retrieve methods to try; only one, once it has worked."""
 
     async def _local(self, study_uid: str) -> Local:
-        return await self._context.executor.read(partial(self._arrivals.local, study_uid))
+        return await self._context.executor.read(self._arrivals.local, study_uid)
 
     async def copy(self, study: ListedStudy, limit: int) -> Result:
         """Copy what this archive lacks of a study. `limit`: see `list_instances`."""
         local = await self._local(study.uid)
         if local.left_out:
             return local.result(State.LEFT_OUT, local.left_out)
-        await self._context.executor.write(partial(self._arrivals.keep_inside, study.uid))
+        await self._context.executor.write(self._arrivals.keep_inside, study.uid)
         result = await self._copy(study, local, limit)
         return replace(result, new_bytes=max(0, result.size_bytes - local.size_bytes))
 

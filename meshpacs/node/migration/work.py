@@ -217,7 +217,7 @@ class Work:
         self.failed = (await self._store.totals())[State.FAILED].studies
 
     async def _require_space(self) -> None:
-        if await self._context.executor.read(partial(space_left, self._context)) <= 0:
+        if await self._context.executor.read(space_left, self._context) <= 0:
             raise Unavailable(
                 "The disk is almost full, and the rest is kept for the modalities.",
                 "Make space, or move the images to a larger disk.",

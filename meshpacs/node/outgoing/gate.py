@@ -203,7 +203,7 @@ class Gate:
         It returns a copy, so it is not audited, and no rule keeps it from its owner.
         """
         contents = Contents(self._executor.archive)
-        return await self._executor.read(partial(contents.read_file, name, root, offset, count))
+        return await self._executor.read(contents.read_file, name, root, offset, count)
 
 
 class OpenStudy:

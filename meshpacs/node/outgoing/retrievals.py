@@ -106,7 +106,7 @@ class Retrievals:
         selection, executor = Selection(study_uid, series, instances), self._context.executor
         reading = self._context.events.reading(study_uid)
         if instances:
-            held = await executor.read(lambda: executor.archive.entries_of(study_uid, instances))
+            held = await executor.read(executor.archive.entries_of, study_uid, instances)
             if len(held) == len(instances) and held == selection.of(held):
                 with reading:
                     yield RetrievedInstances(HeldInstances(selection, held), executor, open_study)
@@ -128,7 +128,7 @@ class Retrievals:
     async def prepare_viewing(self, study_uid: str) -> None:
         """Connect to the holders of a study that is not here, while its page is still loading."""
         executor = self._context.executor
-        if await executor.read(lambda: executor.archive.absent_studies((study_uid,))):
+        if await executor.read(executor.archive.absent_studies, (study_uid,)):
             self._fetcher.prepare(study_uid)
 
     async def begin_viewing(

@@ -263,7 +263,7 @@ class Handovers:
         for old in self._left() if context.is_founder else ():
             if self._current(old) is not None:
                 continue
-            if count := await context.executor.read(lambda old=old: self._count(old)):  # type: ignore[misc]
+            if count := await context.executor.read(self._count, old):
                 found.append(
                     Problem(
                         Health.FINE,

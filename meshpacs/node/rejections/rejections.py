@@ -6,7 +6,6 @@ file `rejections.json` has the notes and what was decided about them.
 """
 
 from collections.abc import Callable, Collection
-from functools import partial
 
 import structlog
 import trio
@@ -107,7 +106,7 @@ class Rejections:
                 if each.sop_uid not in self._known and (note := await self._read(each)):
                     await self._add(each, note)
                     due.add(each.study_uid)
-                await executor.write(partial(archive.forget_key_object, each.sop_uid))
+                await executor.write(archive.forget_key_object, each.sop_uid)
             if retry := trio.current_time() >= self._retry_s:
                 self._retry_s = trio.current_time() + RETRY_S
             for known in list(self._known.values()):

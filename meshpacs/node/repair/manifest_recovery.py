@@ -68,7 +68,7 @@ async def _recover(
     if asked >= set(members) and exchange.is_current:
         for study in studies:
             if not erasures.is_erased(study):  # one by one, so that a stop need not wait long
-                await executor.write(partial(services.manifest_store.list_held, study))
+                await executor.write(services.manifest_store.list_held, study)
         await executor.write(archive.note_manifests_complete)
         log.info("manifests_recovered", studies=len(studies), members=len(members))
         return None

@@ -69,10 +69,10 @@ class ImageChecks:
         now_us = self._context.clock.wall()
         progress = self.progress
         if progress is None:
-            progress = await self._executor.read(partial(self._images.progress, now_us))
+            progress = await self._executor.read(self._images.progress, now_us)
         if progress.began_us > now_us:  # the clock was wrong
             progress = replace(progress, began_us=now_us)
-        image = await self._executor.read(partial(self._images.next, progress.content))
+        image = await self._executor.read(self._images.next, progress.content)
         time_us = days * DAY_US * SPREAD
         if image is None:
             if progress.content and progress.began_us + time_us <= now_us:
@@ -108,7 +108,7 @@ class ImageChecks:
         self.progress = progress
         self._unkept += 1
         if now or self._unkept >= KEPT_EVERY:
-            await self._executor.write(partial(self._images.keep, progress))
+            await self._executor.write(self._images.keep, progress)
             self._unkept = 0
 
     async def _heal(self) -> None:
@@ -130,7 +130,7 @@ class ImageChecks:
 async def damaged_images(context: NodeContext) -> tuple[Problem, ...]:
     """Report damaged images for some days: the disk may fail again."""
     now_us = context.clock.wall()
-    progress = await context.executor.read(partial(context.archive.rereading.progress, now_us))
+    progress = await context.executor.read(context.archive.rereading.progress, now_us)
     if now_us - progress.damaged_us > DAMAGE_SHOWN_US:
         return ()
     images = counted(progress.damaged, "image", "images")

@@ -4,7 +4,6 @@ The archive numbers its transactions, so no change is missed, even across restar
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 
 import structlog
 import trio
@@ -111,7 +110,7 @@ class ArchiveWatcher:
         """Poll the archive and record the changed studies; return whether there were any."""
         archive = self._executor.archive
         if not self._is_resumed:
-            changed, row = await self._store.do(lambda _: self._store.fact(POSITION, (0, 0)))
+            changed, row = await self._store.call(self._store.fact, POSITION, (0, 0))
             self._changes.seek(archive.position_after_open((changed, row)))
             self._is_resumed = True
         await self._changes.poll(CHANGING - len(self._changing))
@@ -158,7 +157,7 @@ class ArchiveWatcher:
         return any(await store.do(lambda _: [*map(waits, own)])) or len(uids) > BATCH
 
     async def _note(self, uids: Sequence[str]) -> None:
-        studies = await self._executor.read(lambda: self._read(uids))
+        studies = await self._executor.read(self._read, uids)
         for uid in uids:
             del self._changing[uid]
         # Store the position before the oldest waiting study, so that a crash loses none of them.
@@ -172,7 +171,7 @@ class ArchiveWatcher:
             self._store.keep_fact(POSITION, position)
             return lost_by
 
-        self._tell(await self._store.do(lambda _: note()))
+        self._tell(await self._store.call(note))
 
     def _tell(self, coordinators: Iterable[NodeId | None]) -> None:
         for coordinator in dict.fromkeys(coordinators):
@@ -231,7 +230,7 @@ class ArchiveWatcher:
         Only their other instances have come back after `delete` or the loss of the disk.
         """
         store, archive = self._store, self._executor.archive
-        if not (known := await store.do(lambda _: store.fact(INCOMPLETE, []))):
+        if not (known := await store.call(store.fact, INCOMPLETE, [])):
             return ()
 
         def read() -> set[str]:
@@ -248,11 +247,9 @@ class ArchiveWatcher:
     async def find_removed(self) -> None:
         """Record the studies that have lost instances in the archive, by deletion or damage."""
         archive, after = self._executor.archive, ""
-        while held := await self._store.do(
-            lambda _, after=after: self._store.own_studies(after, COMPARED)  # type: ignore[misc]
-        ):
+        while held := await self._store.call(self._store.own_studies, after, COMPARED):
             after = max(held)
-            here = await self._executor.read(partial(archive.instance_counts, held))
+            here = await self._executor.read(archive.instance_counts, held)
             if smaller := [uid for uid, count in held.items() if here[uid] < count]:
                 await self.compare(smaller)
 
@@ -271,6 +268,6 @@ class ArchiveWatcher:
 
     async def compare(self, study_uids: Sequence[str]) -> None:
         """Record the present state of the given studies."""
-        studies = await self._executor.read(lambda: self._read(study_uids))
+        studies = await self._executor.read(self._read, study_uids)
         now_s = self._clock.wall_s()
         self._tell(await self._store.do(lambda _: [self._note_study(s, now_s) for s in studies]))

@@ -136,7 +136,7 @@ class CopyMaker:
                     store.offers.accept(offer, offerer, 0, now_s)  # a second owner's manifest
             return answers
 
-        answers = await self._store.do(lambda _: accept())
+        answers = await self._store.call(accept)
         for (study, _), answer in zip(offers, answers, strict=True):
             if answer is OfferAnswer.HELD:
                 self._report(offerer, study.study_uid)
@@ -164,7 +164,7 @@ class CopyMaker:
                 ):
                     self._store.note_fetched(uid)
 
-        await self._store.do(lambda _: note())
+        await self._store.call(note)
 
     async def _start_copies(self) -> None:
         await self._used.store(self._note_fetched)
@@ -208,7 +208,7 @@ class CopyMaker:
         self._running[uid] = trio.CancelScope()
         try:
             (answer,) = await self.answer_offers(offerer, [offer])
-            accepted = await self._store.do(lambda _: self._store.offers.accepted(uid))
+            accepted = await self._store.call(self._store.offers.accepted, uid)
             if answer is OfferAnswer.ACCEPTED and accepted is not None:
                 await self._fetch_and_lease(accepted, [offerer], links, from_disk=True)
             return answer
@@ -241,7 +241,7 @@ class CopyMaker:
             self._store.offers.copy_made(accepted, held, now_s)
             return True
 
-        if not await self._store.do(lambda _: note()):
+        if not await self._store.call(note):
             raise Unavailable("Its former copy is being deleted.")
         for offerer in {accepted.offerer: None} | self._offerers.pop(study.study_uid, {}):
             self._report(offerer, study.study_uid)
@@ -249,9 +249,7 @@ class CopyMaker:
 
     async def _reserve(self, study_uid: str, size: int) -> None:
         offered_bytes = (await self.space()).offered_bytes
-        if not await self._store.do(
-            lambda _: self._store.offers.reserve(study_uid, size, offered_bytes)
-        ):
+        if not await self._store.call(self._store.offers.reserve, study_uid, size, offered_bytes):
             raise OfferedSpaceUsed("Its {n} MiB exceed the space for other clinics.").format(
                 n=size // MIB
             )
@@ -280,7 +278,7 @@ class CopyMaker:
                 return True
             return self._store.offers.copy_failed(accepted, now_s)
 
-        if await self._store.do(lambda _: note()):
+        if await self._store.call(note):
             self._offerers.pop(uid, None)
             await trio.to_thread.run_sync(self._discard, uid)
 

@@ -112,9 +112,7 @@ class CopyServer:
                 # Older versions would not end a surplus lease.
                 outdated, hours = self._context.outdated_members(), self._contacts.hours()
                 hours = {node: its for node, its in hours.items() if node not in outdated}
-                answer = await self._store.do(
-                    lambda _: self._answer_from_table(peer, message, hours)
-                )
+                answer = await self._store.call(self._answer_from_table, peer, message, hours)
                 if isinstance(message, Promises) and not message.groups:
                     self._on_copied(sum(study.bytes for study, _ in message.studies))
                 return answer

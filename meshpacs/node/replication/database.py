@@ -89,7 +89,7 @@ class OwnCopy(Frozen):
 
 
 class CopyStore(SqliteStore):
-    """The open file. Call all methods but `do` and `close` within the work given to `do`."""
+    """The open file. Use its synchronous methods and its tables only through `do` or `call`."""
 
     def __init__(self, path: Path, node: NodeId, least: int, started_s: int) -> None:
         """For `open`. `least` and `started_s` are those of `LeaseTable`."""

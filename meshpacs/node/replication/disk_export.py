@@ -233,7 +233,7 @@ class DiskExport:
         return plan
 
     async def _owed(self, skip: int) -> Sequence[OwedStudy]:
-        return await self._store.do(lambda _: self._store.table.owed(PLANNED, skip))
+        return await self._store.call(self._store.table.owed, PLANNED, skip)
 
     # ------------------------------------------------------------ one study
 
@@ -281,9 +281,7 @@ class DiskExport:
 
     async def _note_written(self, folder: CopyFolder, study_uid: str) -> None:
         name, now_s = folder.path.name, self._context.clock.wall_s()
-        await self._store.do(
-            lambda _: self._store.note_on_disk(study_uid, self._receiver, name, now_s)
-        )
+        await self._store.call(self._store.note_on_disk, study_uid, self._receiver, name, now_s)
 
     def _read(self, study: OpenStudy, entries: Sequence[InstanceEntry]) -> Iterator[bytes]:
         """Read and check the chunks of each content."""

@@ -6,7 +6,6 @@ owner, and an allowed member that takes over a lease (PROTOCOL 10.8).
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from functools import partial
 from math import inf
 
 import trio
@@ -79,7 +78,7 @@ class ExcludedStudies:
         store = self._store()
         if store is not None and origins and self._studies:
             with suppress(MeshError):
-                return await store.do(lambda _: store.studies_from(origins))
+                return await store.call(store.studies_from, origins)
         return ()
 
     async def _list_studies(self, origins: Collection[NodeId]) -> None:
@@ -99,7 +98,7 @@ class ExcludedStudies:
 
     async def _note_changed(self, changed: Changed) -> None:
         if changed:
-            found = await self._context.executor.read(partial(self._read, self._origins, changed))
+            found = await self._context.executor.read(self._read, self._origins, changed)
             for uid in changed:
                 self._studies.pop(uid, None)
             self._studies |= found

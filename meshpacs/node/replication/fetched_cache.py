@@ -6,7 +6,6 @@ of its instances (PROTOCOL 10.11). `mesh/replication/lru.py` chooses which ones 
 
 import sqlite3
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import partial
 from math import ceil, inf
 
 import structlog
@@ -147,7 +146,7 @@ class CopyCache:
 
         uids = await self._store.do(listed)
         await self.forget(
-            await self._context.executor.read(lambda: self._context.archive.absent_studies(uids))
+            await self._context.executor.read(self._context.archive.absent_studies, uids)
         )
 
     async def forget(self, study_uids: Collection[str]) -> None:
@@ -173,7 +172,7 @@ class CopyCache:
                 if count != listed[uid] and not self._rules.owns(uid)
             ]
 
-        if rows := await self._context.executor.read(partial(changed, await store.do(unleased))):
+        if rows := await self._context.executor.read(changed, await store.do(unleased)):
             await store.execute_many("REPLACE INTO cache VALUES (?, ?, ?, ?)", rows)
 
     # ------------------------------------------------------------ dropping
@@ -198,7 +197,7 @@ class CopyCache:
                 )
                 self._retries[copy.study_uid] = trio.current_time() + pause_s, pause_s
                 tried.add(copy.study_uid)
-            studies = await context.executor.read(partial(self._read, chosen))
+            studies = await context.executor.read(self._read, chosen)
             for study in await self._confirmed(studies):
                 await self._drop(study)
         return True

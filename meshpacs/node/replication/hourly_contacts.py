@@ -200,7 +200,7 @@ class CopyContacts:
 
     async def load(self) -> None:
         """Read what earlier contacts have found. Call it before the workers run."""
-        known = await self._store.do(lambda _: self._store.fact("contacts", {}))
+        known = await self._store.call(self._store.fact, "contacts", {})
         # A newer version may have stored more keys.
         self._memory = _Memory(
             **{key: known[key] for key in _Memory.__struct_fields__ if key in known}
@@ -244,7 +244,7 @@ class CopyContacts:
         await self._publish()
         members = self._members()
         self.attendance = {node: self._expected(member) for node, member in members.items()}
-        partners = await self._store.do(lambda _: self._store.partners())
+        partners = await self._store.call(self._store.partners)
         contacts = self._choose_contacts(members, partners)
         await self._contact_all(contacts)
         if hour != memory.counted_hour:
@@ -291,12 +291,12 @@ class CopyContacts:
             del self.attendance[node]
         if new or left:
             self.attendance |= {node: self._expected(members[node]) for node in new}
-            partners = await self._store.do(lambda _: self._store.partners())
+            partners = await self._store.call(self._store.partners)
             contacts = self._choose_contacts(members, partners)
             await self._contact_all(node for node in contacts if node in new)
             await self._update_gone(partners)
         elif not self._retired() <= self.gone:
-            await self._update_gone(await self._store.do(lambda _: self._store.partners()))
+            await self._update_gone(await self._store.call(self._store.partners))
 
     def _retired(self) -> set[NodeId]:
         """Members that will leave, perhaps this node: others replace their copies."""
@@ -329,12 +329,12 @@ class CopyContacts:
             if member.absent_hours
         }
         memory = to_json(self._memory)  # a copy, since a thread writes it
-        await self._store.do(lambda _: self._store.keep_fact("contacts", memory))
+        await self._store.call(self._store.keep_fact, "contacts", memory)
 
     async def recount(self) -> None:
         """Count the copies anew, because studies have other owners or allowed holders."""
         await self.ready.wait()
-        await self._update_gone(await self._store.do(lambda _: self._store.partners()))
+        await self._update_gone(await self._store.call(self._store.partners))
 
     async def _update_gone(self, partners: tuple[NodeId, ...]) -> None:
         """Record whose copies count as lost, including members that stopped replicating."""
@@ -382,7 +382,7 @@ class CopyContacts:
         await self.contact(peer)
         if peer in self.spaces and peer in self.attendance:
             self.attendance[peer].absent_hours = 0
-            await self._update_gone(await self._store.do(lambda _: self._store.partners()))
+            await self._update_gone(await self._store.call(self._store.partners))
 
     async def contact(self, peer: NodeId) -> None:
         """Ask a member for its space, and renew the leases to it if that is due."""
@@ -399,7 +399,7 @@ class CopyContacts:
                     self._memory.heard[peer.hex()] = self._context.clock.wall_s()
                     if not was_online or self._boots.get(peer) != requests.boot:
                         # It may have made copies just before it stopped, and not reported them.
-                        await self._store.do(lambda _: self._store.offers.repeat_offers(peer))
+                        await self._store.call(self._store.offers.repeat_offers, peer)
                         self._on_change()
                     await self._do_due(peer, requests)
         except (Unavailable, PeerFault) as fault:

@@ -48,7 +48,7 @@ class CopySpace:
             excess = self._store.offers.held_bytes() - config.copies_space_gib * GIB
             self._store.table.make_space(max(excess, missing), self._rules.must_stay)
 
-        await self._store.do(lambda _: check())
+        await self._store.call(check)
 
     async def ask_release(self, peer: NodeId, requests: Requests) -> None:
         """Ask a coordinator to release the copies whose leases have expired, and delete them.
@@ -78,12 +78,12 @@ class CopySpace:
                     self._store.table.forget_own(uid)
                     self._store.begin_removal(uid)
 
-        await self._store.do(lambda _: remove())
+        await self._store.call(remove)
         await self.remove_released()
 
     async def remove_released(self) -> None:
         """Delete the data of released copies, also after a crash. Fetched studies stay."""
-        for uid, fetched in await self._store.do(lambda _: self._store.removals()):
+        for uid, fetched in await self._store.call(self._store.removals):
             if not fetched:
                 try:
                     with self._fetcher.block_fetches(uid):
@@ -91,7 +91,7 @@ class CopySpace:
                 except LocalFault as fault:  # the study is being fetched, or has changed
                     log.info("copy_not_removed", study=uid, cause=fault.what)
                     continue
-            await self._store.do(lambda _, uid=uid: self._store.end_removal(uid))  # type: ignore[misc]
+            await self._store.call(self._store.end_removal, uid)
 
     async def _remove(self, study_uid: str) -> None:
         archive = self._context.archive

@@ -204,7 +204,7 @@ class Requests:
             except StopIteration:
                 return None
 
-        while (request := await store.do(lambda _: step())) is not None:
+        while (request := await store.call(step)) is not None:
             answer = await self.ask(request)
 
     async def ask_for(self, answer: type[Answer], request: Message) -> Answer:

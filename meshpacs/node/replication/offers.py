@@ -72,7 +72,7 @@ class CopyOffers:
 
     async def _prepare(self) -> None:
         """Have open offers repeated, and wait until members have said how much space they have."""
-        await self._store.do(lambda _: self._store.offers.repeat_offers())
+        await self._store.call(self._store.offers.repeat_offers)
         with trio.move_on_after(FIRST_ANSWERS_S):
             await self.contacts.ready.wait()
 
@@ -80,8 +80,8 @@ class CopyOffers:
         contacts = self.contacts
         candidates, hours, now_s = (contacts.candidates(), contacts.hours(), self._clock.wall_s())
         others = contacts.with_space().values()
-        offers = await self._store.do(
-            lambda _: self._store.offers.plan_offers(candidates, hours, now_s, others)
+        offers = await self._store.call(
+            self._store.offers.plan_offers, candidates, hours, now_s, others
         )
         for holder, studies in offers.items():
             self.worker.start_soon(self._offer, holder, studies)

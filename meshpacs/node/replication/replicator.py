@@ -177,7 +177,7 @@ class CopyService:
     async def studies_from(self, origins: Collection[NodeId]) -> set[str]:
         """The studies that these nodes have received, as far as replication has a record."""
         store = self.store
-        return set() if store is None else await store.do(lambda _: store.studies_from(origins))
+        return set() if store is None else await store.call(store.studies_from, origins)
 
     @property
     def _least(self) -> int:
@@ -221,7 +221,7 @@ class CopyService:
         times, store, ready = self._times, parts.store, parts.contacts.ready.wait
 
         async def note_lost() -> None:
-            self.lost = await store.do(lambda _: store.table.lost())
+            self.lost = await store.call(store.table.lost)
 
         report_uses = partial(parts.demand.keep_up, parts.contacts, times)
         return (
@@ -270,7 +270,7 @@ class CopyService:
         async def recount() -> None:
             await contacts.recount()
             await space.check()
-            for owner in await store.do(lambda _: store.partners()):  # it may be a new coordinator
+            for owner in await store.call(store.partners):  # it may be a new coordinator
                 contacts.renew_now(owner)
 
         takeover = StudyTakeover(context, store, self._rules, recount)
@@ -327,7 +327,7 @@ class CopyService:
     async def _still_lost(self, unkept: Sequence[str]) -> tuple[str, ...]:
         if unkept:
             with trio.move_on_after(CHECK_S), suppress(MeshError):
-                return await self._context.executor.read(partial(self._rules.still_lost, unkept))
+                return await self._context.executor.read(self._rules.still_lost, unkept)
         return tuple(unkept)
 
     async def leases(self, study_uid: str) -> Leases | None:
@@ -453,10 +453,8 @@ class CopyService:
         if parts is not None:
             with logged("erasure_not_noted", study=study_uid):
                 await parts.cache.forget([study_uid])  # remaining instances are listed again
-                if await self._context.executor.read(
-                    lambda: self._rules.is_given_up(study_uid, archive)
-                ):
-                    await parts.store.do(lambda _: parts.store.forget_study(study_uid))
+                if await self._context.executor.read(self._rules.is_given_up, study_uid, archive):
+                    await parts.store.call(parts.store.forget_study, study_uid)
                 else:
                     await parts.watcher.compare([study_uid])
 
@@ -492,7 +490,7 @@ class CopyService:
         with logged("copy_not_promised", study=study_uid):
             copy = await self._context.executor.read(read)
             if copy is not None:
-                await parts.store.do(lambda _: note(copy))
+                await parts.store.call(note, copy)
                 parts.contacts.renew_now(copy.origin)
             else:
                 await parts.watcher.compare([study_uid])

@@ -75,11 +75,11 @@ class StudyTakeover:
                 self._changes += 1
 
         if (successors, allowed) != self._owners:
-            await self._store.do(lambda _: note())
+            await self._store.call(note)
             self._owners = successors, allowed
 
     async def _compare(self, members: Collection[NodeId]) -> None:
-        known = await self._store.do(lambda _: self._store.fact(MEMBERS, None))
+        known = await self._store.call(self._store.fact, MEMBERS, None)
         now = sorted(node.hex() for node in members)
         if known is None or not set(known) <= set(now):
             left = None if known is None else {bytes.fromhex(node) for node in known} - {*members}
@@ -87,7 +87,7 @@ class StudyTakeover:
             for at in range(0, len(uids), BATCH):
                 await self._take_over(uids[at : at + BATCH], members, left)
             await self._on_change()
-        await self._store.do(lambda _: self._store.keep_fact(MEMBERS, now))
+        await self._store.call(self._store.keep_fact, MEMBERS, now)
 
     async def _take_over(
         self, uids: Sequence[str], members: Collection[bytes], left: Collection[bytes] | None
@@ -118,7 +118,7 @@ class StudyTakeover:
             return found
 
         unknown = await store.do(lambda _: [uid for uid in uids if is_unknown(uid)])
-        studies = await self._context.executor.read(lambda: read(unknown))
+        studies = await self._context.executor.read(read, unknown)
         now_s = self._context.clock.wall_s()
 
         def note() -> None:
@@ -127,5 +127,5 @@ class StudyTakeover:
                 store.note_fetched(study.study_uid)
 
         if studies:
-            await store.do(lambda _: note())
+            await store.call(note)
             log.info("studies_taken_over", studies=len(studies))

@@ -157,7 +157,7 @@ class Emergencies:
                 self._erasures.erased_copies.apply()
             )  # the notes about these studies apply here again
             archive = self._context.archive
-            gone = await self._context.executor.read(lambda: archive.absent_studies(over))
+            gone = await self._context.executor.read(archive.absent_studies, over)
             removed = {*gone, *(uid for uid in over if not self._erasures.is_restricted(uid))}
             ended += [each for each in borrowed if each.study_uid in removed]
         if ended:

@@ -5,7 +5,6 @@ signed notes about the studies, by which others hide and remove their copies.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from functools import partial
 from math import inf
 
 import msgspec
@@ -240,7 +239,7 @@ class Restrictions:
             by=entry.by if entry else acting_user().name,
             at_us=entry.at_us if entry else self._context.clock.wall(),
             restricted=False,
-            patient_names=await self._context.executor.read(lambda: archive.patient_names(free)),
+            patient_names=await self._context.executor.read(archive.patient_names, free),
             studies=len(free),
             still_restricted=tuple(sorted(map(str, still))),
         )
@@ -339,7 +338,7 @@ class Restrictions:
     async def _as_stored(self, patient_id: PatientId) -> PatientId:
         """The Patient ID as the archive has it, if it was typed in another case."""
         spellings = patient_id.number, patient_id.number.upper(), patient_id.number.lower()
-        owned = await self._context.executor.read(lambda: self._studies.owned(spellings))
+        owned = await self._context.executor.read(self._studies.owned, spellings)
         here = {e.patient.number for e in owned if patient_id.issuer in ("", e.patient.issuer)}
         return next((replace(patient_id, number=e) for e in spellings if e in here), patient_id)
 
@@ -379,7 +378,7 @@ class Restrictions:
         """
         store, node = self._store, self._context.node
         await self.change(self._patient_notes.applied_to)
-        named = await store.do(lambda _: store.table.study_uids())
+        named = await store.call(store.table.study_uids)
         self._studies.refresh(named)
         await self._restrict_again(await self._coverage())
         if self._ownership.owner_of(node) != node:
@@ -396,7 +395,7 @@ class Restrictions:
         wanted, archive = dict(coverage.studies), self._context.archive
         if over:
             uids = [each.study_uid for each in over]
-            absent = await self._context.executor.read(lambda: archive.absent_studies(uids))
+            absent = await self._context.executor.read(archive.absent_studies, uids)
             for each in (each for each in over if each.study_uid in absent):
                 for patient in coverage.covering(self._studies.with_issuer(each.patient, node)):
                     wanted.setdefault(each.study_uid, patient)  # another ID of this person
@@ -454,7 +453,7 @@ class Restrictions:
         """Mark studies as changed, so that replication evaluates them again."""
         if study_uids:
             archive = self._context.archive
-            await self._context.executor.write(partial(archive.note_changed, study_uids))
+            await self._context.executor.write(archive.note_changed, study_uids)
 
     async def _restrict_again(self, coverage: Coverage) -> None:
         """Restrict the patients whom notes about studies name, and the table does not.
@@ -491,7 +490,7 @@ class Restrictions:
                 for patient in coverage.covering(self._studies.with_issuer(patient_id, origin))
             }
             archive = self._context.archive
-            absent = await self._context.executor.read(lambda: archive.absent_studies(studies))
+            absent = await self._context.executor.read(archive.absent_studies, studies)
             await self._sign({uid: studies[uid] for uid in absent}, coverage)
             for number in coverage.ids.keys() & numbers:
                 self._unheard[number] = self._unheard.get(number, found.unheard) & found.unheard

@@ -89,7 +89,7 @@ class Finder:
         archive, (since, known) = self.context.archive, self._modalities
         _, ended = archive.transactions
         if ended != since:
-            known |= await self.context.executor.read(lambda: archive.modalities_since(since))
+            known |= await self.context.executor.read(archive.modalities_since, since)
             self._modalities = ended, known
         return known
 

@@ -48,7 +48,7 @@ class LinkRules:
         They can change without a note: a study may be deleted, and stored for another patient.
         """
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),), (PATIENT_ID,))
-        found = await self._context.executor.read(lambda: self._context.archive.search(query))
+        found = await self._context.executor.read(self._context.archive.search, query)
         patient_ids = (first_text(row.record, PATIENT_ID) for row in found.rows)
         digests = (self._store.digest(f"patient\0{study_uid}\0{each}") for each in patient_ids)
         return frozenset(digest[:NAME_BYTES].hex() for digest in digests)

@@ -61,7 +61,7 @@ class LostStudies:
 
         `asker` is None for this node's own queries.
         """
-        found = await self._context.executor.read(lambda: self._matching(query, asker))
+        found = await self._context.executor.read(self._matching, query, asker)
         if asker is None:
             return len(found)
         by_patient: dict[str, list[str]] = {}

@@ -154,7 +154,7 @@ async def test_a_link_that_expires_shows_nothing_more(clinic) -> None:
 async def test_a_fault_of_the_clinic_tells_a_viewer_no_details(clinic, monkeypatch) -> None:
     viewer = await clinic.opened()
 
-    async def fail(_work) -> None:
+    async def fail(*_) -> None:
         raise disk_fault(sqlite3.DatabaseError("malformed"), Path("/clinic/index.sqlite"))
 
     monkeypatch.setattr(clinic.service.context.executor, "read", fail)

@@ -258,7 +258,7 @@ class CollectionGate(Gate):
         if original is None or to.node not in collection.definition.readers:
             raise Withheld
         key = collection.state.key
-        if await shared.context.executor.read(partial(shared.has_changed, original, key)):
+        if await shared.context.executor.read(shared.has_changed, original, key):
             raise Withheld
         with noted_as(f"pseudonymised, in the collection {collection.definition.name}"):
             await shared.gate.open(CollectionReader(to.node, to.user), original.study_uid, event)

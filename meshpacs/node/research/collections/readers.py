@@ -120,7 +120,7 @@ class Readers:
             await collection.executor.write(archive.text.catch_up)
         # A case may have been withdrawn and published again since the last release that came here.
         for uid in here - withdrawn if collection.definition.community else ():
-            root = await collection.executor.read(partial(collection.fetched_root, uid))
+            root = await collection.executor.read(collection.fetched_root, uid)
             if root and uid in collection.offered and root != collection.offered[uid][1].root:
                 await collection.remove_study(uid)
         collection.applied = applied
@@ -152,7 +152,7 @@ class Readers:
         """Learn which studies are here as they were released."""
         for uid, (source, study) in collection.offered.items():
             if source != self._context.node and not (collection.folder / _aside(uid)).exists():
-                root = await collection.executor.read(partial(collection.fetched_root, uid))
+                root = await collection.executor.read(collection.fetched_root, uid)
                 if root == study.root:
                     collection.complete[uid] = root
 
@@ -186,9 +186,9 @@ class Readers:
     async def _set_own_aside(self, collection: Collection, study: OfferedStudy) -> None:
         """Keep the reader's own instances, such as segmentations, while a study is replaced."""
         uid, folder = study.study_uid, collection.folder / _aside(study.study_uid)
-        if own := await collection.executor.read(partial(collection.archive.own_entries, uid)):
+        if own := await collection.executor.read(collection.archive.own_entries, uid):
             opened = await collection.gate.open(LocalUser(), uid, None)
-            await collection.executor.write(partial(opened.export, folder, own))
+            await collection.executor.write(opened.export, folder, own)
 
     async def _take_own_back(self, collection: Collection, study_uid: str) -> None:
         folder = trio.Path(collection.folder / _aside(study_uid))

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from functools import partial
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
@@ -37,7 +36,7 @@ class Reports:
             found: tuple[int, int, tuple[str, ...], bool] = 0, 0, (), False
             if matches and not definition.community:
                 try:
-                    found = await context.executor.read(partial(self._matches, collection))
+                    found = await context.executor.read(self._matches, collection)
                 except LocalFault as fault:  # the text index is off
                     failure = str(fault)
             own = await self._own_part(collection, *found[:3], is_partial=found[3])

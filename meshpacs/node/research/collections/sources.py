@@ -356,7 +356,7 @@ class Sources:
             with trio.move_on_after(REMOVE_S, shield=True):
                 await collection.remove_study(uid)
             raise
-        entries = await collection.executor.read(partial(collection.archive.study_entries, uid))
+        entries = await collection.executor.read(collection.archive.study_entries, uid)
         if not entries:
             await self.withdraw(collection, [uid])  # a second review has left it out
             collection.state.left_out[source_uid] = collection.state.prepared.get(source_uid, 0)
@@ -416,7 +416,7 @@ class Sources:
         if offers := {u: e for u, e in collection.state.offers.items() if not e.withdrawn}:
             # In two steps, so that a damaged list of opt-outs does not hold up an erasure.
             for find in (self._changed, self._excluded):
-                ended = await self._context.executor.read(partial(find, collection, offers))
+                ended = await self._context.executor.read(find, collection, offers)
                 await self.withdraw(collection, ended)
 
     def _changed(self, collection: Collection, offers: dict[str, Offer]) -> list[str]:

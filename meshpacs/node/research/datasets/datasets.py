@@ -70,7 +70,7 @@ class Datasets:
         collection = studies.collection
         if not collection.is_reader:
             raise LocalFault("Only the readers of a collection label it.")
-        found = await collection.executor.read(lambda: collection.archive.series_uids(wanted))
+        found = await collection.executor.read(collection.archive.series_uids, wanted)
 
         def write(con: sqlite3.Connection) -> tuple[int, Labels]:
             # Checked in the transaction, so that no label outlives a withdrawal.

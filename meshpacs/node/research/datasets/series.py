@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -82,7 +81,7 @@ async def gallery(
     ]
     if text.strip():
         await collection.executor.read(archive.text.catch_up)
-        matching = await collection.executor.read(partial(archive.text.series, text))
+        matching = await collection.executor.read(archive.text.series, text)
         found = [each for each in found if each[0] in matching]
     shown: list[SeriesView] = []
     for series_uid, study_uid in found[(page - 1) * PAGE_SERIES : page * PAGE_SERIES]:

@@ -62,7 +62,7 @@ class CollectionStudies:
         return self._collections.shared.transcoder.has_failed(entry)
 
     async def date_of_newest(self, count: int) -> str:
-        return await self._executor.read(partial(self.collection.archive.date_of_newest, count))
+        return await self._executor.read(self.collection.archive.date_of_newest, count)
 
     def is_here(self, study_uid: str) -> bool:
         """Whether a study is offered, and here as it was released."""

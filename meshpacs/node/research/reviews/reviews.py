@@ -148,7 +148,7 @@ class Reviews:
 
         review.done = review.total = 0
         for subject in subjects:
-            review.total += await executor.read(partial(count, subject))
+            review.total += await executor.read(count, subject)
         for subject in subjects:
             uid = subject.study_uid
             with self._context.events.reading(uid):
@@ -171,9 +171,7 @@ class Reviews:
 
     async def _frequent(self, words: list[str]) -> Iterable[str]:
         try:
-            return await self._context.executor.read(
-                lambda: self._context.archive.text.frequent(words)
-            )
+            return await self._context.executor.read(self._context.archive.text.frequent, words)
         except LocalFault:  # the text index is switched off
             return ()
 
@@ -326,7 +324,7 @@ class Reviews:
                 review = self._review(name)
                 query = "SELECT DISTINCT scope FROM series"
                 for (uid,) in await review.do(lambda con: con.execute(query).fetchall()):  # noqa: B023
-                    if not await executor.read(partial(executor.archive.study_entries, uid)):
+                    if not await executor.read(executor.archive.study_entries, uid):
                         await review.do(partial(_delete_study, uid))
 
     async def close(self) -> None:

@@ -3,7 +3,6 @@
 import base64
 from collections.abc import Collection as Some
 from contextlib import suppress
-from functools import partial
 
 import trio
 
@@ -278,7 +277,7 @@ class CaseSearch:
     async def _row(
         self, community: Collection, study: OpenStudy, rank: int, *, in_full: bool
     ) -> CaseRow | None:
-        if not (found := await community.executor.read(partial(read_case, study))):
+        if not (found := await community.executor.read(read_case, study)):
             return None
         case, key = found
         row = CaseRow(
@@ -306,7 +305,7 @@ class CaseSearch:
                 keys[root] = known[root]
             elif study := await own_study(community, uid):
                 with suppress(MeshError):  # a damaged case must not hide the others
-                    if found := await community.executor.read(partial(read_case, study)):
+                    if found := await community.executor.read(read_case, study):
                         keys[root] = found[0].published_s, found[0].descriptor
         self._keys[community.id] = keys
 

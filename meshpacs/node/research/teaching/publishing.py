@@ -209,12 +209,10 @@ class Publishing:
             return msgspec.msgpack.decode(packed, type=Draft)
         new = Pseudonyms(await self._sources.key(community)).uid
         study = await own_study(community, new(study_uid))
-        if study is None or not (found := await community.executor.read(partial(read_case, study))):
+        if study is None or not (found := await community.executor.read(read_case, study)):
             return None
         case, published = found[0], await community.executor.read(study.entries)
-        entries = await self._context.executor.read(
-            partial(self._context.archive.study_entries, study_uid)
-        )
+        entries = await self._context.executor.read(self._context.archive.study_entries, study_uid)
         uids = {each.sop_uid for each in published}
         series = tuple({each.series_uid for each in entries if new(each.sop_uid) in uids})
         image = next((each.sop_uid for each in entries if new(each.sop_uid) == case.image), "")
@@ -228,7 +226,7 @@ class Publishing:
         for community in (each for each in self._collections.all() if each.definition.community):
             for uid, offer in tuple(community.state.offers.items()):
                 if study := await own_study(community, uid):
-                    found = await community.executor.read(partial(read_case, study))
+                    found = await community.executor.read(read_case, study)
                     original = offer.original.study_uid if offer.original else ""
                     diagnosis = found[0].diagnosis if found else ""
                     cases.append(OwnCase(community.definition.name, uid, original, diagnosis))
