@@ -1,4 +1,4 @@
-"""Base classes of all values with fields.
+"""Base classes of all values with fields, and of components with many dependencies.
 
 They are `msgspec.Struct`s, because defining a dataclass takes nine times as long, and a node
 defines some 700 classes at each start. Only the few modules that every command imports use
@@ -22,7 +22,7 @@ else:
         return (structs if isinstance(value, Struct) else dataclasses).replace(value, **changes)
 
 
-__all__ = ["Frozen", "Mutable", "Secret", "asdict", "field", "replace"]
+__all__ = ["Component", "Frozen", "Mutable", "Secret", "asdict", "field", "replace"]
 
 T = TypeVar("T")
 
@@ -55,9 +55,16 @@ class Frozen(Struct, frozen=True):
         return hash(astuple(self))
 
 
+@dataclass_transform(field_specifiers=(field,), eq_default=False)
+class Component(Struct, eq=False, dict=True):
+    """An object whose fields are the others that it uses. `__post_init__` adds its own state."""
+
+    __repr__ = object.__repr__
+
+
 def field_values(value: object) -> dict[str, Any] | None:
     """Return the fields of a struct or dataclass by name; None for any other object."""
-    if isinstance(value, Struct):
+    if isinstance(value, Struct) and not isinstance(value, Component):
         return asdict(value)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}

@@ -3,7 +3,7 @@
 import pytest
 
 from meshpacs.common.acting_user import NOBODY
-from meshpacs.common.structs import Frozen, Mutable, Secret, field_values, replace
+from meshpacs.common.structs import Component, Frozen, Mutable, Secret, field_values, replace
 from meshpacs.node.core.logs import BLANK, DEPTH, _blanked
 
 
@@ -43,3 +43,16 @@ def test_a_frozen_struct_is_replaced_and_never_changed():
 def test_dataclasses_are_read_and_replaced_like_structs():
     assert field_values(replace(NOBODY, name="a")) == field_values(NOBODY) | {"name": "a"}
     assert field_values("text") is None
+
+
+def test_a_component_has_its_own_state_and_identity_and_shows_no_field():
+    class Counter(Component):
+        _name: str
+
+        def __post_init__(self):
+            self.count = 0
+
+    one, other = Counter("Anna"), Counter("Anna")
+    one.count += 1
+    assert (len({one, other}), other.count) == (2, 0)
+    assert "Anna" not in f"{one!r} {field_values(one)}"

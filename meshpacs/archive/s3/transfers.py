@@ -21,6 +21,7 @@ from meshpacs.archive.s3.encryption import ObjectId
 from meshpacs.archive.s3.threads import Workers
 from meshpacs.common.disk import disk_fault, disk_faults, write_all
 from meshpacs.common.limits import MIB
+from meshpacs.common.structs import Component
 
 A = TypeVar("A")
 T = TypeVar("T")
@@ -33,23 +34,17 @@ BATCH, BATCH_BYTES = 64, 64 * MIB
 UNWANTED = "SELECT 1 FROM unwanted_objects WHERE root = ? AND transfer_syntax = ?"
 
 
-class Transfers:
+class Transfers(Component):
     """Each method runs a batch, returns whether it had work, and raises `MeshError` if it fails."""
 
-    def __init__(
-        self,
-        storage: Storage,
-        hidden: HiddenStudies,
-        verify: Callable[[BlobName], None],
-        on_upload: Callable[[BlobName], None],
-        may_write: Callable[[Bucket], bool],
-    ) -> None:
-        """`verify` reads a content, and lists it as lost if that fails."""
-        self._storage = storage
-        self._hidden = hidden
-        self._verify = verify
-        self._on_upload = on_upload
-        self._may_write = may_write
+    _storage: Storage
+    _hidden: HiddenStudies
+    _verify: Callable[[BlobName], None]
+    """Reads a content, and lists it as lost if that fails."""
+    _on_upload: Callable[[BlobName], None]
+    _may_write: Callable[[Bucket], bool]
+
+    def __post_init__(self) -> None:
         self.workers = Workers(REQUESTS)
         self._moved_back = 0
         """The row of the last content that `move_back` has handled."""

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Component, Frozen
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dataset.dicom_json import dicom_json
 from meshpacs.json_xml.json_reader import Json
@@ -61,27 +61,18 @@ class AttachedView(Frozen):
     patient_id: str
 
 
-class Attachments:
-    def __init__(
-        self,
-        finder: Finder,
-        patients: Patients,
-        gate: Gate,
-        ownership: Ownership,
-        manifests: ManifestStore,
-        transcoder: Transcoder,
-        audit: AuditLog,
-        unreleased: Container[str],
-    ) -> None:
-        self._unreleased = unreleased
-        self._finder = finder
-        self._executor = finder.context.executor
-        self._patients = patients
-        self._gate = gate
-        self._ownership = ownership
-        self._manifests = manifests
-        self._transcoder = transcoder
-        self._audit = audit
+class Attachments(Component):
+    _finder: Finder
+    _patients: Patients
+    _gate: Gate
+    _ownership: Ownership
+    _manifests: ManifestStore
+    _transcoder: Transcoder
+    _audit: AuditLog
+    _unreleased: Container[str]
+
+    def __post_init__(self) -> None:
+        self._executor = self._finder.context.executor
 
     async def study_of(self, patient_id: str) -> str:
         """A study with this Patient ID: the newest one, as a name can change."""

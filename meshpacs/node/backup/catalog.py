@@ -17,6 +17,7 @@ from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.writers.restoring import SavedCorrection, SavedInstance
 from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.structs import (
+    Component,
     Frozen,
     Mutable,
     field,
@@ -153,21 +154,19 @@ class Decisions(Frozen):
         return study.images.keys() - claimed
 
 
-class Catalog:
-    """The studies of one backup. Use `open_catalog`; one thread at a time may call it."""
+class Catalog(Component):
+    """The studies of one backup. Use `open_catalog`; one thread at a time may call it.
 
-    def __init__(
-        self,
-        index: sqlite3.Connection | None,
-        retained: sqlite3.Connection | None,
-        decisions: Decisions,
-    ) -> None:
-        """A database is None if the backup lacks it, or if it is damaged."""
-        self.index = index
-        self.retained = retained
-        self.decisions = decisions
-        """The notes that the node had when the backup was made."""
-        self._databases = [each for each in (index, retained) if each is not None]
+    A database is None if the backup lacks it, or if it is damaged.
+    """
+
+    index: sqlite3.Connection | None
+    retained: sqlite3.Connection | None
+    decisions: Decisions
+    """The notes that the node had when the backup was made."""
+
+    def __post_init__(self) -> None:
+        self._databases = [each for each in (self.index, self.retained) if each is not None]
 
     def study_uids(self, *, only_retained: bool = False) -> list[str]:
         """The studies of which there are images or manifests, sorted."""

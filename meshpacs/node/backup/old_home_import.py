@@ -18,6 +18,7 @@ from meshpacs.common.errors import LocalFault, PeerFault, Reason, Refused, Unava
 from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.limits import MAX_NOTES_PER_MESSAGE
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.protocol.messages import ExchangeNotes
 from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, SignedNote, origin_of
@@ -33,24 +34,18 @@ STUDIES_AT_ONCE = 100_000
 MANIFESTS_AT_ONCE = 256
 
 
-class OldHomeImport:
+class OldHomeImport(Component):
     """Screens the files of one import that come from a node's home. Close it afterwards."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        services: FetchServices,
-        exchange: NoteExchange,
-        restrictions: Restrictions,
-        unreleased: UnreleasedStudies,
-    ) -> None:
-        self._unreleased = unreleased
-        self._context = context
-        self._services = services
-        self._exchange = exchange
-        self._store = exchange.store
-        self._restrictions = restrictions
-        self._files = ArchiveFiles(context.home.folder)
+    _context: NodeContext
+    _services: FetchServices
+    _exchange: NoteExchange
+    _restrictions: Restrictions
+    _unreleased: UnreleasedStudies
+
+    def __post_init__(self) -> None:
+        self._store = self._exchange.store
+        self._files = ArchiveFiles(self._context.home.folder)
         self._homes: dict[Path, OldHome] = {}
         self._seen_blobs: set[Path] = set()
         self._inside: set[str] = set()

@@ -10,6 +10,7 @@ import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.index.reader import ChangePosition
+from meshpacs.common.structs import Component
 
 LOOK_S = 1.0
 """Poll interval in seconds of the workers that apply decisions to new instances."""
@@ -21,20 +22,16 @@ Changed = Mapping[str, ChangePosition]
 """Study Instance UIDs, each with the position of its last change, the oldest first."""
 
 
-class StudyChanges:
+class StudyChanges(Component):
     """Passes the studies that have changed since the start, or since `seek`, to one feature."""
 
-    def __init__(
-        self,
-        executor: ArchiveExecutor,
-        apply: Callable[[Changed], Awaitable[None]],
-        batch: int = BATCH,
-    ) -> None:
-        """`apply` is called at every poll, also without studies."""
-        self._executor = executor
-        self._apply = apply
-        self._batch = batch
-        self.position = executor.archive.position_after_open(None)
+    _executor: ArchiveExecutor
+    _apply: Callable[[Changed], Awaitable[None]]
+    """Called at every poll, also without studies."""
+    _batch: int = BATCH
+
+    def __post_init__(self) -> None:
+        self.position = self._executor.archive.position_after_open(None)
         """Up to this change all studies are applied."""
         self._seen = -1
         """The last transaction of the index whose changes are applied."""

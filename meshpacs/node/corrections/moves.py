@@ -16,7 +16,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.json_file import JsonFile
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.node.audit.audit_log import AuditLog
@@ -55,25 +55,18 @@ class _Document(Frozen):
     moves: tuple[_Move, ...] = ()
 
 
-class SeriesMoves:
+class SeriesMoves(Component):
     """Moves instances between studies that this clinic owns."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        ownership: Ownership,
-        erasures: InstanceErasures,
-        restrictions: Restrictions,
-        gate: Gate,
-        audit: AuditLog,
-    ) -> None:
-        self._context = context
-        self._ownership = ownership
-        self._erasures = erasures
-        self._restrictions = restrictions
-        self._gate = gate
-        self._audit = audit
-        self._file = JsonFile(context.home.moves_file, _Document, "undo no earlier moves")
+    _context: NodeContext
+    _ownership: Ownership
+    _erasures: InstanceErasures
+    _restrictions: Restrictions
+    _gate: Gate
+    _audit: AuditLog
+
+    def __post_init__(self) -> None:
+        self._file = JsonFile(self._context.home.moves_file, _Document, "undo no earlier moves")
         self._moving = trio.Lock()
 
     async def move(self, source: str, part: StudyPart, target: str, *, confirmed: bool) -> MoveView:

@@ -15,7 +15,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import logged
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
@@ -102,24 +102,15 @@ class StudyPart(Frozen):
 WHOLE_STUDY = StudyPart()
 
 
-class PatientCorrections:
+class PatientCorrections(Component):
     """Corrects the studies of this clinic; with a founder's key also copies of others."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        corrections: Corrections,
-        audit: AuditLog,
-        search: Search,
-        patients: Patients,
-        restrictions: Restrictions,
-    ) -> None:
-        self._context = context
-        self._corrections = corrections
-        self._audit = audit
-        self._search = search
-        self._patients = patients
-        self._restrictions = restrictions
+    _context: NodeContext
+    _corrections: Corrections
+    _audit: AuditLog
+    _search: Search
+    _patients: Patients
+    _restrictions: Restrictions
 
     async def correct(
         self,

@@ -10,7 +10,7 @@ from functools import partial
 
 import trio
 
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Component, Frozen
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.erasure_plan import ErasurePlan
 from meshpacs.node.erasure.views import TracesView
@@ -33,22 +33,14 @@ class Traces(Frozen):
     steps: frozenset[PerformedStep] = frozenset()
 
 
-class PatientTraces:
+class PatientTraces(Component):
     """Finds the traces before an erasure, and removes them after it."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        patients: Patients,
-        ownership: Ownership,
-        store: NoteStore,
-        performed: PerformedSteps,
-    ) -> None:
-        self._context = context
-        self._patients = patients
-        self._ownership = ownership
-        self._store = store
-        self._performed = performed
+    _context: NodeContext
+    _patients: Patients
+    _ownership: Ownership
+    _store: NoteStore
+    _performed: PerformedSteps
 
     async def find(self, plan: ErasurePlan) -> Traces:
         """The decisions and entries that name the patients of a study, and which of them go."""

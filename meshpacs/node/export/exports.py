@@ -11,6 +11,7 @@ from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.limits import EXPORT_REVIEW_S, MAX_EXPORT_INSTANCES
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.deidentification.pseudonyms import KEY_BYTES
 from meshpacs.deidentification.views import ReviewView
@@ -35,27 +36,19 @@ REVIEW = "export-"
 """The name prefix of an export's review."""
 
 
-class Exports:
+class Exports(Component):
     """Prepares exports. Whatever can be refused is refused before a byte is written."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        gate: Gate,
-        retrievals: Retrievals,
-        patients: Patients,
-        transcoder: Transcoder,
-        reviews: Reviews,
-        opted_out: Callable[[], Collection[str]],
-    ) -> None:
-        """`opted_out` returns, in a thread, the studies of patients who object to research."""
-        self._opted_out = opted_out
-        self._context = context
-        self._gate = gate
-        self._retrievals = retrievals
-        self._patients = patients
-        self._transcoder = transcoder
-        self._reviews = reviews
+    _context: NodeContext
+    _gate: Gate
+    _retrievals: Retrievals
+    _patients: Patients
+    _transcoder: Transcoder
+    _reviews: Reviews
+    _opted_out: Callable[[], Collection[str]]
+    """Returns, in a thread, the studies of patients who object to research."""
+
+    def __post_init__(self) -> None:
         self.archive_lock = trio.Lock()
         """Held by the running `ArchiveExport`."""
 

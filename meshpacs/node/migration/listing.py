@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from datetime import date
 
 from meshpacs.common.errors import Unavailable
-from meshpacs.common.structs import Frozen, Mutable, field
+from meshpacs.common.structs import Component, Frozen, Mutable, field
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     SERIES_INSTANCE_UID,
@@ -87,20 +87,18 @@ async def check_answers(find: Find) -> None:
         raise Unavailable(answer.refusal, "Check its address, and that this node may query it.")
 
 
-class StudyLister:
-    """One listing of the studies."""
+class StudyLister(Component):
+    """One listing of the studies.
 
-    def __init__(
-        self,
-        find: Find,
-        found: Callable[[Sequence[ListedStudy]], Awaitable[None]],
-        largest: int = 0,
-    ) -> None:
-        """`found` gets each study at least once. `largest` is that of an earlier listing."""
-        self._find = find
-        self._found = found
-        self.largest = largest
-        """The number of matches in the largest answer."""
+    `_found` gets each study at least once. `largest` is that of an earlier listing.
+    """
+
+    _find: Find
+    _found: Callable[[Sequence[ListedStudy]], Awaitable[None]]
+    largest: int = 0
+    """The number of matches in the largest answer."""
+
+    def __post_init__(self) -> None:
         self.is_limited = False
         """Whether the first answer has turned out to be cut off."""
         self._first: frozenset[str] | None = None

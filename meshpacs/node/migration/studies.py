@@ -10,7 +10,7 @@ from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Damaged, MeshError, Reason, Refused, Unavailable, ungrouped
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.phrases import counted, joined, phrase
-from meshpacs.common.structs import Frozen, Mutable, replace
+from meshpacs.common.structs import Component, Frozen, Mutable, replace
 from meshpacs.mesh.signed_notes.study_notes import ERASURES, part_name, parts_of
 from meshpacs.mesh.transport.pacer import SMALL_BYTES, TokenBucket
 from meshpacs.node.core.context import NodeContext
@@ -76,23 +76,15 @@ class Local(Frozen):
         return max(0, contents.unnamed - (len(self.erased_parts) - len(erased)))
 
 
-class Arrivals:
+class Arrivals(Component):
     """The rules for instances from the source, whichever way they come. For worker threads."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        notes: NoteStore,
-        ownership: Ownership,
-        unreleased: UnreleasedStudies,
-        is_released: Callable[[], bool],
-    ) -> None:
-        """`is_released` says whether new studies may leave the clinic at once."""
-        self._context = context
-        self._notes = notes
-        self._ownership = ownership
-        self._unreleased = unreleased
-        self._is_released = is_released
+    _context: NodeContext
+    _notes: NoteStore
+    _ownership: Ownership
+    _unreleased: UnreleasedStudies
+    _is_released: Callable[[], bool]
+    """Says whether new studies may leave the clinic at once."""
 
     def _erasures(self, study_uid: str) -> list[tuple[bytes, ...]]:
         """The parts that each erasure names; none if it is of the whole study."""

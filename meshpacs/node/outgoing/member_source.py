@@ -21,6 +21,7 @@ from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.bulk_server import (
     MAX_PACKED_ROWS_BYTES,
     BulkLink,
@@ -53,22 +54,17 @@ POOL_BYTES = 32 * 1024 * 1024
 """Reused memory for chunks: those of three or four links."""
 
 
-class MemberSources:
+class MemberSources(Component):
     """The threads and memory that the sources of all links share."""
 
-    def __init__(
-        self,
-        gate: Gate,
-        archive: Archive,
-        manifests: ManifestStore,
-        catch_up: Callable[[], Awaitable[None]],
-    ) -> None:
-        """`catch_up` makes sure that no erasure was missed."""
-        self.gate = gate
-        self.archive = archive
-        self.catch_up = catch_up
+    gate: Gate
+    archive: Archive
+    _manifests: ManifestStore
+    catch_up: Callable[[], Awaitable[None]]
+    """Makes sure that no erasure was missed."""
+
+    def __post_init__(self) -> None:
         self.pool = BufferPool(POOL_BYTES)
-        self._manifests = manifests
         self._limiter = trio.CapacityLimiter(READING_THREADS)
         self._links = 0
 

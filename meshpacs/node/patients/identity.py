@@ -17,6 +17,7 @@ from meshpacs.common.limits import MAX_KNOWN_PATIENTS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import (
+    Component,
     Mutable,
     field,
     replace,
@@ -101,26 +102,21 @@ class _PatientSearch(Mutable):
     fault: MeshError | None = None
 
 
-class Patients:
-    """Finds each person's studies, and links Patient IDs."""
+class Patients(Component):
+    """Finds each person's studies, and links Patient IDs.
 
-    def __init__(
-        self,
-        links: PatientLinks,
-        search: Search,
-        issuer: Callable[[], str],
-        issuers: Callable[[], Mapping[NodeId, str]] = dict,
-        audit: Callable[[PatientId, str], None] = lambda _patient, _what: None,
-    ) -> None:
-        """`issuer` returns the issuer of this clinic, or ""; `issuers` those of all members.
+    `_issuer` returns the issuer of this clinic, or ""; `issuers` those of all members.
 
-        `audit` writes a decision about a patient into the audit log.
-        """
-        self.issuers = issuers
-        self.decisions = links
-        self.search = search
-        self._audit = audit
-        self._issuer = issuer
+    `_audit` writes a decision about a patient into the audit log.
+    """
+
+    decisions: PatientLinks
+    search: Search
+    _issuer: Callable[[], str]
+    issuers: Callable[[], Mapping[NodeId, str]] = dict
+    _audit: Callable[[PatientId, str], None] = lambda _patient, _what: None
+
+    def __post_init__(self) -> None:
         self._changing = trio.Lock()
         self._known: OrderedDict[str, tuple[float, Match]] = OrderedDict()
         """Time and match of each study whose patient was asked for, the oldest first."""

@@ -20,7 +20,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import GIB, MAX_PREFETCH_ARRIVALS
-from meshpacs.common.structs import Mutable, field, replace
+from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.common.workers import Bug, Worker, logged
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.selection import Selection
@@ -75,28 +75,20 @@ class _Stored(Mutable):
     """Priors that a user has deleted here. They are not fetched again."""
 
 
-class Prefetcher:
+class Prefetcher(Component):
     """Prefetches priors while `prefetch.enabled` is set."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        patients: Patients,
-        restrictions: Restrictions,
-        is_restricted: Callable[[str], bool],
-        fetcher: FetchManager,
-        links: PrefetchLinks,
-        audit: AuditLog,
-    ) -> None:
-        """`is_restricted` says whether another clinic has restricted a study."""
-        self._context = context
-        self._patients = patients
-        self._restrictions = restrictions
-        self._is_restricted = is_restricted
-        self._fetcher = fetcher
-        self._links = links
-        self._audit = audit
-        self._file = JsonFile(context.home.prefetch_file, _Stored)
+    _context: NodeContext
+    _patients: Patients
+    _restrictions: Restrictions
+    _is_restricted: Callable[[str], bool]
+    """Says whether another clinic has restricted a study."""
+    _fetcher: FetchManager
+    _links: PrefetchLinks
+    _audit: AuditLog
+
+    def __post_init__(self) -> None:
+        self._file = JsonFile(self._context.home.prefetch_file, _Stored)
         self._stored = deepcopy(self._file.now)
         self._saving = trio.Lock()
         self._arrivals: deque[str] = deque(maxlen=MAX_PREFETCH_ARRIVALS)
@@ -108,8 +100,8 @@ class Prefetcher:
         self._running: dict[str, trio.CancelScope] = {}
         self._failed: set[str] = set()
         self._too_large: dict[str, int] = {}
-        context.events.deleted.add(self._note_deleted)
-        context.events.erased.add(self._note_removed)
+        self._context.events.deleted.add(self._note_deleted)
+        self._context.events.erased.add(self._note_removed)
         self._read_worklist: Scheduled
         self._worker = Worker("prefetch", self._look, LOOK_S)
 

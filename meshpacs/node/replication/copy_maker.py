@@ -20,6 +20,7 @@ from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import study_root
 from meshpacs.common.limits import GIB, MIB
+from meshpacs.common.structs import Component
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.mesh.fetching.bulk_client import Bulk
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
@@ -50,26 +51,20 @@ class OfferedSpaceUsed(Unavailable):
     """A study is larger than the space that is left for the studies of others."""
 
 
-class CopyMaker:
-    def __init__(
-        self,
-        context: NodeContext,
-        store: CopyStore,
-        fetcher: FetchManager,
-        links: CopyLinks,
-        used: PendingNotes[str],
-    ) -> None:
-        """`used` collects the studies that local users have used."""
-        self._context = context
-        self._node = context.node
-        self._store = store
-        self._archive = context.archive
-        self._fetcher = fetcher
-        self._links = links
+class CopyMaker(Component):
+    _context: NodeContext
+    _store: CopyStore
+    _fetcher: FetchManager
+    _links: CopyLinks
+    _used: PendingNotes[str]
+    """Collects the studies that local users have used."""
+
+    def __post_init__(self) -> None:
+        self._node = self._context.node
+        self._archive = self._context.archive
         self._running: dict[str, trio.CancelScope] = {}
         self._offerers: dict[str, dict[NodeId, None]] = {}
         """By accepted study, the members that offered it: several if it has several owners."""
-        self._used = used
         self._wanted = trio.Event()
         """Set, and replaced, when a study was accepted or a copy has ended."""
         self._leased: dict[NodeId, dict[str, None]] = {}

@@ -12,7 +12,7 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_COPY_BYTES
 from meshpacs.common.members import Role
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.fetching.bulk_server import BulkServer
 from meshpacs.mesh.protocol.messages import (
     AskSpace,
@@ -46,31 +46,18 @@ IDLE_S = 120.0
 """Seconds without a request after which a link is closed."""
 
 
-class CopyServer:
-    def __init__(
-        self,
-        context: NodeContext,
-        store: CopyStore,
-        maker: CopyMaker,
-        contacts: CopyContacts,
-        proofs: CopyProofs,
-        bulk_server: BulkServer,
-        on_copied: Callable[[int], None],
-        rules: StudyRules,
-        takeover: StudyTakeover,
-        demand: CopyDemand,
-    ) -> None:
-        """`on_copied` is called when a member has copied studies, with their size."""
-        self._context = context
-        self._store = store
-        self._maker = maker
-        self._contacts = contacts
-        self._proofs = proofs
-        self._bulk_server = bulk_server
-        self._on_copied = on_copied
-        self._rules = rules
-        self._takeover = takeover
-        self._demand = demand
+class CopyServer(Component):
+    _context: NodeContext
+    _store: CopyStore
+    _maker: CopyMaker
+    _contacts: CopyContacts
+    _proofs: CopyProofs
+    _bulk_server: BulkServer
+    _on_copied: Callable[[int], None]
+    """Called when a member has copied studies, with their size."""
+    _rules: StudyRules
+    _takeover: StudyTakeover
+    _demand: CopyDemand
 
     async def serve(self, link: Link) -> None:
         """Answer one member until its link ends. Nothing that a member does raises an error."""

@@ -18,7 +18,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry, leaf_count, study_root
 from meshpacs.common.limits import MIB
 from meshpacs.common.members import CURRENT_SINCE, version_number
-from meshpacs.common.structs import Mutable
+from meshpacs.common.structs import Component, Mutable
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.protocol.messages import Space
 from meshpacs.mesh.replication.disk_plan import DiskPlan
@@ -62,22 +62,15 @@ class _Plan(Mutable):
     """Studies for which the receiver offers too little space."""
 
 
-class DiskExport:
-    def __init__(
-        self,
-        context: NodeContext,
-        store: CopyStore,
-        contacts: CopyContacts,
-        sources: MemberSources,
-        disk: Path,
-        receiver: NodeId,
-    ) -> None:
-        self._context = context
-        self._store = store
-        self._contacts = contacts
-        self._sources = sources
-        self._disk = disk
-        self._receiver = receiver
+class DiskExport(Component):
+    _context: NodeContext
+    _store: CopyStore
+    _contacts: CopyContacts
+    _sources: MemberSources
+    _disk: Path
+    _receiver: NodeId
+
+    def __post_init__(self) -> None:
         self._on_own_disk = False
         """Whether the folder is on this host's own disk, with no portable one mounted."""
         self._written = self._written_bytes = 0

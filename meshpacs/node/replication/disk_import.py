@@ -16,6 +16,7 @@ from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, PeerFault
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import study_root
+from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
 from meshpacs.mesh.membership.authentication import RosterCrypto
@@ -110,21 +111,15 @@ class DiskChannel:
                 raise PeerFault(f"A disk cannot answer a {type(message).__name__}.")
 
 
-class DiskImport:
-    def __init__(
-        self,
-        context: NodeContext,
-        maker: CopyMaker,
-        contacts: CopyContacts,
-        check: Check,
-        disk: Path,
-    ) -> None:
-        """`check` verifies manifests. Nothing is read before `run`."""
-        self._context = context
-        self._maker = maker
-        self._contacts = contacts
-        self._check = check
-        self._disk = disk
+class DiskImport(Component):
+    _context: NodeContext
+    _maker: CopyMaker
+    _contacts: CopyContacts
+    _check: Check
+    """Verifies manifests. Nothing is read before `run`."""
+    _disk: Path
+
+    def __post_init__(self) -> None:
         self._counts: Counter[str] = Counter()
         self._copied_bytes = self._done_bytes = self._total = self._total_bytes = 0
         self._open: dict[StudyReader, None] = {}

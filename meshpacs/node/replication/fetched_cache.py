@@ -15,7 +15,7 @@ from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import Content, InstanceEntry, study_root
 from meshpacs.common.limits import GIB
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Component, Frozen
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.manifest_store import contents_of
 from meshpacs.mesh.protocol.messages import LeasedStudy, ReleaseCopies, Released
@@ -63,28 +63,19 @@ class _Study(Frozen):
     owners: list[NodeId]
 
 
-class CopyCache:
-    def __init__(
-        self,
-        context: NodeContext,
-        store: CopyStore,
-        fetcher: FetchManager,
-        links: CopyLinks,
-        contacts: CopyContacts,
-        watcher: ArchiveWatcher,
-        rules: StudyRules,
-        is_needed: Callable[[str], bool],
-    ) -> None:
-        """`is_needed` says whether a user or a link needs a study just now."""
-        self._context = context
-        self._store = store
-        self._fetcher = fetcher
-        self._links = links
-        self._contacts = contacts
-        self._watcher = watcher
-        self._rules = rules
-        self._is_needed = is_needed
-        self._changes = StudyChanges(context.executor, self._note_changed, BATCH)
+class CopyCache(Component):
+    _context: NodeContext
+    _store: CopyStore
+    _fetcher: FetchManager
+    _links: CopyLinks
+    _contacts: CopyContacts
+    _watcher: ArchiveWatcher
+    _rules: StudyRules
+    _is_needed: Callable[[str], bool]
+    """Says whether a user or a link needs a study just now."""
+
+    def __post_init__(self) -> None:
+        self._changes = StudyChanges(self._context.executor, self._note_changed, BATCH)
         self._place: int | None = None
         """While all studies are compared: how many were, which orders those found by their age."""
         self._retries: dict[str, tuple[float, float]] = {}

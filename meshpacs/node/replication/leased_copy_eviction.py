@@ -9,6 +9,7 @@ from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import GIB
+from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.replication.exchange import ask_release
 from meshpacs.node.core.context import NodeContext
@@ -19,19 +20,12 @@ from meshpacs.node.replication.study_rules import StudyRules
 log = structlog.get_logger()
 
 
-class CopySpace:
-    def __init__(
-        self,
-        context: NodeContext,
-        store: CopyStore,
-        fetcher: FetchManager,
-        rules: StudyRules,
-    ) -> None:
-        """`fetcher` is blocked for each study while it is deleted."""
-        self._context = context
-        self._store = store
-        self._fetcher = fetcher
-        self._rules = rules
+class CopySpace(Component):
+    _context: NodeContext
+    _store: CopyStore
+    _fetcher: FetchManager
+    """Blocked for each study while it is deleted."""
+    _rules: StudyRules
 
     async def check(self) -> None:
         """Stop renewing the leases of copies that exceed the space or are not allowed here."""

@@ -10,6 +10,7 @@ import structlog
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import study_root
+from meshpacs.common.structs import Component
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.database import CopyStore
@@ -25,21 +26,16 @@ MEMBERS = "members"
 """Key in the store for the last known members, to notice departures during a downtime."""
 
 
-class StudyTakeover:
+class StudyTakeover(Component):
     """Watches the roster and the handovers."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        store: CopyStore,
-        rules: StudyRules,
-        on_change: Callable[[], Awaitable[None]],
-    ) -> None:
-        """`on_change` counts the copies anew."""
-        self._rules = rules
-        self._context = context
-        self._store = store
-        self._on_change = on_change
+    _context: NodeContext
+    _store: CopyStore
+    _rules: StudyRules
+    _on_change: Callable[[], Awaitable[None]]
+    """Counts the copies anew."""
+
+    def __post_init__(self) -> None:
         self._owners: tuple[Mapping[NodeId, NodeId], Mapping[NodeId, Collection[NodeId]]] = {}, {}
         """By origin, the successors and allowed holders that were last stored."""
         self._changes = self._counted = 0

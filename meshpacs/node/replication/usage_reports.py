@@ -12,6 +12,7 @@ import trio
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_COPIES_PER_MESSAGE
+from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.protocol.messages import (
     Message,
@@ -35,27 +36,19 @@ PendingUses = PendingNotes[tuple[str, NodeId]]
 """Studies that were used in the last seconds, each with the clinic."""
 
 
-class CopyDemand:
+class CopyDemand(Component):
     """Collects uses, and lets the `DemandTable` decide how many copies each study shall have."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        store: CopyStore,
-        fetcher: FetchManager,
-        watcher: ArchiveWatcher,
-        rules: StudyRules,
-        pending: PendingUses,
-        on_change: Callable[[], None],
-    ) -> None:
-        """`on_change` is called when a study needs more copies."""
-        self._context = context
-        self._store = store
-        self._fetcher = fetcher
-        self._watcher = watcher
-        self._rules = rules
-        self._pending = pending
-        self._on_change = on_change
+    _context: NodeContext
+    _store: CopyStore
+    _fetcher: FetchManager
+    _watcher: ArchiveWatcher
+    _rules: StudyRules
+    _pending: PendingUses
+    _on_change: Callable[[], None]
+    """Called when a study needs more copies."""
+
+    def __post_init__(self) -> None:
         self._limit = DailyLimit()
         self._decided: tuple[int, int] | None = None
         """The day and the `copies.most` of the last decision about all studies."""

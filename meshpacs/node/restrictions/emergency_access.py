@@ -15,7 +15,7 @@ from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
@@ -80,21 +80,15 @@ class EmergencyView(Frozen):
     """Clinics that have not answered."""
 
 
-class Emergencies:
-    def __init__(
-        self,
-        context: NodeContext,
-        restrictions: Restrictions,
-        store: NoteStore,
-        erasures: Erasures,
-        audit: AuditLog,
-    ) -> None:
-        self._context = context
-        self._restrictions = restrictions
-        self._store = store
-        self._erasures = erasures
-        self._audit = audit
-        context.requests.serve(DeclareEmergency, self.answer)
+class Emergencies(Component):
+    _context: NodeContext
+    _restrictions: Restrictions
+    _store: NoteStore
+    _erasures: Erasures
+    _audit: AuditLog
+
+    def __post_init__(self) -> None:
+        self._context.requests.serve(DeclareEmergency, self.answer)
         self.worker = Worker("emergency_access", self._remove_borrowed, LOOK_S)
 
     # ------------------------------------------------------------ this clinic has an emergency

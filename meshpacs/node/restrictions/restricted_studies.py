@@ -17,6 +17,7 @@ from meshpacs.archive.index.patient_studies import PatientStudy
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import (
+    Component,
     Frozen,
     Mutable,
     field,
@@ -76,22 +77,16 @@ class Coverage(Mutable):
             patients.append(patient)
 
 
-class RestrictedStudies:
+class RestrictedStudies(Component):
     """Computes the `Coverage`, and caches it: the gate needs it for each batch of chunks."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        table: RestrictionTable,
-        store: NoteStore,
-        ownership: Ownership,
-        links: PatientLinks,
-    ) -> None:
-        self._context = context
-        self._table = table
-        self._store = store
-        self._ownership = ownership
-        self._links = links
+    _context: NodeContext
+    _table: RestrictionTable
+    _store: NoteStore
+    _ownership: Ownership
+    _links: PatientLinks
+
+    def __post_init__(self) -> None:
         self._lock = Lock()
         self._generation = 0
         self._notes: tuple[object, list[SignedNote]] = None, []

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
 from meshpacs.common.ids import NodeId
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -37,24 +37,18 @@ def _is_erased(store: NoteStore, study_uid: str) -> bool:
     return any(each.note.act in ERASURES and not parts_of(each.note) for each in erasures)
 
 
-class LostStudies:
-    """Counts the studies that this node has lost and that may match a query."""
+class LostStudies(Component):
+    """Counts the studies that this node has lost and that may match a query.
 
-    def __init__(
-        self,
-        context: NodeContext,
-        notes: NoteStore,
-        unkept: Callable[[], Mapping[str, bool]],
-        withholds: Callable[[NodeId, Collection[str], str], Awaitable[bool]],
-    ) -> None:
-        """`unkept` returns the own studies that nobody keeps, and whether each is restricted.
+    `_unkept` returns the own studies that nobody keeps, and whether each is restricted.
 
-        `withholds` says whether a member must hear nothing of some studies, or of a patient.
-        """
-        self._context = context
-        self._notes = notes
-        self._unkept = unkept
-        self._withholds = withholds
+    `_withholds` says whether a member must hear nothing of some studies, or of a patient.
+    """
+
+    _context: NodeContext
+    _notes: NoteStore
+    _unkept: Callable[[], Mapping[str, bool]]
+    _withholds: Callable[[NodeId, Collection[str], str], Awaitable[bool]]
 
     async def count(self, query: Query, asker: NodeId | None) -> int:
         """Count the possible matches. Restricted studies count only locally, erased ones never.

@@ -15,7 +15,7 @@ from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Digest
 from meshpacs.common.limits import MAX_PERFORMED_STEPS, MAX_PERFORMED_STEPS_BYTES
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -64,23 +64,18 @@ class PerformedView(Frozen):
     """Listed instances that the archive has for another patient, perhaps after a correction."""
 
 
-class PerformedSteps:
+class PerformedSteps(Component):
     """The performed procedure steps of a running node."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        notes: NoteStore,
-        audit: AuditLog,
-        wait_hidden: Callable[[str], Awaitable[None]],
-    ) -> None:
-        """`wait_hidden` waits until the rejection notes of a study are applied."""
-        self._context = context
-        self._notes = notes
-        self._audit = audit
-        self._wait_hidden = wait_hidden
-        self._store = SqliteStore(context.home.performed_steps, SCHEMA)
-        self._changes = StudyChanges(context.executor, self._note_arrivals)
+    _context: NodeContext
+    _notes: NoteStore
+    _audit: AuditLog
+    _wait_hidden: Callable[[str], Awaitable[None]]
+    """Waits until the rejection notes of a study are applied."""
+
+    def __post_init__(self) -> None:
+        self._store = SqliteStore(self._context.home.performed_steps, SCHEMA)
+        self._changes = StudyChanges(self._context.executor, self._note_arrivals)
         self.worker = Worker("performed_steps", self.look, LOOK_S, on_stop=self._store.close)
 
     async def look(self) -> None:

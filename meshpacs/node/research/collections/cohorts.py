@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Iterable
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import AnyOf
@@ -30,23 +31,17 @@ def _identity(patient: StudyPatient, issuer: str) -> PatientId:
     return PatientId(f"{patient.number}|{which}", patient.issuer or issuer)
 
 
-class Cohorts:
+class Cohorts(Component):
     """Selects the studies of cohorts. Its methods are for worker threads."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        ownership: Ownership,
-        notes: NoteStore,
-        links: PatientLinks,
-        restricted: Callable[[], Collection[str]],
-    ) -> None:
-        self._context = context
-        self._ownership = ownership
-        self._notes = notes
-        self._links = links
-        self._restricted = restricted
-        self.opt_outs = OptOuts(context, links)
+    _context: NodeContext
+    _ownership: Ownership
+    _notes: NoteStore
+    _links: PatientLinks
+    _restricted: Callable[[], Collection[str]]
+
+    def __post_init__(self) -> None:
+        self.opt_outs = OptOuts(self._context, self._links)
 
     def state(self) -> object:
         """A value that changes whenever an offer may have to end. For any thread."""
