@@ -8,7 +8,8 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.options import FOLDER
-from meshpacs.cli.output import Json, Lines, count_studies, listed, plural, progress_text
+from meshpacs.cli.output import Json, Lines, listed, progress_text
+from meshpacs.cli.wording import count_studies, plural
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.core.home import Home
 
@@ -29,10 +30,9 @@ FINDINGS = {
 }
 
 
-@click.command()
+@caller_command()
 @click.argument("name")
 @click.argument("folder", type=FOLDER)
-@caller_command
 def export(name: str, folder: Path, home: Home) -> Output:
     """Write a data set: DICOM files, series.csv, a MONAI datalist and Croissant.
 
@@ -74,9 +74,8 @@ def export(name: str, folder: Path, home: Home) -> Output:
     yield from _headed_lists(EXPORT_NOTES, done)
 
 
-@click.command()
+@caller_command()
 @click.argument("folder", type=FOLDER)
-@caller_command
 def verify(folder: Path, home: Home) -> Output:
     """Check the digests and signatures of an exported data set.
 

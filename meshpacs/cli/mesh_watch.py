@@ -10,8 +10,9 @@ from rich.live import Live
 from rich.text import Text
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.output import Json, clock, console, count_studies, is_for_script, size, text
+from meshpacs.cli.output import Json, console, is_for_script, text
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import clock, count_studies, size
 from meshpacs.web.page.texts import texts_in
 
 REFRESH_S = 2.0

@@ -3,8 +3,7 @@
 A command is a generator. It does its work, yields one `Answer`, and then the lines that say the
 same to a user:
 
-    @click.command()
-    @node_command
+    @node_command()
     def restart(home: Home) -> Output:
         restart_node(home)
         yield Answer({"restarted": True})
@@ -40,8 +39,10 @@ class Answer(NamedTuple):
 Output = Generator[Answer | Printable, None, None]
 
 
-def json_command(function: Callable[..., Output]) -> Callable[..., int]:
-    """Make a command that has no home. It must be the innermost decorator."""
+Function = Callable[..., Output]
+
+
+def _shell(function: Function) -> Callable[..., int]:
 
     @click.option(
         "--json",
@@ -67,26 +68,49 @@ def json_command(function: Callable[..., Output]) -> Callable[..., int]:
     return command
 
 
-def node_command(function: Callable[..., Output]) -> Callable[..., int]:
-    """Make a command that gets a `home`. For the home of a service, that user runs it."""
-    return json_command(home_option(function))
-
-
-def home_command(function: Callable[..., Output]) -> Callable[..., int]:
-    """Make a `node_command` that uses the files of an existing node, which need not be running.
-
-    The audit log names the caller for its changes.
-    """
-
+def _with_existing_node(function: Function) -> Function:
     @wraps(function)
     def command(home: Home, **options: Any) -> Output:
         home.require_node()
         act_for_caller()
         return function(home=home, **options)
 
-    return node_command(command)
+    return home_option(command)
 
 
-def caller_command(function: Callable[..., Output]) -> Callable[..., int]:
-    """Make a command that gets a `home`, and runs as the caller, whose files it uses."""
-    return json_command(home_option_of_caller(function))
+class Shell(NamedTuple):
+    """A decorator that takes the place of `click.command`, or of a group's `command`."""
+
+    add_home: Callable[[Function], Function]
+
+    def __call__(
+        self,
+        group: click.Group | None = None,
+        name: str | None = None,
+        cls: type[click.Command] = click.Command,
+        **settings: Any,
+    ) -> Callable[[Function], click.Command]:
+        def declare(function: Function) -> click.Command:
+            command = click.command(name, cls, **settings)(function)
+            shell = click.command(_shell(self.add_home(function)))
+            command.callback = shell.callback
+            command.params += shell.params  # `--help` shows them last
+            if group is not None:
+                group.add_command(command)
+            return command
+
+        return declare
+
+
+json_command = Shell(lambda function: function)
+"""Makes a command that has no home."""
+
+node_command = Shell(home_option)
+"""Makes a command that gets a `home`. For the home of a service, that user runs it."""
+
+home_command = Shell(_with_existing_node)
+"""Makes a `node_command` that uses the files of an existing node, which need not be running. The
+audit log names the caller for its changes."""
+
+caller_command = Shell(home_option_of_caller)
+"""Makes a command that gets a `home`, and runs as the caller, whose files it uses."""

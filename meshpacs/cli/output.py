@@ -1,4 +1,4 @@
-"""Output of commands: text that is safe in a terminal, progress, times, sizes.
+"""Output of commands: text that is safe in a terminal, questions and progress.
 
 Importing this file loads no heavy library, so that `--help` stays quick.
 """
@@ -11,9 +11,7 @@ import sys
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from datetime import UTC, datetime
-from functools import cache, partial
-from pathlib import Path
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import click
@@ -145,15 +143,6 @@ def indented(lines: Iterable[str]) -> Iterator[str]:
     return (f"  {line}" for line in lines)
 
 
-@cache
-def labels(section: str) -> dict[str, str]:
-    """The page's English names of states and reasons, which commands use, too."""
-    import tomllib
-
-    file = Path(__file__).parents[1] / "web" / "page" / "text" / "en" / f"{section}.toml"
-    return tomllib.loads(file.read_text("utf-8"))
-
-
 def listed(entries: Sequence[str], *, err: bool = False) -> Lines:
     """Yield the first entries of a list, and how many more there are."""
     for entry in entries[:LISTED]:
@@ -199,61 +188,6 @@ def if_interrupted(advice: Callable[[], str]) -> Iterator[None]:
         raise
 
 
-def clock(unix_us: int, *, now: datetime | None = None) -> str:
-    """Write a time as 14:02, with the date if it is not today; 0 is `never`."""
-    if not unix_us:
-        return "never"
-    then = datetime.fromtimestamp(unix_us / 1e6, UTC).astimezone()
-    today = (now or datetime.now(UTC)).astimezone().date()
-    return then.strftime("%H:%M" if then.date() == today else "%Y-%m-%d %H:%M")
-
-
-def day(unix_us: int) -> str:
-    """Write the day of a time as `Thursday, 2027-01-07`."""
-    return datetime.fromtimestamp(unix_us / 1e6, UTC).astimezone().strftime("%A, %Y-%m-%d")
-
-
-def iso_day(date: str) -> str:
-    """Write a DICOM date as 2027-01-07; any other text stays as it is."""
-    return f"{date[:4]}-{date[4:6]}-{date[6:]}" if len(date) == 8 and date.isdecimal() else date
-
-
-def milliseconds(micros: int | None) -> str:
-    """Write microseconds as milliseconds, with a decimal below ten."""
-    if micros is None:
-        return "–"
-    return f"{micros / 1000:.1f} ms" if micros < 10_000 else f"{micros / 1000:.0f} ms"
-
-
-def duration(micros: int) -> str:
-    """Write microseconds in their two largest units: `3 h 5 min`."""
-    seconds = micros // 1_000_000
-    if seconds < 60:
-        return f"{seconds} s"
-    if seconds < 3600:
-        return f"{seconds // 60} min {seconds % 60} s"
-    if seconds < 86_400:
-        return f"{seconds // 3600} h {seconds % 3600 // 60} min"
-    return f"{seconds // 86_400} d {seconds % 86_400 // 3600} h"
-
-
-def size(count: int) -> str:
-    """Write a number of bytes in the largest unit that fits, in powers of 1000."""
-    amount = float(count)
-    for unit in ("B", "kB", "MB", "GB"):
-        if amount < 1000:
-            return (
-                f"{amount:.0f} {unit}" if unit == "B" or amount >= 100 else f"{amount:.1f} {unit}"
-            )
-        amount /= 1000
-    return f"{amount:.1f} TB"
-
-
-def plural(count: int, one: str, many: str = "") -> str:
-    """Write a number with its noun: `1 study`, `3 studies`."""
-    return f"{count} {one if count == 1 else many or one + 's'}"
-
-
 @contextmanager
 def errors_only() -> Iterator[None]:
     """Log only errors while a command runs a node's code; the command itself reports the rest."""
@@ -267,7 +201,3 @@ def errors_only() -> Iterator[None]:
         yield
     finally:
         structlog.configure(**before)
-
-
-def count_studies(count: int) -> str:
-    return plural(count, "study", "studies")

@@ -15,13 +15,12 @@ from meshpacs.cli.output import (
     Json,
     Lines,
     is_for_script,
-    labels,
     listed,
-    plural,
     print_lines,
     progress_text,
     warning,
 )
+from meshpacs.cli.wording import labels, plural
 from meshpacs.common.errors import Unavailable
 
 if TYPE_CHECKING:

@@ -17,7 +17,8 @@ from meshpacs.cli import main as program
 from meshpacs.cli.client import Client
 from meshpacs.cli.commands.dicom.group import dicom
 from meshpacs.cli.main import FAILED, INTERRUPTED, declared_commands, run
-from meshpacs.cli.output import clock, duration, milliseconds, plural, safe, size
+from meshpacs.cli.output import safe
+from meshpacs.cli.wording import clock, duration, milliseconds, plural, size
 from meshpacs.common.errors import LocalFault
 from meshpacs.daemon import notify_systemd
 from tests.cli.served_node import create_home

@@ -23,8 +23,7 @@ SOURCES = {
 def run(items, *words):
     """Run a command that yields these items."""
 
-    @click.command()
-    @node_command
+    @node_command()
     def command(home):
         yield from items
 

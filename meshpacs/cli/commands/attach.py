@@ -17,7 +17,7 @@ from meshpacs.node.core.home import Home
 COMMANDS = {"Studies": {"attach": "Add a PDF document or a photo to a study or a patient."}}
 
 
-@click.command()
+@caller_command()
 @click.argument(
     "files", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True, dir_okay=False)
 )
@@ -26,7 +26,6 @@ COMMANDS = {"Studies": {"attach": "Add a PDF document or a photo to a study or a
     "--patient", default="", metavar="PATIENT_ID", help="Add them as a new study of this patient."
 )
 @click.option("--title", help="What the files are called. Default: their names.")
-@caller_command
 def attach(
     files: tuple[Path, ...], *, study: str, patient: str, title: str | None, home: Home
 ) -> Output:

@@ -6,8 +6,8 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import clock, plural
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Privacy and retention": {"audit": "Read the audit log: who has opened which studies."}}
@@ -18,13 +18,12 @@ def audit() -> None:
     """Read the audit log: who has opened, sent, deleted or changed what."""
 
 
-@audit.command()
+@node_command(audit)
 @click.option("--patient", metavar="ID", default="", help="Only the studies of this patient.")
 @click.option("--study", metavar="UID", default="", help="Only this study.")
 @click.option(
     "--everywhere", is_flag=True, help="Also ask the other clinics about this patient or study."
 )
-@node_command
 def who(patient: str, study: str, *, everywhere: bool, home: Home) -> Output:
     """List who has opened, deleted or changed studies.
 
@@ -72,8 +71,7 @@ NO_ACCESSES = {
 """Explanations of why a clinic has returned no audit entries."""
 
 
-@audit.command()
-@node_command
+@node_command(audit)
 def check(home: Home) -> Output:
     """Check that no entry was removed or changed. Exits with 1 if one was.
 

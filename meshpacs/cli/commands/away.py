@@ -6,7 +6,7 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import day, plural
+from meshpacs.cli.wording import day, plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"away": "Announce that this node will be off for some days."}}
@@ -30,14 +30,13 @@ def parse_day(text: str, today: date) -> date | None:
     return None
 
 
-@click.command()
+@node_command()
 @click.option(
     "--until",
     metavar="DATE",
     help="The first day on which the node runs again, such as 2027-01-07, 7.1.2027 or '7 January'.",
 )
 @click.option("--off", is_flag=True, help="The node is not away, or is back earlier.")
-@node_command
 def away(until: str | None, *, off: bool, home: Home) -> Output:
     """Tell the other clinics that this node will be off, for example during a vacation.
 

@@ -9,18 +9,8 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import FOLDER
-from meshpacs.cli.output import (
-    Json,
-    Lines,
-    clock,
-    count_studies,
-    if_interrupted,
-    listed,
-    plural,
-    progress_text,
-    size,
-    warning,
-)
+from meshpacs.cli.output import Json, Lines, if_interrupted, listed, progress_text, warning
+from meshpacs.cli.wording import clock, count_studies, plural, size
 from meshpacs.common import quoting
 from meshpacs.node.core.home import Home
 
@@ -59,7 +49,7 @@ If it replaces the former node and is no trial, run `meshpacs s3 move --take-ove
 CONTINUES = "The same command continues."
 
 
-@click.command()
+@node_command()
 @click.argument("folder", type=FOLDER)
 @click.option("--new", is_flag=True, help="Begin anew in a folder that has lost its backup.")
 @click.option(
@@ -73,7 +63,6 @@ CONTINUES = "The same command continues."
     multiple=True,
     help="Give up the copy of a file or folder that was removed from the home on purpose.",
 )
-@node_command
 def backup(folder: Path, forget: tuple[str, ...], *, new: bool, verify: bool, home: Home) -> Output:
     """Back up this node into FOLDER, also while it runs.
 
@@ -145,7 +134,7 @@ def _missing_studies(done: "BackupDone") -> list[str]:
     return sorted({image.study_uid for image in done.missing})
 
 
-@click.command()
+@node_command()
 @click.argument("folder", type=FOLDER)
 @click.option("--check", "only_check", is_flag=True, help="Read and verify it. Changes nothing.")
 @click.option(
@@ -164,7 +153,6 @@ def _missing_studies(done: "BackupDone") -> list[str]:
     metavar="FOLDER",
     help='Where the images go, instead of archive.images of the backup; "" for the home.',
 )
-@node_command
 def restore(
     folder: Path,
     study_uid: str | None,

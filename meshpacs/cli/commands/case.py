@@ -7,9 +7,10 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
-from meshpacs.cli.output import ask, plural
+from meshpacs.cli.output import ask
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Research and teaching": {"case": "Publish and find teaching cases."}}
@@ -27,7 +28,7 @@ def case() -> None:
     """
 
 
-@case.command()
+@node_command(case)
 @click.argument("community")
 @click.argument("study_uid")
 @click.option("--diagnosis", required=True, help="One line, without names, numbers or dates.")
@@ -39,7 +40,6 @@ def case() -> None:
 @frame_option
 @review_options
 @yes_option
-@node_command
 def publish(*, review: ReviewOptions, yes: bool, home: Home, **draft: Any) -> Output:
     """Review a study of this clinic, and publish it pseudonymised.
 
@@ -59,13 +59,12 @@ def publish(*, review: ReviewOptions, yes: bool, home: Home, **draft: Any) -> Ou
     yield f"Published {instances} to {done['community']} as {done['study_uid']}."
 
 
-@case.command()
+@node_command(case)
 @click.argument("words", nargs=-1)
 @click.option("--like", nargs=2, metavar="STUDY_UID IMAGE_UID", help="Rank by similarity to it.")
 @frame_option
 @click.option("--community", default="", metavar="NAME", help="Only in this one.")
 @click.option("--after", default="", metavar="PLACE", help="Continue an earlier list.")
-@node_command
 def find(
     words: tuple[str, ...], like: tuple[str, str] | None, frame: int, home: Home, **more: str
 ) -> Output:
@@ -93,8 +92,7 @@ def find(
     )
 
 
-@case.command("list")
-@node_command
+@node_command(case, "list")
 def list_(home: Home) -> Output:
     """List the cases that this clinic has published."""
     found = Client(home).get("/v1/cases", may_take_long=True)
@@ -106,10 +104,9 @@ def list_(home: Home) -> Output:
     yield table or "This clinic has published no case."
 
 
-@case.command()
+@node_command(case)
 @click.argument("community")
 @click.argument("study_uid")
-@node_command
 def withdraw(home: Home, **which: str) -> Output:
     """Withdraw a case of this clinic. The other clinics delete it."""
     done = Client(home).post("/v1/cases/withdraw", which, answer_s=None)

@@ -8,9 +8,10 @@ from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.datasets import export, verify
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
-from meshpacs.cli.output import Json, Lines, ask, count_studies, plural, progress_text
+from meshpacs.cli.output import Json, Lines, ask, progress_text
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import count_studies, plural
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
@@ -31,9 +32,8 @@ STATUSES = {
 }
 
 
-@click.command()
+@node_command()
 @click.argument("query", nargs=-1, required=True)
-@node_command
 def count(query: tuple[str, ...], home: Home) -> Output:
     """Count the patients that match QUERY at each other clinic.
 
@@ -76,7 +76,7 @@ collection.add_command(export)
 collection.add_command(verify)
 
 
-@collection.command()
+@node_command(collection)
 @click.argument("name")
 @click.argument("query", required=False, default="")
 @click.option("--from", "sources", multiple=True, metavar="CLINIC", help="Ask this clinic.")
@@ -84,7 +84,6 @@ collection.add_command(verify)
 @click.option("--purpose", default="", help="What the studies are for.")
 @click.option("--permit", default="", help="The ethics approval or other legal basis.")
 @click.option("--until", default="", metavar="DATE", help="It is deleted after this day.")
-@node_command
 def new(sources: tuple[str, ...], community: tuple[str, ...], home: Home, **texts: str) -> Output:
     """Ask clinics for the studies that match QUERY, or form a community.
 
@@ -99,8 +98,7 @@ def new(sources: tuple[str, ...], community: tuple[str, ...], home: Home, **text
     yield from _answer(Client(home).post("/v1/collections/new", body, answer_s=FIND_S))
 
 
-@collection.command("list")
-@node_command
+@node_command(collection, "list")
 def list_(home: Home) -> Output:
     """List the collections, and the requests to this clinic."""
     found = Client(home).get("/v1/collections")
@@ -114,28 +112,25 @@ def list_(home: Home) -> Output:
     yield table or "This node has no collection, and nobody asks for one."
 
 
-@collection.command()
+@node_command(collection)
 @click.argument("name")
-@node_command
 def show(name: str, home: Home) -> Output:
     """Show what each clinic has decided, and what has been fetched."""
     yield from _answer(_act(Client(home), name, "ask"))
 
 
-@collection.command()
+@node_command(collection)
 @click.argument("name")
-@node_command
 def accept(name: str, home: Home) -> Output:
     """Take part in the community NAME."""
     yield from _answer(_act(Client(home), name, "accept"))
 
 
-@collection.command()
+@node_command(collection)
 @click.argument("name")
 @click.option("--again", is_flag=True, help="Prepare anew, with the studies that match now.")
 @click.option("--all", "everything", is_flag=True, help="Also those that are released or left out.")
 @review_options
-@node_command
 def review(
     name: str, *, again: bool, everything: bool, review: ReviewOptions, home: Home
 ) -> Output:
@@ -155,10 +150,9 @@ def review(
         yield f"Then: `meshpacs collection release {name}`."
 
 
-@collection.command()
+@node_command(collection)
 @click.argument("name")
 @yes_option
-@node_command
 def release(name: str, *, yes: bool, home: Home) -> Output:
     """Release the reviewed studies. The reader then fetches them by itself."""
     client = Client(home)
@@ -172,19 +166,17 @@ def release(name: str, *, yes: bool, home: Home) -> Output:
     yield from _answer(_act(client, name, "show"))
 
 
-@collection.command()
+@node_command(collection)
 @click.argument("name")
 @click.option("--reason", required=True, help="The asker reads it.")
-@node_command
 def decline(name: str, reason: str, home: Home) -> Output:
     """Take no part in a collection, and withdraw all that this clinic has released."""
     yield from _answer(_act(Client(home), name, "decline", reason=reason))
 
 
-@collection.command()
+@node_command(collection)
 @click.argument("name")
 @yes_option
-@node_command
 def end(name: str, *, yes: bool, home: Home) -> Output:
     """Delete a collection that this node has created, here and at its clinics.
 

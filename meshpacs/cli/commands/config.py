@@ -30,9 +30,8 @@ def config() -> None:
     """Check or change the settings."""
 
 
-@config.command()
+@node_command(config)
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False), required=False)
-@node_command
 def check(file: Path | None, home: Home) -> Output:
     """Check config.toml, or another FILE, and show all settings.
 
@@ -59,10 +58,9 @@ def check(file: Path | None, home: Home) -> Output:
     yield f"{path} has no errors."
 
 
-@config.command("set")
+@home_command(config, "set")
 @click.argument("settings", nargs=-1, required=True, metavar="KEY=VALUE...")
 @click.option("--restart", is_flag=True, help="Restart the node if a setting needs that.")
-@home_command
 def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
     """Change settings in config.toml, all or none. Its comments stay.
 

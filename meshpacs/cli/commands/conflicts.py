@@ -6,8 +6,9 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, Line, Lines, clock, indented, listed, plural
+from meshpacs.cli.output import Json, Line, Lines, indented, listed
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home, typable
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ COMMANDS = {
 }
 
 
-@click.command()
+@node_command()
 @click.argument("study_uid", required=False)
 @click.option(
     "--use",
@@ -28,7 +29,6 @@ COMMANDS = {
     help="Use the newer or the first versions of the study's images.",
 )
 @click.option("--remove", is_flag=True, help="Remove the inactive versions for ever.")
-@node_command
 def conflicts(study_uid: str | None, *, use: str | None, remove: bool, home: Home) -> Output:
     """List duplicate instances whose contents differ, and choose the active version.
 

@@ -8,22 +8,9 @@ from meshpacs.cli.client import Client
 from meshpacs.cli.commands.copies_disk import export_copies, import_copies
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import CommandWithOthers, yes_option
-from meshpacs.cli.output import (
-    Json,
-    Line,
-    Lines,
-    ask,
-    clock,
-    count_studies,
-    day,
-    duration,
-    labels,
-    listed,
-    plural,
-    size,
-    text,
-)
+from meshpacs.cli.output import Json, Line, Lines, ask, listed, text
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import clock, count_studies, day, duration, labels, plural, size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"copies": "Show the replication: which clinics hold which studies."}}
@@ -47,9 +34,8 @@ STATE_COLOURS = {
 }
 
 
-@click.command("remove")
+@node_command(name="remove")
 @yes_option
-@node_command
 def remove_copies(*, yes: bool, home: Home) -> Output:
     """Delete the studies of other clinics from this archive, before it leaves the mesh.
 
@@ -77,10 +63,9 @@ def remove_copies(*, yes: bool, home: Home) -> Output:
         )
 
 
-@click.command(cls=CommandWithOthers, others=(export_copies, import_copies, remove_copies))
+@node_command(cls=CommandWithOthers, others=(export_copies, import_copies, remove_copies))
 @click.argument("study", required=False)
 @click.option("--popular", is_flag=True, help="List the most used studies of all clinics.")
-@node_command
 def copies(study: str | None, *, popular: bool, home: Home) -> Output:
     """Show how many studies have copies at other clinics, or the state of one STUDY.
 

@@ -7,11 +7,12 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import FOLDER
-from meshpacs.cli.output import Json, Line, Lines, count_studies, size, warning
+from meshpacs.cli.output import Json, Line, Lines, warning
+from meshpacs.cli.wording import count_studies, size
 from meshpacs.node.core.home import Home
 
 
-@click.command("export")
+@node_command(name="export")
 @click.argument("folder", type=FOLDER)
 @click.option(
     "--for", "member", metavar="CLINIC", required=True, help="Who gets the disk: name or id."
@@ -22,7 +23,6 @@ from meshpacs.node.core.home import Home
     is_flag=True,
     help="Also write what other clinics would keep, or another disk has.",
 )
-@node_command
 def export_copies(folder: Path, member: str, *, every: bool, home: Home) -> Output:
     """Write studies that need copies onto a portable disk, for one other clinic.
 
@@ -44,7 +44,7 @@ def export_copies(folder: Path, member: str, *, every: bool, home: Home) -> Outp
     yield from export_lines(done)
 
 
-@click.command("import")
+@node_command(name="import")
 @click.argument("folder", type=FOLDER)
 @click.option(
     "--from-former-member",
@@ -52,7 +52,6 @@ def export_copies(folder: Path, member: str, *, every: bool, home: Home) -> Outp
     is_flag=True,
     help="Accept a disk from a clinic that has left the mesh.",
 )
-@node_command
 def import_copies(folder: Path, *, from_former: bool, home: Home) -> Output:
     """Take the copies that another clinic has written onto a portable disk for this one.
 

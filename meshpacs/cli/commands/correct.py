@@ -5,16 +5,8 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
-from meshpacs.cli.output import (
-    Json,
-    Lines,
-    ask,
-    count_studies,
-    iso_day,
-    listed,
-    plural,
-    print_lines,
-)
+from meshpacs.cli.output import Json, Lines, ask, listed, print_lines
+from meshpacs.cli.wording import count_studies, iso_day, plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
@@ -24,7 +16,7 @@ COMMANDS = {
 }
 
 
-@click.command()
+@node_command()
 @click.argument("study_uid", default="")
 @click.option("--patient", default="", help="Correct all studies with this Patient ID.")
 @click.option("--series", multiple=True, metavar="UID", help="Only this series; can be repeated.")
@@ -42,7 +34,6 @@ COMMANDS = {
 @click.option("--sex", help="The right sex: F, M or O.")
 @click.option("--undo", is_flag=True, help="Show the patient as received.")
 @yes_option
-@node_command
 def correct(
     study_uid: str,
     *,

@@ -7,14 +7,15 @@ import click
 
 from meshpacs.cli.node_command import Answer, Output, json_command
 from meshpacs.cli.options import FOLDER
-from meshpacs.cli.output import Json, Lines, labels, listed, plural, progress_text
+from meshpacs.cli.output import Json, Lines, listed, progress_text
 from meshpacs.cli.review import POLL_S, review_lines, word_options
+from meshpacs.cli.wording import labels, plural
 from meshpacs.common.errors import ungrouped
 
 COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies of DICOM files."}}
 
 
-@click.command()
+@json_command()
 @click.argument("source", metavar="IN", type=click.Path(exists=True, path_type=Path))
 @click.argument("target", metavar="OUT", type=FOLDER)
 @click.option(
@@ -29,7 +30,6 @@ COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies 
     help="A file with the key, which gives the same pseudonyms again. It is made if it is new.",
 )
 @word_options
-@json_command
 def deidentify(
     source: Path,
     target: Path,

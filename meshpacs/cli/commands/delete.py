@@ -5,7 +5,8 @@ import click
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
-from meshpacs.cli.output import Json, ask, count_studies, plural, size
+from meshpacs.cli.output import Json, ask
+from meshpacs.cli.wording import count_studies, plural, size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
@@ -21,13 +22,12 @@ EXPIRED_AT_ONCE = 500
 """Maximum expired studies in one request."""
 
 
-@click.command()
+@node_command()
 @click.argument("study_uid")
 @click.option(
     "--even-if-last", is_flag=True, help="Delete also images of which no other clinic has a copy."
 )
 @yes_option
-@node_command
 def delete(study_uid: str, *, even_if_last: bool, yes: bool, home: Home) -> Output:
     """Delete a study from this clinic's archive. It cannot be undone.
 
@@ -76,10 +76,9 @@ def sentences(view: Json) -> list[str]:
     return lines
 
 
-@click.command()
+@node_command()
 @click.option("--erase", is_flag=True, help="Erase them all at all clinics.")
 @yes_option
-@node_command
 def expired(*, erase: bool, yes: bool, home: Home) -> Output:
     """List this clinic's own studies whose retention period has ended.
 

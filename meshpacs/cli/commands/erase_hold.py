@@ -5,7 +5,8 @@ import click
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
-from meshpacs.cli.output import Json, Lines, ask, clock, day, indented, labels, plural, size
+from meshpacs.cli.output import Json, Lines, ask, indented
+from meshpacs.cli.wording import clock, day, labels, plural, size
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
@@ -31,7 +32,7 @@ RESTRICTION_STATES = {
 }
 
 
-@click.command()
+@node_command()
 @click.argument("study_uid", required=False)
 @click.option(
     "--reason",
@@ -45,7 +46,6 @@ RESTRICTION_STATES = {
 @click.option("--stop", is_flag=True, help="Stop an erasure: hidden copies are shown again.")
 @click.option("--approve", is_flag=True, help="Approve an erasure, as the founding clinic.")
 @yes_option
-@node_command
 def erase(
     study_uid: str | None,
     *,
@@ -150,7 +150,7 @@ def _erasure_lines(document: Json) -> Lines:
     yield from indented(erasure_findings(erasure, day(erasure.delete_us)))
 
 
-@click.command()
+@node_command()
 @click.argument("study_uid", required=False)
 @click.option(
     "--reason",
@@ -161,7 +161,6 @@ def _erasure_lines(document: Json) -> Lines:
 )
 @click.option("--off", is_flag=True, help="End the legal hold.")
 @click.option("--list", "list_all", is_flag=True, help="List the studies on legal hold.")
-@node_command
 def hold(study_uid: str | None, *, reason: str, off: bool, list_all: bool, home: Home) -> Output:
     """Put a legal hold on a study: no clinic can erase or delete it, or remove its copy.
 

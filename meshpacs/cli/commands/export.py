@@ -6,17 +6,9 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, caller_command
-from meshpacs.cli.output import (
-    Json,
-    Lines,
-    count_studies,
-    if_interrupted,
-    plural,
-    progress_text,
-    size,
-    warning,
-)
+from meshpacs.cli.output import Json, Lines, if_interrupted, progress_text, warning
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
+from meshpacs.cli.wording import count_studies, plural, size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"export": "Write a patient's studies, or the whole archive, to a folder."}}
@@ -30,7 +22,7 @@ LEFT_OUT = {
 }
 
 
-@click.command()
+@caller_command()
 @click.argument("folder", type=click.Path(path_type=Path))
 @click.argument("studies", nargs=-1, metavar="[STUDY_UID]... [KEY=VALUE]...")
 @click.option("--patient", default="", metavar="PATIENT_ID", help="All studies of this patient.")
@@ -47,7 +39,6 @@ LEFT_OUT = {
 )
 @click.option("--deidentify", is_flag=True, help="De-identify them, for research or teaching.")
 @review_options
-@caller_command
 def export(
     folder: Path,
     studies: tuple[str, ...],

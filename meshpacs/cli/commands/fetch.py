@@ -8,27 +8,15 @@ from meshpacs.cli.client import Client
 from meshpacs.cli.commands.restrict import emergency_option, show_emergency
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.options import FOLDER
-from meshpacs.cli.output import (
-    Json,
-    Line,
-    Lines,
-    count_studies,
-    duration,
-    listed,
-    milliseconds,
-    plural,
-    print_lines,
-    progress_bar,
-    size,
-    warning,
-)
+from meshpacs.cli.output import Json, Line, Lines, listed, print_lines, progress_bar, warning
+from meshpacs.cli.wording import count_studies, duration, milliseconds, plural, size
 from meshpacs.common.errors import Unavailable
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"fetch": "Copy a study from other clinics into this archive."}}
 
 
-@click.command()
+@caller_command()
 @click.argument("study_uid", required=False)
 @click.option(
     "--own",
@@ -38,7 +26,6 @@ COMMANDS = {"Studies": {"fetch": "Copy a study from other clinics into this arch
 )
 @click.option("--to", type=FOLDER, help="Also write the files to this folder.")
 @emergency_option
-@caller_command
 def fetch(
     study_uid: str | None, to: Path | None, emergency: str | None, *, own: bool, home: Home
 ) -> Output:

@@ -12,21 +12,9 @@ from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.commands.restrict import emergency_option, show_emergency
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import LEVELS
-from meshpacs.cli.output import (
-    Json,
-    Line,
-    Lines,
-    clock,
-    count_studies,
-    is_for_script,
-    iso_day,
-    labels,
-    milliseconds,
-    plural,
-    safe,
-    text,
-)
+from meshpacs.cli.output import Json, Line, Lines, is_for_script, safe, text
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import clock, count_studies, iso_day, labels, milliseconds, plural
 from meshpacs.common import quoting
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
@@ -81,7 +69,7 @@ COUNTED = {
 NOUNS = {"PATIENT": "patient", "STUDY": "study", "SERIES": "series", "IMAGE": "image"}
 
 
-@click.command()
+@node_command()
 @click.argument("keys", nargs=-1, metavar="[TEXT]… [KEY=VALUE]…")
 @click.option(
     "--text",
@@ -108,7 +96,6 @@ NOUNS = {"PATIENT": "patient", "STUDY": "study", "SERIES": "series", "IMAGE": "i
     help="Show the answer after this time, even if clinics are missing; at most 30.",
 )
 @emergency_option
-@node_command
 def find(
     keys: tuple[str, ...],
     all_text: str | None,
@@ -159,8 +146,7 @@ def find(
         yield advice
 
 
-@click.command()
-@node_command
+@node_command()
 def reindex(home: Home) -> Output:
     """Build the text index anew.
 

@@ -15,8 +15,7 @@ def founder() -> None:
     """Choose who can invite and revoke clinics."""
 
 
-@founder.command("list")
-@node_command
+@node_command(founder, "list")
 def list_(home: Home) -> Output:
     """List the founders, and whether this node is one."""
     document = Client(home).get("/v1/founders")
@@ -25,8 +24,7 @@ def list_(home: Home) -> Output:
         yield f"{each['id']}{'  this node' if each['here'] else ''}"
 
 
-@founder.command()
-@node_command
+@node_command(founder)
 def restore(home: Home) -> Output:
     """Make this node a founder, with the recovery key of one whose node is lost.
 
@@ -39,8 +37,7 @@ def restore(home: Home) -> Output:
     yield "This node is a founder: `meshpacs invite` and `meshpacs revoke CLINIC` work here."
 
 
-@founder.command()
-@node_command
+@node_command(founder)
 def request(home: Home) -> Output:
     """Request that this node becomes a further founder.
 
@@ -55,9 +52,8 @@ def request(home: Home) -> Output:
     yield warning(f"  {requested['recovery_key']}")
 
 
-@founder.command()
+@node_command(founder)
 @click.argument("request_text", metavar="REQUEST")
-@node_command
 def add(request_text: str, home: Home) -> Output:
     """Make another node a founder. It can then invite and revoke clinics, this one too.
 

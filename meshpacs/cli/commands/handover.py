@@ -4,19 +4,19 @@ import click
 
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, Lines, day
+from meshpacs.cli.output import Json, Lines
+from meshpacs.cli.wording import day
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"handover": "Give the studies of a former clinic to another one."}}
 
 
-@click.command()
+@node_command()
 @click.argument("old", required=False)
 @click.option("--to", metavar="NEW", help="At a founder: offer the studies to this clinic.")
 @click.option("--accept", is_flag=True, help="At that clinic: become their owner.")
 @click.option("--stop", is_flag=True, help="Stop it, until seven days after it was accepted.")
 @click.option("--list", "list_all", is_flag=True, help="List all handovers.")
-@node_command
 def handover(
     old: str | None, to: str | None, *, accept: bool, stop: bool, list_all: bool, home: Home
 ) -> Output:

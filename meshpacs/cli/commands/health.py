@@ -1,7 +1,5 @@
 """`meshpacs health`: shows what an administrator has to act on, as text and as an exit code."""
 
-import click
-
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.commands.status import EXIT_CODES, problem_lines
 from meshpacs.cli.node_command import Answer, Output, node_command
@@ -15,8 +13,7 @@ COMMANDS = {
 }
 
 
-@click.command()
-@node_command
+@node_command()
 def health(home: Home) -> Output:
     """Show problems that put studies at risk, with remedies.
 
@@ -33,8 +30,7 @@ def health(home: Home) -> Output:
             yield f"    {note['mend']}"
 
 
-@click.command()
-@node_command
+@node_command()
 def notify(home: Home) -> Output:
     """Send a test alert to all recipients of alerts.
 

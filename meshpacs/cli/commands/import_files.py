@@ -11,7 +11,8 @@ import click
 
 from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.node_command import Answer, Output, caller_command
-from meshpacs.cli.output import Json, Line, Lines, listed, plural, progress_text, size, warning
+from meshpacs.cli.output import Json, Line, Lines, listed, progress_text, warning
+from meshpacs.cli.wording import plural, size
 from meshpacs.common.errors import LocalFault, Refused
 from meshpacs.node.core.home import Home
 
@@ -29,7 +30,7 @@ COUNTS = ("seen", "stored", "unchanged", "conflicts", "refused", "skipped", "lef
 """Keys of an import's summary that are numbers."""
 
 
-@click.command("import")
+@caller_command(name="import")
 @click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True))
 @click.option(
     "--issuer",
@@ -38,7 +39,6 @@ COUNTS = ("seen", "stored", "unchanged", "conflicts", "refused", "skipped", "lef
     help="The Issuer of Patient ID, if the images name none. Use this for CDs of other clinics: "
     "their Patient IDs can be those of other patients here.",
 )
-@caller_command
 def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     """Add images from files, folders, zip files and DICOM CDs to the archive.
 

@@ -7,7 +7,8 @@ import click
 
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import Command, add_options, address_options, config_fields
-from meshpacs.cli.output import Json, Lines, plural, print_lines, size, warning
+from meshpacs.cli.output import Json, Lines, print_lines, warning
+from meshpacs.cli.wording import plural, size
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import GIB
@@ -60,13 +61,12 @@ def copies_options(command: Command) -> Command:
     )
 
 
-@click.command()
+@node_command()
 @name_option
 @click.option("--mesh-name", help="The name of the new mesh. Default: the clinic's name.")
 @issuer_option
 @copies_options
 @address_options
-@node_command
 def init(
     name: str, mesh_name: str | None, copies: int, space: int | None, home: Home, **options: Any
 ) -> Output:
@@ -93,13 +93,12 @@ def init(
     yield "`meshpacs invite` makes an invite for one other clinic."
 
 
-@click.command()
+@node_command()
 @click.argument("invite")
 @name_option
 @issuer_option
 @copies_options
 @address_options
-@node_command
 def join(
     invite: str, name: str, copies: int, space: int | None, home: Home, **options: Any
 ) -> Output:
@@ -193,8 +192,7 @@ def _copies_lines(home: Home, config: "Config") -> Lines:
     yield click.wrap_text(f"{told}To change this, edit [copies] in {home.config}.", 78)
 
 
-@click.command()
-@node_command
+@node_command()
 def rekey(home: Home) -> Output:
     """Give this node new keys, after a backup or an old disk got lost. Stop the node first.
 

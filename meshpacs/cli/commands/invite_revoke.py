@@ -7,7 +7,8 @@ import click
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
-from meshpacs.cli.output import Json, Lines, ask, clock, listed, warning
+from meshpacs.cli.output import Json, Lines, ask, listed, warning
+from meshpacs.cli.wording import clock
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_private, parse_address
 from meshpacs.node.core.home import Home
@@ -31,7 +32,7 @@ def parse_duration(_ctx: click.Context, _option: click.Parameter, value: str) ->
     return int(found[1]) * UNIT_SECONDS[found[2]]
 
 
-@click.command()
+@node_command()
 @click.option(
     "--role",
     type=click.Choice(["member", "custodian", "relay", "researcher", "observer"]),
@@ -49,7 +50,6 @@ def parse_duration(_ctx: click.Context, _option: click.Parameter, value: str) ->
 )
 @click.option("--local", is_flag=True, help="For another node on this same host.")
 @click.option("--withdraw", metavar="INVITE", help="Withdraw an invite that nobody has used.")
-@node_command
 def invite(role: str, expires: int, withdraw: str | None, *, local: bool, home: Home) -> Output:
     """Make an invite for one other clinic.
 
@@ -78,7 +78,7 @@ def invite(role: str, expires: int, withdraw: str | None, *, local: bool, home: 
         )
 
 
-@click.command()
+@node_command()
 @click.argument("who")
 @yes_option
 @click.option(
@@ -86,7 +86,6 @@ def invite(role: str, expires: int, withdraw: str | None, *, local: bool, home: 
     is_flag=True,
     help="Exit with 0 although its restricted studies have no copies: a backup has them.",
 )
-@node_command
 def retire(who: str, *, yes: bool, except_restricted: bool, home: Home) -> Output:
     """Prepare a clinic's departure: the others copy the studies that only it has.
 
@@ -139,10 +138,9 @@ def _only_there_lines(document: Json) -> Lines:
     yield from listed(view.only_there)
 
 
-@click.command()
+@node_command()
 @click.argument("who")
 @yes_option
-@node_command
 def revoke(who: str, *, yes: bool, home: Home) -> Output:
     """Remove a clinic from the mesh for ever.
 

@@ -6,13 +6,14 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, caller_command
-from meshpacs.cli.output import plural, print_lines, warning
+from meshpacs.cli.output import print_lines, warning
+from meshpacs.cli.wording import plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Research and teaching": {"label": "Label the series of a collection."}}
 
 
-@click.command()
+@caller_command()
 @click.argument("name")
 @click.argument("series_uid", required=False, default="")
 @click.argument("labels", nargs=-1, metavar="[KEY=VALUE]...")
@@ -25,7 +26,6 @@ COMMANDS = {"Research and teaching": {"label": "Label the series of a collection
     help="Read a CSV file with the column series_uid, and one for each key.",
 )
 @click.option("--encoding", default="", help="Of the table, if it is not Unicode or Windows-1252.")
-@caller_command
 def label(
     name: str,
     series_uid: str,

@@ -14,19 +14,14 @@ from meshpacs.cli.output import (
     Json,
     ask,
     ask_secret,
-    clock,
-    count_studies,
-    duration,
     if_interrupted,
     is_for_script,
-    labels,
-    plural,
     print_lines,
     progress_bar,
     safe,
-    size,
     warning,
 )
+from meshpacs.cli.wording import clock, count_studies, duration, labels, plural, size
 from meshpacs.common import quoting
 from meshpacs.common.disk import disk_faults, remove_file, replace_file
 from meshpacs.common.errors import LocalFault
@@ -44,7 +39,7 @@ LINE_S = 30.0
 """Seconds between two lines of progress, if they do not go to a terminal."""
 
 
-@click.command()
+@caller_command()
 @click.argument("source", required=False)
 @click.option(
     "--hours",
@@ -83,7 +78,6 @@ LINE_S = 30.0
 @click.option("--release", is_flag=True, help="Let other clinics find and keep the studies.")
 @click.option("--release-study", multiple=True, metavar="STUDY_UID", help="The same for one.")
 @click.option("--yes", is_flag=True, help="Release without asking.")
-@caller_command
 def migrate(
     *,
     bearer: bool,

@@ -5,9 +5,10 @@ import click
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
-from meshpacs.cli.output import Json, ask, count_studies, day, indented, iso_day, plural
+from meshpacs.cli.output import Json, ask, indented
 from meshpacs.cli.run_as_service import caller_name
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import count_studies, day, iso_day, plural
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 
@@ -26,9 +27,8 @@ def patient() -> None:
     """List a patient's priors, and decide which patients are one person."""
 
 
-@patient.command()
+@node_command(patient)
 @click.argument("study_uid")
-@node_command
 def priors(study_uid: str, home: Home) -> Output:
     """List the certain and the possible priors of a study, at all clinics.
 
@@ -54,12 +54,11 @@ def priors(study_uid: str, home: Home) -> Output:
         yield f"There may be more at {', '.join(found['missing'])}."
 
 
-@patient.command()
+@node_command(patient)
 @click.argument("study_uid")
 @click.argument("other_uid")
 @click.option("--undo", is_flag=True, help="Take the decision back.")
 @yes_option
-@node_command
 def confirm(study_uid: str, other_uid: str, *, undo: bool, yes: bool, home: Home) -> Output:
     """Say that the patients of two studies are one person.
 
@@ -73,11 +72,10 @@ def confirm(study_uid: str, other_uid: str, *, undo: bool, yes: bool, home: Home
     yield from _decide(home, study_uid, other_uid, "undo" if undo else "confirm")
 
 
-@patient.command()
+@node_command(patient)
 @click.argument("study_uid")
 @click.argument("other_uid")
 @click.option("--undo", is_flag=True, help="Take the decision back.")
-@node_command
 def reject(study_uid: str, other_uid: str, *, undo: bool, home: Home) -> Output:
     """Say that the patients of two studies are two persons, so that neither is offered again."""
     yield from _decide(home, study_uid, other_uid, "undo" if undo else "reject")
@@ -90,11 +88,10 @@ def _decide(home: Home, study_uid: str, other_uid: str, decision: str) -> Output
     yield "\n".join([*map(_patient, match["patients"]), RELATIONS[match["relation"]]])
 
 
-@patient.command()
+@node_command(patient)
 @click.argument("patient_id")
 @click.argument("other")
 @yes_option
-@node_command
 def link(patient_id: str, other: str, *, yes: bool, home: Home) -> Output:
     """Say that PATIENT_ID and OTHER belong to one person.
 
@@ -114,9 +111,8 @@ def link(patient_id: str, other: str, *, yes: bool, home: Home) -> Output:
     yield f"{first} and {second} are one person."
 
 
-@patient.command()
+@node_command(patient)
 @click.argument("patient_id")
-@node_command
 def unlink(patient_id: str, home: Home) -> Output:
     """Remove all links of PATIENT_ID."""
     body = {"number": patient_id, "by": caller_name()}
@@ -125,8 +121,7 @@ def unlink(patient_id: str, home: Home) -> Output:
     yield f"Removed {plural(document['removed'], 'link')} of {patient_id}."
 
 
-@patient.command()
-@node_command
+@node_command(patient)
 def links(home: Home) -> Output:
     """List all linked Patient IDs, and the rejected matches."""
     document = Client(home).get("/v1/patients/links")
@@ -139,11 +134,10 @@ def links(home: Home) -> Output:
         yield "No Patient IDs are linked."
 
 
-@patient.command("opt-out")
+@node_command(patient, "opt-out")
 @click.argument("patient_id", required=False)
 @click.option("--off", is_flag=True, help="End the opt-out.")
 @click.option("--list", "listing", is_flag=True, help="List all who have opted out.")
-@node_command
 def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> Output:
     """Keep a patient out of this clinic's counts and collections. Treatment is not affected.
 

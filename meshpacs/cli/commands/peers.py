@@ -4,8 +4,9 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, Line, Lines, clock, day, milliseconds, size, text
+from meshpacs.cli.output import Json, Line, Lines, text
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import clock, day, milliseconds, size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"peers": "List the other clinics, and whether they can be reached."}}
@@ -13,7 +14,7 @@ COMMANDS = {"Mesh": {"peers": "List the other clinics, and whether they can be r
 STATE_COLOURS = {"linked": "green", "unreachable": "red", "suspended": "red", "dialling": "yellow"}
 
 
-@click.command()
+@node_command()
 @click.option(
     "--address",
     "moved",
@@ -26,7 +27,6 @@ STATE_COLOURS = {"linked": "green", "unreachable": "red", "suspended": "red", "d
     is_flag=True,
     help="Keep showing transfer rates, 30 days of availability and events, until Ctrl-C.",
 )
-@node_command
 def peers(moved: tuple[str, str] | None, *, watch: bool, home: Home) -> Output:
     """List the other clinics, whether they can be reached, and what is wrong.
 

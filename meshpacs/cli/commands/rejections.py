@@ -4,7 +4,8 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, Lines, clock, listed, plural
+from meshpacs.cli.output import Json, Lines, listed
+from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
@@ -12,11 +13,10 @@ COMMANDS = {
 }
 
 
-@click.command()
+@node_command()
 @click.option("--accept", metavar="NOTE_UID", help="Hide the note's images at all clinics.")
 @click.option("--dismiss", metavar="NOTE_UID", help="Ignore a note that waits.")
 @click.option("--withdraw", metavar="NOTE_UID", help="Show the note's images again.")
-@node_command
 def rejections(home: Home, **decisions: str | None) -> Output:
     """List the rejection notes (IHE IOCM) that this clinic has received, and decide about them.
 

@@ -7,7 +7,8 @@ import click
 
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, clock, count_studies, day, indented, plural, print_lines
+from meshpacs.cli.output import Json, indented, print_lines
+from meshpacs.cli.wording import clock, count_studies, day, plural
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 
@@ -43,11 +44,10 @@ def _emergency_lines(opened: Json) -> Iterator[str]:
         yield f"No answer from {', '.join(opened['silent'])}."
 
 
-@click.command()
+@node_command()
 @click.argument("patient", required=False)
 @click.option("--off", is_flag=True, help="Let other clinics find and keep them again.")
 @click.option("--list", "list_all", is_flag=True, help="List all restricted patients.")
-@node_command
 def restrict(patient: str | None, *, off: bool, list_all: bool, home: Home) -> Output:
     """Keep the studies of a patient inside this clinic, also those received later.
 

@@ -8,15 +8,8 @@ import click
 from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import home_option
-from meshpacs.cli.output import (
-    Json,
-    if_interrupted,
-    plural,
-    print_lines,
-    progress_text,
-    size,
-    warning,
-)
+from meshpacs.cli.output import Json, if_interrupted, print_lines, progress_text, warning
+from meshpacs.cli.wording import plural, size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Monitoring and backup": {"s3": "Keep the images in an S3 bucket."}}
@@ -32,14 +25,13 @@ def s3() -> None:
     """Keep the images in an S3 bucket, encrypted, with the local disk as their cache."""
 
 
-@s3.command()
-@node_command
+@node_command(s3)
 def status(home: Home) -> Output:
     """Show where the images are. Exits with 1 if transfers fail."""
     yield from _answer(Client(home).get("/v1/s3"))
 
 
-@s3.command()
+@home_command(s3)
 @click.argument("url", required=False)
 @click.option("--back", is_flag=True, help="Move all images to the local disk, out of the bucket.")
 @click.option("--region", help="The bucket's region.")
@@ -49,7 +41,6 @@ def status(home: Home) -> Output:
 @click.option(
     "--take-over", is_flag=True, help="Write to the bucket's folder instead of the former node."
 )
-@home_command
 def move(
     url: str | None,
     region: str | None,

@@ -9,8 +9,9 @@ import click
 from meshpacs.cli.client import FIND_S, Client, NodeNotRunning
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import Command, add_options
-from meshpacs.cli.output import iso_day, print_lines, warning
+from meshpacs.cli.output import print_lines, warning
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import iso_day
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
@@ -50,9 +51,8 @@ def schedule() -> None:
     """List, add, change and cancel entries of the worklist."""
 
 
-@schedule.command()
+@home_command(schedule)
 @entry_options
-@home_command
 def add(*, anyway: bool, home: Home, **fields: str | None) -> Output:
     """Schedule an examination. It needs a name, a Patient ID, a modality and a description.
 
@@ -68,10 +68,9 @@ def add(*, anyway: bool, home: Home, **fields: str | None) -> Output:
     yield from _answer("Scheduled", save_entry(home, entry))
 
 
-@schedule.command()
+@home_command(schedule)
 @click.argument("accession_number")
 @entry_options
-@home_command
 def change(accession_number: str, *, anyway: bool, home: Home, **fields: str | None) -> Output:
     """Change the given values of the entry with this ACCESSION_NUMBER."""
     from meshpacs.common.structs import replace
@@ -83,9 +82,8 @@ def change(accession_number: str, *, anyway: bool, home: Home, **fields: str | N
     yield from _answer("Changed", save_entry(home, changed, accession_number))
 
 
-@schedule.command()
+@home_command(schedule)
 @click.argument("accession_number")
-@home_command
 def cancel(accession_number: str, home: Home) -> Output:
     """Remove the entry with this ACCESSION_NUMBER from the worklist."""
     from meshpacs.dicom.scp.worklist_entries import cancel_entry
@@ -93,9 +91,8 @@ def cancel(accession_number: str, home: Home) -> Output:
     yield from _answer("Cancelled", cancel_entry(home, accession_number))
 
 
-@schedule.command("list")
+@node_command(schedule, "list")
 @click.option("--date", metavar="DATE", help="Such as 2027-01-31. Default: today.")
-@node_command
 def list_day(date: str | None, home: Home) -> Output:
     """Show the examinations of a day, their status, and whether their images have arrived.
 

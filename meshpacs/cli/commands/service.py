@@ -166,9 +166,8 @@ def remove(*, for_user: bool, home: Home) -> None:
     print_lines(f"The service is removed. Images, keys and settings stay in {folder}.")
 
 
-@service.command()
+@json_command(service)
 @user_option
-@json_command
 def status(*, for_user: bool) -> Output:
     """Show whether the service is installed and runs. Exits with 1 if not."""
     if sys.platform == "win32":

@@ -6,8 +6,8 @@ from meshpacs.cli.client import Client
 from meshpacs.cli.commands.invite_revoke import parse_duration
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import CommandWithOthers
-from meshpacs.cli.output import clock, plural
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home, typable
 
 COMMANDS = {"Studies": {"share": "Make a link that opens a study in any browser."}}
@@ -21,8 +21,7 @@ STATES = {
 }
 
 
-@click.command("list")
-@node_command
+@node_command(name="list")
 def list_shares(home: Home) -> Output:
     """List the links of this clinic, and when each was opened."""
     document = Client(home).get("/v1/shares")
@@ -37,9 +36,8 @@ def list_shares(home: Home) -> Output:
     yield listing or "This clinic shares nothing."
 
 
-@click.command("revoke")
+@node_command(name="revoke")
 @click.argument("which", metavar="LINK_OR_STUDY")
-@node_command
 def revoke_share(which: str, home: Home) -> Output:
     """End a link, or all links of a study, also for those who are looking at it."""
     document = Client(home).post("/v1/shares/revoke", {"which": which})
@@ -47,7 +45,7 @@ def revoke_share(which: str, home: Home) -> Output:
     yield f"{plural(len(document['shares']), 'link')} revoked."
 
 
-@click.command(cls=CommandWithOthers, others=(list_shares, revoke_share))
+@node_command(cls=CommandWithOthers, others=(list_shares, revoke_share))
 @click.argument("study")
 @click.option(
     "--for", "for_s", callback=parse_duration, default="48h", show_default=True,
@@ -61,7 +59,6 @@ def revoke_share(which: str, home: Home) -> Output:
 )
 @click.option("--download", is_flag=True, help="Visitors may download, save and print the images.")
 @click.option("--through", metavar="CLINIC", default="", help="The meeting place to use.")
-@node_command
 def share(study: str, uses: int | None, home: Home, **options: object) -> Output:
     """Make a link that opens one STUDY in any browser, without meshpacs.
 

@@ -2,24 +2,11 @@
 
 from collections.abc import Iterator
 
-import click
-
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import (
-    LEVEL_COLOURS,
-    Json,
-    Line,
-    Lines,
-    clock,
-    count_studies,
-    duration,
-    milliseconds,
-    plural,
-    size,
-    text,
-)
+from meshpacs.cli.output import LEVEL_COLOURS, Json, Line, Lines, text
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import clock, count_studies, duration, milliseconds, plural, size
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.node.core.home import Home
 
@@ -38,8 +25,7 @@ LISTENER_TITLES = {
 }
 
 
-@click.command()
-@node_command
+@node_command()
 def status(home: Home) -> Output:
     """Show whether this node works, and what to do if not.
 

@@ -3,8 +3,8 @@
 import click
 
 from meshpacs.cli.node_command import Answer, Output, home_command
-from meshpacs.cli.output import day
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import day
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Modalities and users": {"token": "Manage the tokens of DICOMweb clients."}}
@@ -15,7 +15,7 @@ def token() -> None:
     """Manage the tokens of DICOMweb clients."""
 
 
-@token.command()
+@home_command(token)
 @click.argument("name")
 @click.option(
     "--role",
@@ -24,7 +24,6 @@ def token() -> None:
     show_default=True,
     help="viewer: search and retrieve. staff: also store. metrics: only /metrics.",
 )
-@home_command
 def add(name: str, role: str, home: Home) -> Output:
     """Make a token for the API client NAME and print it, alone on standard output.
 
@@ -39,8 +38,7 @@ def add(name: str, role: str, home: Home) -> Output:
     yield text
 
 
-@token.command("list")
-@home_command
+@home_command(token, "list")
 def list_(home: Home) -> Output:
     """List the API clients that have a token."""
     from meshpacs.web.tokens import read_tokens
@@ -54,9 +52,8 @@ def list_(home: Home) -> Output:
     yield listing or "No API client has a token. Make one with `meshpacs token add NAME`."
 
 
-@token.command()
+@home_command(token)
 @click.argument("name")
-@home_command
 def remove(name: str, home: Home) -> Output:
     """Remove the token of the API client NAME. Its next request is refused."""
     from meshpacs.web.tokens import remove_token

@@ -6,8 +6,9 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, Lines, clock, milliseconds, text
+from meshpacs.cli.output import Json, Lines, text
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import clock, milliseconds
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
@@ -15,10 +16,9 @@ COMMANDS = {
 }
 
 
-@click.command()
+@node_command()
 @click.argument("query", default="")
 @click.option("--test", is_flag=True, help="Send a test query, and show its path to each clinic.")
-@node_command
 def trails(query: str, *, test: bool, home: Home) -> Output:
     """Show query traces: how recent queries reached this node, and where it sent them.
 

@@ -90,8 +90,7 @@ def up(only_neighbour: tuple[NodeId, ...], home: Home, **options: Any) -> int:
     return 0
 
 
-@click.command()
-@node_command
+@node_command()
 def down(home: Home) -> Output:
     """Stop the node and wait until it has stopped. Does nothing if none is running."""
     pid = None
@@ -108,8 +107,7 @@ def down(home: Home) -> Output:
     yield "Stopped." if stopped else f"No node is running in {home.folder}."
 
 
-@click.command()
-@node_command
+@node_command()
 def restart(home: Home) -> Output:
     """Restart the running node, so that all settings take effect. Users stay signed in.
 

@@ -3,8 +3,9 @@
 import click
 
 from meshpacs.cli.node_command import Answer, Output, home_command
-from meshpacs.cli.output import ask_secret, day
+from meshpacs.cli.output import ask_secret
 from meshpacs.cli.tables import Table
+from meshpacs.cli.wording import day
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Modalities and users": {"user": "Manage the users of the web page."}}
@@ -17,7 +18,7 @@ def user() -> None:
     """Manage the users of the web page."""
 
 
-@user.command()
+@home_command(user)
 @click.argument("name")
 @click.option(
     "--role",
@@ -27,7 +28,6 @@ def user() -> None:
     help="viewer: search and look at images. staff: also upload, attach, download, export, send "
     "and share. administrator: also correct patients and manage users, modalities and the mesh.",
 )
-@home_command
 def add(name: str, role: str, home: Home) -> Output:
     """Add the user NAME, and ask for a password.
 
@@ -42,8 +42,7 @@ def add(name: str, role: str, home: Home) -> Output:
     yield f"{added.name} can sign in as {added.role}."
 
 
-@user.command("list")
-@home_command
+@home_command(user, "list")
 def list_(home: Home) -> Output:
     """List the users of the web page."""
     from meshpacs.web.users import read_users
@@ -57,11 +56,10 @@ def list_(home: Home) -> Output:
     yield listing or "Nobody can sign in. Add a user with `meshpacs user add NAME`."
 
 
-@user.command()
+@home_command(user)
 @click.argument("name")
 @click.option("--role", type=ROLE, help="Give the user this role.")
 @click.option("--password", is_flag=True, help="Ask for a new password.")
-@home_command
 def change(name: str, role: str | None, *, password: bool, home: Home) -> Output:
     """Give the user NAME another role or password."""
     from meshpacs.web.users import UserRole, change_user
@@ -78,9 +76,8 @@ def change(name: str, role: str | None, *, password: bool, home: Home) -> Output
     yield f"{changed.name} can sign in as {changed.role}."
 
 
-@user.command()
+@home_command(user)
 @click.argument("name")
-@home_command
 def remove(name: str, home: Home) -> Output:
     """Remove the user NAME, who is signed out at once."""
     from meshpacs.web.users import remove_user
@@ -90,12 +87,11 @@ def remove(name: str, home: Home) -> Output:
     yield f"{name} can no longer sign in."
 
 
-@user.command("filter")
+@home_command(user, "filter")
 @click.argument("name")
 @click.argument("title", required=False)
 @click.argument("values", nargs=-1, metavar="[KEY=VALUE]...")
 @click.option("--remove", "removing", is_flag=True, help="Remove the filter TITLE.")
-@home_command
 def filter_(
     name: str, title: str | None, values: tuple[str, ...], *, removing: bool, home: Home
 ) -> Output:

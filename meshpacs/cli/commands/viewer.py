@@ -15,10 +15,9 @@ def viewer() -> None:
     """Add the OHIF viewer to the web page."""
 
 
-@viewer.command()
+@home_command(viewer)
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
 @click.option("--untried", is_flag=True, help="Accept a version that was not tried with meshpacs.")
-@home_command
 def add(file: Path, *, untried: bool, home: Home) -> Output:
     """Add the viewer from its npm package FILE, instead of the one that is there.
 
@@ -34,8 +33,7 @@ def add(file: Path, *, untried: bool, home: Home) -> Output:
     yield f"The page has OHIF {added.version} as its full viewer."
 
 
-@viewer.command()
-@home_command
+@home_command(viewer)
 def remove(home: Home) -> Output:
     """Remove the viewer from the page."""
     from meshpacs.web.viewer_package import remove_viewer

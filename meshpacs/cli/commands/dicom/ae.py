@@ -31,7 +31,7 @@ def ae() -> None:
     """Edit the list of AEs (modalities, workstations, archives) that may connect to this node."""
 
 
-@ae.command()
+@home_command(ae)
 @click.argument("title")
 @click.argument("host", metavar="HOST[:PORT]")
 @click.option(
@@ -63,7 +63,6 @@ def ae() -> None:
 @click.option(
     "--may-reject", is_flag=True, help="Its rejection notes also hide images that others have sent."
 )
-@home_command
 def add(title: str, host: str, home: Home, **options: Any) -> Output:
     """Allow a modality or workstation (an AE) to connect to this node.
 
@@ -84,10 +83,9 @@ def add(title: str, host: str, home: Home, **options: Any) -> Output:
     yield from _answer([entry], home)
 
 
-@ae.command()
+@home_command(ae)
 @click.argument("title")
 @click.option("--host", help="Remove only the entry with this address.")
-@home_command
 def remove(title: str, host: str | None, home: Home) -> Output:
     """Remove an AE from the list. It can no longer connect."""
     from meshpacs.dicom.ae_registry import remove_ae
@@ -97,8 +95,7 @@ def remove(title: str, host: str | None, home: Home) -> Output:
     yield from _answer(removed, home)
 
 
-@ae.command("list")
-@home_command
+@home_command(ae, "list")
 def list_(home: Home) -> Output:
     """Show the list, and the AEs that other clinics share."""
     from meshpacs.dicom.ae_registry import read_ae_registry

@@ -7,7 +7,7 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.commands.dicom.remote_ae import TypedAe, find_remote_ae, remote_ae_options
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import plural
+from meshpacs.cli.wording import plural
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
@@ -15,7 +15,7 @@ REQUEST_S = 200.0
 """Seconds that the node may take beyond `--wait`, to connect and to send the request."""
 
 
-@click.command()
+@node_command()
 @remote_ae_options
 @click.argument(
     "files",
@@ -39,7 +39,6 @@ REQUEST_S = 200.0
     metavar="SECONDS",
     help="How long to wait for the other archive's report.",
 )
-@node_command
 def commit(ae: TypedAe, files: tuple[Path, ...], study_uid: str, wait_s: int, home: Home) -> Output:
     """Ask another archive whether it has stored images.
 

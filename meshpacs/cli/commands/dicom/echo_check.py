@@ -13,7 +13,8 @@ from meshpacs.cli.commands.dicom.remote_ae import (
     shared_by_others,
 )
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, milliseconds
+from meshpacs.cli.output import Json
+from meshpacs.cli.wording import milliseconds
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -25,7 +26,7 @@ SHARED_CHECK_S = 60.0
 """Seconds to wait for another member's check: three time-outs of 20 s."""
 
 
-@click.command()
+@node_command()
 @remote_ae_options
 @click.option(
     "--times",
@@ -34,7 +35,6 @@ SHARED_CHECK_S = 60.0
     show_default=True,
     help="How often to measure.",
 )
-@node_command
 def echo(ae: TypedAe, times: int, home: Home) -> Output:
     """Measure how quickly an AE answers (C-ECHO).
 
@@ -47,9 +47,8 @@ def echo(ae: TypedAe, times: int, home: Home) -> Output:
         yield f"{remote.called} answers in {milliseconds(each_us)}."
 
 
-@click.command()
+@node_command()
 @remote_ae_options
-@node_command
 def check(ae: TypedAe, home: Home) -> Output:
     """Test the connection to an AE.
 

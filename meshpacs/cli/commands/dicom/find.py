@@ -22,7 +22,7 @@ DEFAULT_KEYS = {
 """The attributes that are requested at each level if no KEY is given."""
 
 
-@click.command()
+@node_command()
 @remote_ae_options
 @click.argument("keys", nargs=-1, metavar="[KEY=VALUE]…")
 @click.option("--level", type=LEVELS, default="study", show_default=True, help="What to list.")
@@ -33,7 +33,6 @@ DEFAULT_KEYS = {
     show_default=True,
     help="Most matches to show.",
 )
-@node_command
 def find(ae: TypedAe, keys: tuple[str, ...], level: str, limit: int, home: Home) -> Output:
     """Search another DICOM archive, as a workstation does (C-FIND).
 

@@ -19,7 +19,8 @@ from meshpacs.cli.commands.dicom.remote_ae import (
 from meshpacs.cli.main import INTERRUPTED
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import FOLDER, LEVELS, Command, add_options
-from meshpacs.cli.output import Json, Lines, listed, plural, print_lines, progress_text, warning
+from meshpacs.cli.output import Json, Lines, listed, print_lines, progress_text, warning
+from meshpacs.cli.wording import plural
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
@@ -45,7 +46,7 @@ def selection_options(command: Command) -> Command:
     )
 
 
-@click.command()
+@home_command()
 @remote_ae_options
 @selection_options
 @click.option(
@@ -53,7 +54,6 @@ def selection_options(command: Command) -> Command:
     type=FOLDER,
     help="Write the files to this folder instead of the archive, as SERIES/INSTANCE.dcm.",
 )
-@home_command
 def get(
     ae: TypedAe, keys: tuple[str, ...], level: str | None, out: Path | None, home: Home
 ) -> Output:
@@ -117,7 +117,7 @@ def get(
     yield from _received_lines(delivered, stored, not_stored)
 
 
-@click.command()
+@node_command()
 @remote_ae_options
 @selection_options
 @click.option(
@@ -125,7 +125,6 @@ def get(
     metavar="TITLE",
     help="The AE title of the receiver. Default: this node, which must be running.",
 )
-@node_command
 def move(
     ae: TypedAe, keys: tuple[str, ...], level: str | None, to: str | None, home: Home
 ) -> Output:

@@ -1,12 +1,12 @@
 """Resolves a command's argument AE to an address and connection settings."""
 
-from collections.abc import Callable
 from functools import wraps
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
 from meshpacs.cli.client import Client, NodeNotRunning
+from meshpacs.cli.node_command import Function, Output
 from meshpacs.cli.options import add_options
 from meshpacs.cli.output import errors_only
 from meshpacs.common.addresses import AE_TITLE_RULE, is_ae_title, parse_address
@@ -26,11 +26,11 @@ class TypedAe(NamedTuple):
     use_tls: bool
 
 
-def remote_ae_options(command: Callable[..., int]) -> Callable[..., int]:
+def remote_ae_options(command: Function) -> Function:
     """Add the argument AE, `--called`, `--calling` and `--tls`. The command gets them as `ae`."""
 
     @wraps(command)
-    def with_ae(ae: str, **options: Any) -> int:
+    def with_ae(ae: str, **options: Any) -> Output:
         typed = TypedAe(ae, options.pop("called"), options.pop("calling"), options.pop("use_tls"))
         return command(ae=typed, **options)
 

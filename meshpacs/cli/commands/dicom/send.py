@@ -4,14 +4,14 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, listed, plural
+from meshpacs.cli.output import Json, listed
+from meshpacs.cli.wording import plural
 from meshpacs.node.core.home import Home
 
 
-@click.command()
+@node_command()
 @click.argument("title")
 @click.argument("studies", nargs=-1, required=True, metavar="STUDY_UID…")
-@node_command
 def send(title: str, studies: tuple[str, ...], home: Home) -> Output:
     """Send studies to the AE TITLE, whichever clinic has them.
 

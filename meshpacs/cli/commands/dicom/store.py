@@ -13,7 +13,8 @@ import click
 from meshpacs.cli.commands.dicom.remote_ae import TypedAe, find_remote_ae, remote_ae_options
 from meshpacs.cli.main import INTERRUPTED
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, Lines, listed, plural, progress_text, warning
+from meshpacs.cli.output import Json, Lines, listed, progress_text, warning
+from meshpacs.cli.wording import plural
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -45,10 +46,9 @@ class _Result:
     """Each instance that was not sent or not stored without a warning."""
 
 
-@click.command()
+@node_command()
 @remote_ae_options
 @click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True))
-@node_command
 def store(ae: TypedAe, paths: tuple[Path, ...], home: Home) -> Output:
     """Send images to an AE (C-STORE).
 

@@ -12,7 +12,8 @@ import click
 
 from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.cli.options import FOLDER
-from meshpacs.cli.output import Json, Lines, clock
+from meshpacs.cli.output import Json, Lines
+from meshpacs.cli.wording import clock
 from meshpacs.common.disk import make_folder, sync_folder, write_durably, write_secret
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
@@ -26,7 +27,7 @@ def tls() -> None:
     """Set up encrypted DICOM (TLS)."""
 
 
-@tls.command()
+@home_command(tls)
 @click.option(
     "--host",
     "hosts",
@@ -37,7 +38,6 @@ def tls() -> None:
 @click.option(
     "--renew", is_flag=True, help="Replace the key and certificate. Other AEs need no change."
 )
-@home_command
 def init(hosts: tuple[str, ...], *, renew: bool, home: Home) -> Output:
     """Make this node's key and certificate.
 
@@ -50,7 +50,7 @@ def init(hosts: tuple[str, ...], *, renew: bool, home: Home) -> Output:
     yield from _all_answer(home)
 
 
-@tls.command()
+@home_command(tls)
 @click.argument("name")
 @click.argument("folder", type=FOLDER)
 @click.option(
@@ -60,7 +60,6 @@ def init(hosts: tuple[str, ...], *, renew: bool, home: Home) -> Output:
     required=True,
     help="A name or address of the AE. Repeat the option for several.",
 )
-@home_command
 def issue(name: str, folder: Path, hosts: tuple[str, ...], home: Home) -> Output:
     """Make a key and certificate for an AE that cannot make its own.
 
@@ -101,10 +100,9 @@ def issue(name: str, folder: Path, hosts: tuple[str, ...], home: Home) -> Output
     yield f"{name} must trust:\n  {folder / 'authority.pem'}"
 
 
-@tls.command()
+@home_command(tls)
 @click.argument("name")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@home_command
 def trust(name: str, file: Path, home: Home) -> Output:
     """Trust the certificate of another AE.
 
@@ -126,9 +124,8 @@ def trust(name: str, file: Path, home: Home) -> Output:
     yield from _trusted_answer([(name, certificates)])
 
 
-@tls.command()
+@home_command(tls)
 @click.argument("name")
-@home_command
 def remove(name: str, home: Home) -> Output:
     """Stop trusting the certificate of NAME. Open connections are not closed."""
     from meshpacs.dicom import tls_key_store
@@ -144,8 +141,7 @@ def remove(name: str, home: Home) -> Output:
     yield from _trusted_answer([(name, trusted[name])])
 
 
-@tls.command("list")
-@home_command
+@home_command(tls, "list")
 def list_(home: Home) -> Output:
     """Show this node's certificate and the trusted ones."""
     yield from _all_answer(home)

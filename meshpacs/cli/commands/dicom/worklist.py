@@ -34,9 +34,8 @@ PATIENT_ATTRIBUTES = {
 COLUMNS = ("date", "time", "modality", "station", "step", "patient_name", "patient_id", "accession")
 
 
-@click.command()
+@home_command()
 @click.option("--title", help="Show only what the modality with this AE title gets, such as CT1.")
-@home_command
 def worklist(title: str | None, home: Home) -> Output:
     """Show scheduled examinations (modality worklist).
 
