@@ -1,6 +1,8 @@
 """What holds for every test."""
 
+import gc
 import os
+import subprocess
 import sys
 import traceback
 from collections import Counter
@@ -15,6 +17,8 @@ from hypothesis import HealthCheck, settings
 from meshpacs.common import workers
 from meshpacs.common.acting_user import NOBODY, act_for
 from meshpacs.node.core.home import select
+from tests.cpu_budget import CpuBudget
+from tests.fork_server import close_servers, fork_or_execute
 from tests.repeatable import RepeatableFailures
 
 # How quick a machine is says nothing about a rule: no test may fail because another program took
@@ -48,11 +52,34 @@ def pytest_addoption(parser):
         metavar="FILE",
         help="list the failed tests in this file if each of them has the marker `live`",
     )
+    parser.addoption(
+        "--cpu-budget",
+        type=float,
+        metavar="SECONDS",
+        help="name the tests that take more processor time, unless a marker allows that",
+    )
 
 
 def pytest_configure(config):
     if (file := config.getoption("list_repeatable")) is not None:
         config.pluginmanager.register(RepeatableFailures(file))
+    if (budget_s := config.getoption("cpu_budget")) is not None:
+        config.pluginmanager.register(CpuBudget(budget_s))
+
+
+def pytest_unconfigure():
+    close_servers()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Hide modules and collected tests from the garbage collector, which would often scan them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_collection_modifyitems(items):
@@ -131,13 +158,17 @@ def s3_store(tmp_path_factory):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item):
-    """Run tests with the marker `no_coverage`, and the processes they start, without coverage."""
-    if item.get_closest_marker("no_coverage") is None:
-        return (yield)
-    with without_coverage(), pytest.MonkeyPatch.context() as environment:
+    """Fork nodes and measure coverage in a test and its fixtures, unless a marker forbids it."""
+    markers = {marker.name for marker in item.iter_markers()}
+    with pytest.MonkeyPatch.context() as patch:
+        if sys.platform == "linux" and markers.isdisjoint({"no_fork", "slow"}):
+            patch.setattr(subprocess.Popen, "_execute_child", fork_or_execute)
+        if "no_coverage" not in markers:
+            return (yield)
         for name in ("COVERAGE_PROCESS_START", "COVERAGE_PROCESS_CONFIG"):
-            environment.delenv(name, raising=False)
-        return (yield)
+            patch.delenv(name, raising=False)
+        with without_coverage():
+            return (yield)
 
 
 if sys.gettrace() is not None:

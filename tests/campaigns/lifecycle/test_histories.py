@@ -16,10 +16,16 @@ pytestmark = [pytest.mark.slow, pytest.mark.no_coverage, pytest.mark.timeout(300
 FOUND = tomllib.loads(Path(__file__).with_name("found.toml").read_text(encoding="utf-8"))
 
 
+@pytest.fixture(scope="module")
+def runner(tmp_path_factory: pytest.TempPathFactory) -> Runner:
+    """Founds each mesh once. Every history gets a copy of its homes."""
+    return Runner(tmp_path_factory.mktemp("histories"))
+
+
 @pytest.mark.parametrize("rule", FOUND)
-def test_a_history_that_has_found_a_fault_holds(tmp_path: Path, rule: str) -> None:
+def test_a_history_that_has_found_a_fault_holds(runner: Runner, rule: str) -> None:
     steps = read_steps(FOUND[rule]["steps"])
-    history = Runner(tmp_path).replay(FOUND[rule]["seed"], steps)
+    history = runner.replay(FOUND[rule]["seed"], steps)
     assert history.violation is None, str(history)
 
 

@@ -204,6 +204,7 @@ def wait_for_refusal(home: Path) -> str:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="systemd's sockets")
+@pytest.mark.no_fork
 def test_systemd_is_notified_of_start_and_stop(home: Path, tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
         supervisor.bind(str(tmp_path / "notify"))
@@ -242,6 +243,7 @@ def two_nodes(nord: Path, sued: Path) -> Iterator[tuple[Live, Live]]:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="prlimit is Linux's")
+@pytest.mark.no_fork
 def test_a_node_continues_when_it_may_open_no_more_files(home: Path) -> None:
     import resource
 
@@ -274,6 +276,7 @@ def test_a_node_continues_when_it_may_open_no_more_files(home: Path) -> None:
         running.__exit__(None, None, None)
 
 
+@pytest.mark.no_fork
 def test_two_nodes_find_and_fetch_studies_of_each_other(home: Path, tmp_path: Path) -> None:
     sued = tmp_path / "sued"
     with two_nodes(home, sued) as (_, second):
@@ -332,6 +335,7 @@ def test_the_demo_fits_one_screen_and_its_logs_name_no_patient(tmp_path: Path) -
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.no_fork
 def test_a_node_loads_no_codec_and_its_workers_decode(home: Path) -> None:
     file = TEST_FILES / "MR_small_jp2klossless.dcm"
     study = pydicom.dcmread(file).StudyInstanceUID
