@@ -4,7 +4,6 @@ import datetime as dt
 import errno
 import shutil
 import ssl
-from collections.abc import Callable
 from pathlib import Path
 from typing import NoReturn
 
@@ -38,6 +37,7 @@ from meshpacs.dicom.x509_certificates import (
 )
 from meshpacs.node.core.home import Home
 from tests.dicom.tls_files import TlsFiles, credentials_of, make_tls_files
+from tests.waiting import until
 
 DAY_S = 86_400
 
@@ -212,12 +212,6 @@ def test_status_warns_a_month_before_a_certificate_expires(home: Home) -> None:
 # ---------------------------------------------------------------- in a running node
 
 
-async def until(holds: Callable[[], bool]) -> None:
-    with trio.fail_after(1000):
-        while not holds():
-            await trio.sleep(0.5)
-
-
 async def test_a_running_node_keeps_its_credentials_while_the_files_have_any_error(
     home: Home, monkeypatch: pytest.MonkeyPatch, mock_clock: trio.testing.MockClock
 ) -> None:
@@ -235,7 +229,7 @@ async def test_a_running_node_keeps_its_credentials_while_the_files_have_any_err
         with monkeypatch.context() as patch, structlog.testing.capture_logs() as logs:
             patch.setattr(tls_credentials, "read_credentials", unexpected)
             trusted_file(home, "NEW").write_bytes(b"")
-            await until(lambda: "dicom_tls_failed" in [line["event"] for line in logs])
+            await until(lambda: "dicom_tls_failed" in [line["event"] for line in logs], 1000)
         assert keeper.current is before
 
         def fails(*_: object) -> NoReturn:
@@ -243,10 +237,10 @@ async def test_a_running_node_keeps_its_credentials_while_the_files_have_any_err
 
         with monkeypatch.context() as patch, structlog.testing.capture_logs() as logs:
             patch.setattr(Path, "glob", fails)
-            await until(lambda: "dicom_tls_kept_out" in [line["event"] for line in logs])
+            await until(lambda: "dicom_tls_kept_out" in [line["event"] for line in logs], 1000)
         assert keeper.current is before
         trusted_file(home, "NEW").unlink()
-        await until(lambda: keeper.current is not before)
+        await until(lambda: keeper.current is not before, 1000)
         nursery.cancel_scope.cancel()
 
 

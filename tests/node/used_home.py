@@ -19,7 +19,8 @@ from meshpacs.web.users import UserRole, add_user
 from meshpacs.web.viewer_package import add_viewer
 from tests.node.migration.old_pacs import OldPacs, attach, migrate
 from tests.node.rejections import test_rejections as rejections
-from tests.node.research.collections.lab import ct, research, store, until
+from tests.node.research.collections.lab import ct, research, store
+from tests.waiting import until
 from tests.web.viewer_packages import npm_package
 
 PATIENT = b"Hidden|ID77"

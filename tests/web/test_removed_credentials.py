@@ -8,8 +8,8 @@ from meshpacs.node.core.pending_changes import pending_changes
 from meshpacs.web.removed_credentials import keep_removed
 from meshpacs.web.tokens import TokenRole, add_token, read_tokens, remove_token
 from meshpacs.web.users import UserRole, add_user, read_users, remove_user
-from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 from tests.web.sharing.test_share_state import removals
 
 PASSWORD = "four words are enough"

@@ -12,9 +12,9 @@ from meshpacs.dataset.attributes import PATIENT_ID, Level
 from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
 from meshpacs.node.outgoing.gate import LocalUser
 from meshpacs.query.query import Query
-from tests.node.erasure.test_mesh_erasure import until
 from tests.node.export.test_exports import run, written
 from tests.node.whole_nodes import local_mesh, uids
+from tests.waiting import until
 from tests.web.page.test_patients import ANNA, file
 
 PDF = b"%PDF-1.4\nof odd length\n%%EOF\n"

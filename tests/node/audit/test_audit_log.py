@@ -12,6 +12,7 @@ from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit import audit_log
 from meshpacs.node.audit.messages import Event
 from tests.node.whole_nodes import local_mesh, study
+from tests.waiting import until
 
 UID = "1.2.826.0.1.1"
 
@@ -172,7 +173,7 @@ async def test_a_record_that_was_written_anew_as_a_whole_is_found(tmp_path):
         south = await mesh.member("Sued", north)
         record = north.service.audit
         record.note(Event.CHANGED, detail="what somebody wants to hide")
-        await _until(lambda: south.service.erasures._exchange.contact() or _digests(south))
+        await until(lambda: south.service.erasures._exchange.contact() or _digests(south))
         checked = await north.service.audit.check()
         assert (checked.found, checked.lost_us) == (1, ())
         await north.stop()
@@ -180,7 +181,7 @@ async def test_a_record_that_was_written_anew_as_a_whole_is_found(tmp_path):
             file.unlink()
         await north.start()
         north.service.audit.note(Event.CHANGED, detail="something else")
-        await _until(lambda: _digests(north))  # the other clinic has sent them again
+        await until(lambda: _digests(north))  # the other clinic has sent them again
         checked = await north.service.audit.check()
         assert (checked.broken_us, len(checked.lost_us)) == ((), 1)
 
@@ -190,7 +191,7 @@ async def test_months_that_need_no_longer_be_kept_can_be_removed(tmp_path, monke
         node = await mesh.founder()
         record = node.service.audit
         record.note(Event.CHANGED, detail="old")
-        await _until(lambda: _digests(node))
+        await until(lambda: _digests(node))
         (file,) = node.home.audit_log.iterdir()
         file.unlink()
         record.note(Event.CHANGED, detail="new")
@@ -216,9 +217,3 @@ async def test_after_the_clock_was_set_back_the_newest_file_goes_on(tmp_path):
 def _digests(node):
     notes = node.service.erasures._store.table.notes
     return notes.all(Act.RECORDED)
-
-
-async def _until(holds):
-    with trio.fail_after(30):
-        while not holds():
-            await trio.sleep(0.05)

@@ -17,6 +17,7 @@ from meshpacs.node.audit.messages import Entry, Event, access_view, audit_messag
 from meshpacs.node.audit.syslog import SyslogSender, syslog_problems
 from meshpacs.node.core.config import Config
 from tests.dicom.tls_files import make_tls_files
+from tests.waiting import until
 
 START_US = 1_700_000_000 * SECOND
 
@@ -72,12 +73,6 @@ async def server(tls, port=0, read=None):
         nursery.cancel_scope.cancel()
 
 
-async def until(received, count):
-    with trio.fail_after(30):
-        while len(received) < count:
-            await trio.sleep(0.01)
-
-
 async def test_each_entry_arrives_once_also_if_the_server_was_away(tls, home):
     write(home, "2023-10", "a")
     write(home, "2023-11", "b")
@@ -86,7 +81,7 @@ async def test_each_entry_arrives_once_also_if_the_server_was_away(tls, home):
             "Nord", access_syslog=f"127.0.0.1:{port}", access_syslog_ca=str(tls.authority)
         )
         nursery.start_soon(SyslogSender(home, lambda: config).worker.run)
-        await until(received, 2)
+        await until(lambda: len(received) >= 2)
         with trio.fail_after(30):  # until it has noted that they were sent
             while syslog._next_lines(home)[0]:
                 await trio.sleep(0.01)
@@ -99,7 +94,7 @@ async def test_each_entry_arrives_once_also_if_the_server_was_away(tls, home):
         (trouble,) = syslog_problems(home, config, now_us + 1)
         assert "since 2023-11-1" in trouble.what
         async with server(tls, port) as (_, later):
-            await until(later, 1)
+            await until(lambda: len(later) >= 1)
         nursery.cancel_scope.cancel()
     assert (received, later) == (["a", "b"], ["c"])
 
@@ -113,7 +108,7 @@ async def test_a_damaged_entry_does_not_keep_the_others(tls, home):
         )
         assert [*syslog_problems(home, config, START_US + 2 * syslog.AWAY_US)]
         nursery.start_soon(SyslogSender(home, lambda: config).worker.run)
-        await until(received, 1)
+        await until(lambda: len(received) >= 1)
         nursery.cancel_scope.cancel()
     assert received == ["a"]
 

@@ -21,8 +21,8 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication.intervals import CopyTimes
 from tests.mesh.fetching.fetch_nodes import instance
-from tests.node.replication.test_replicator import until
 from tests.node.whole_nodes import LocalNode, local_mesh, study, uids, wait_for_state
+from tests.waiting import until
 
 QUICK = CopyTimes(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
 

@@ -16,8 +16,9 @@ from meshpacs.dataset.attributes import (
 from meshpacs.node.incoming.receiver import import_offline
 from meshpacs.query.query import Query
 from tests.node.backup.test_backup import save
-from tests.node.ownership.test_handovers import states, until
+from tests.node.ownership.test_handovers import states
 from tests.node.whole_nodes import local_mesh, study, uids
+from tests.waiting import until
 
 KEPT, RESTRICTED, CORRECTED, ERASED, FOREIGN = (f"1.2.826.0.1.{n}" for n in range(1, 6))
 

@@ -21,8 +21,8 @@ from tests.node.backup.test_backup import (
     save,
     uid,
 )
-from tests.node.replication.test_replicator import until
 from tests.node.whole_nodes import LocalNode, local_mesh, study, uids, wait_for_state
+from tests.waiting import until
 
 
 async def here(node: LocalNode) -> list[str]:

@@ -7,8 +7,8 @@ from meshpacs.node.backup import restored_home
 from meshpacs.node.outgoing.gate import LocalUser, OtherMember
 from meshpacs.node.signed_notes import exchange
 from tests.node.backup.test_backup import lose_and_restore, save, uid
-from tests.node.replication.test_replicator import until
 from tests.node.whole_nodes import local_mesh, study
+from tests.waiting import until
 
 
 async def test_members_get_nothing_until_later_restrictions_are_back(tmp_path, monkeypatch):

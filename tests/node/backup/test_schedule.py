@@ -4,8 +4,6 @@ import shutil
 import time
 from datetime import datetime
 
-import trio
-
 from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.node.backup import schedule as module
 from meshpacs.node.backup.restore import check
@@ -13,6 +11,7 @@ from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.config import Config
 from tests.node.backup.test_backup import lose_and_restore, save
 from tests.node.whole_nodes import local_mesh, study
+from tests.waiting import until
 
 DAY_US = 86_400_000_000
 
@@ -28,12 +27,6 @@ def test_backups_are_scheduled_on_the_chosen_days_by_local_time():
     assert scheduled(config, friday - 1, ahead=False) == at("2027-01-05 06:30")
     assert scheduled(config, friday, ahead=True) == at("2027-01-12 06:30")
     assert scheduled(Config("North", backup_days=()), friday, ahead=False) is None
-
-
-async def until(condition):
-    with trio.fail_after(20):
-        while not condition():
-            await trio.sleep(0.01)
 
 
 async def test_a_due_backup_is_made_and_a_failed_one_is_a_problem(tmp_path, monkeypatch):

@@ -8,8 +8,8 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.outgoing.gate import LocalUser
 from tests.node.corrections.test_parts import FILES, SERIES, STUDY
-from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 from tests.web.sharing.clinic import CT, file_of
 
 TARGET = "1.2.8"

@@ -13,8 +13,8 @@ from meshpacs.dataset.attributes import (
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.query.query import Query
-from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 from tests.web.sharing.clinic import file_of
 
 STUDY = "1.2.7"

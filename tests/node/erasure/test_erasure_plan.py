@@ -7,8 +7,9 @@ import pytest
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.mesh.signed_notes.study_notes import MOST_PARTS, STOPPABLE_S, Act
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.erasure.test_mesh_erasure import FILES, erase, held, pass_a_week, until
+from tests.node.erasure.test_mesh_erasure import FILES, erase, held, pass_a_week
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 
 TWO_SERIES = {str(n): instance(n, series=str(n % 2)) for n in range(4)}
 YEAR_NS = 365 * 86_400 * 10**9

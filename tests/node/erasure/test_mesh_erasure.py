@@ -18,6 +18,7 @@ from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.mesh.signed_notes.test_note_sync import notes_about
 from tests.node.replication.test_replicator import COPYING, kept
 from tests.node.whole_nodes import local_mesh, study, wait_for_state
+from tests.waiting import until
 
 FILES = {str(n): instance(n) for n in range(3)}
 
@@ -28,13 +29,6 @@ def held(node):
 
 async def erase(node, **options):
     return await node.service.erasures.erase(STUDY, "wrong-patient", confirmed=True, **options)
-
-
-async def until(condition):
-    """Wait for what another node does by itself."""
-    with trio.fail_after(60):
-        while not condition():
-            await trio.testing.wait_all_tasks_blocked(0.01)
 
 
 async def pass_a_week(node, monkeypatch):

@@ -9,8 +9,8 @@ from pydicom import dcmread
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
 from meshpacs.node.erasure.retention import BIRTH_DATE, STUDY_DATE, keep_until
-from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh, study
+from tests.waiting import until
 
 UID = "1.2.826.0.1.1"
 

@@ -10,9 +10,10 @@ from meshpacs.node.health.health_checks import assess
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.node.study_state.views import ReceiptState, ReceiptView
-from tests.node.replication.test_replicator import COPYING, kept, until
+from tests.node.replication.test_replicator import COPYING, kept
 from tests.node.sample_views import ERASURE, PEER, STATUS, SUED
 from tests.node.whole_nodes import local_mesh, study
+from tests.waiting import until
 
 GIB = 1024**3
 DAY_US = 86_400_000_000

@@ -8,8 +8,9 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.member_requests import NoAnswer
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.replication.test_replicator import COPYING, instances, until
+from tests.node.replication.test_replicator import COPYING, instances
 from tests.node.whole_nodes import local_mesh, study
+from tests.waiting import until
 
 
 def dated(file: bytes, day: int, year: int = 2024) -> bytes:

@@ -31,8 +31,9 @@ from meshpacs.web.sharing.shares import NewShare
 from tests.dicom.running_server import FakeAeRegistry, running_server
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.fake_node_service import FakeNodeService
-from tests.node.replication.test_replicator import COPYING, kept, until
+from tests.node.replication.test_replicator import COPYING, kept
 from tests.node.whole_nodes import LocalNode, local_mesh, study
+from tests.waiting import until
 from tests.web.asgi_client import TOKEN, ask
 from tests.web.dicomweb.web_client import web_client
 from tests.web.sharing.clinic import Clinic

@@ -1,7 +1,6 @@
 """A founder hands the studies of a member that has left to another one."""
 
 import pytest
-import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, Level, first_text
@@ -10,12 +9,7 @@ from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.query import Query
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
-
-
-async def until(condition):
-    with trio.fail_after(60):
-        while not condition():
-            await trio.sleep(0.02)
+from tests.waiting import until
 
 
 def states(node):

@@ -23,7 +23,7 @@ from meshpacs.query.query import Query
 from tests.dicom.running_server import run_dcmtk, running_server
 from tests.node.replication.test_replicator import FAST
 from tests.node.whole_nodes import local_mesh, uids
-from tests.waiting import HANG_S
+from tests.waiting import until
 from tests.web.page.test_patients import ANNA, BELA, browser, file, instance
 
 KNEE = Entry("Muster^Anna", "4711", "19700101", modality="MR", description="MR knee")
@@ -33,13 +33,6 @@ SELECTED = ["1.1", "1.3", "1.4"]
 
 def day(ahead=0):
     return f"{datetime.now(UTC).astimezone() + timedelta(days=ahead):%Y%m%d}"
-
-
-async def until(condition):
-    with trio.fail_after(HANG_S):
-        while not (found := await condition()):
-            await trio.sleep(0.02)
-    return found
 
 
 class Clinics:

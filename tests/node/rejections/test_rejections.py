@@ -7,8 +7,8 @@ from pydicom.filewriter import write_dataset
 
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, IMPLICIT_LITTLE, KEY_OBJECT_SELECTION
 from meshpacs.node.rejections.rejection_note import REASONS, RejectionNote, read_rejection_note
-from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 
 STUDY, CT = "1.2.7", "1.2.840.10008.5.1.4.1.1.2"
 WRONG, RIGHT, NOTE = "1.2.7.1.1", "1.2.7.1.2", "1.2.7.9.1"

@@ -18,8 +18,9 @@ from meshpacs.node.replication.disk_folder import CopyFolder
 from meshpacs.node.replication.disk_format import StudyHead, write_study
 from meshpacs.node.replication.disk_import import DiskChannel, DiskImport
 from tests.mesh.membership.sample_mesh import identity, mesh_of
-from tests.node.replication.test_replicator import COPYING, instances, kept, until
+from tests.node.replication.test_replicator import COPYING, instances, kept
 from tests.node.whole_nodes import local_mesh, study
+from tests.waiting import until
 
 ROOT = Digest(bytes(32))
 

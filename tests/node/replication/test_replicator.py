@@ -21,6 +21,7 @@ from tests.dataset.small_files import stored_file
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.replication.copying_nodes import eventually
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, wait_for_state
+from tests.waiting import until
 
 FAST = CopyTimes(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
 COPYING = {"copies_least": 2, "copies_space_gib": 1, "copy_times": FAST}
@@ -29,13 +30,6 @@ STUDIES = [f"1.2.826.0.1.{number}" for number in range(12)]
 
 
 # ---------------------------------------------------------------- whole nodes
-
-
-async def until(condition, seconds=60):
-    """Wait until a condition holds, in real time."""
-    with trio.fail_after(seconds):
-        while not condition():
-            await trio.sleep(0.05)
 
 
 def instances(nodes, uid):

@@ -13,8 +13,8 @@ from meshpacs.node.restrictions.views import MovedStudy
 from tests.dataset.small_files import dataset, instance
 from tests.dataset.small_files import store as c_store
 from tests.node.backup.test_backup import lose_and_restore, save
-from tests.node.replication.test_replicator import until
 from tests.node.whole_nodes import local_mesh, uids
+from tests.waiting import until
 
 FIRST, SECOND = "1.2.1", "1.2.2"
 

@@ -25,8 +25,9 @@ from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.query import Query
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.replication.test_replicator import COPYING, kept, until
+from tests.node.replication.test_replicator import COPYING, kept
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, uids
+from tests.waiting import until
 
 NEW = "1.2.826.0.1.8"
 PATIENT = Query(Level.STUDY, ((PATIENT_ID, ("7",)),))

@@ -10,8 +10,8 @@ from meshpacs.node.search.text_indexing import TextIndexing
 from meshpacs.query.query import Query, Status
 from meshpacs.web.admin_json import query_json
 from tests.archive.text.test_index import file_of, index_bytes
-from tests.node.replication.test_replicator import until
 from tests.node.whole_nodes import local_mesh, uids
+from tests.waiting import until
 
 FILES = {
     "1": file_of("1.1.1", StudyDescription="Schädel", private="GE_Zebra", PatientName="Xylophon"),

@@ -9,8 +9,9 @@ from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.query.query import Query
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.backup.test_backup import lose_and_restore, replace_archive_disk, save
-from tests.node.replication.test_replicator import COPYING, damage, kept, until
+from tests.node.replication.test_replicator import COPYING, damage, kept
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 
 
 def copies(state):

@@ -4,8 +4,9 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.node.outgoing.gate import CollectionReader
 from meshpacs.node.research.reviews.reviews import Subject
 from meshpacs.web.users import UserRole
-from tests.node.research.collections.lab import ct, research, store, until
+from tests.node.research.collections.lab import ct, research, store
 from tests.node.research.datasets.laboratory import released, segmentation, stow
+from tests.waiting import until
 from tests.web.page.browser import Browser
 
 ROOT, ORIGINAL = "/collections/lungs", "1.2.826.0.1.1"

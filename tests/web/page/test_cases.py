@@ -4,8 +4,9 @@ import html
 import re
 
 from meshpacs.web.users import UserRole
-from tests.node.research.collections.lab import store, until
+from tests.node.research.collections.lab import store
 from tests.node.research.teaching.community import ROOT, chest, community, striped
+from tests.waiting import until
 from tests.web.page.browser import Browser
 
 

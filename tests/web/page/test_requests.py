@@ -1,6 +1,7 @@
 """An administrator reviews, releases and declines on the page, and records opt-outs."""
 
-from tests.node.research.collections.lab import TERMS, research, until
+from tests.node.research.collections.lab import TERMS, research
+from tests.waiting import until
 from tests.web.page.browser import Browser
 
 

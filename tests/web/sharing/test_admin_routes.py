@@ -11,8 +11,8 @@ from meshpacs.query.query import Query
 from meshpacs.web.sharing.admin_routes import ShareBody, ShareRequests
 from meshpacs.web.sharing.shares import Shares
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 
 PLACE = "https://images.example.org"
 

@@ -9,8 +9,8 @@ from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME
 from meshpacs.web.sharing.admin_routes import ShareBody, ShareRequests
 from meshpacs.web.sharing.shares import Shares
 from tests.mesh.fetching.fetch_nodes import STUDY
-from tests.node.erasure.test_mesh_erasure import until
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 from tests.web.sharing.clinic import file_of
 
 

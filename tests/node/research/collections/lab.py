@@ -4,12 +4,12 @@ import io
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-import trio
 from pydicom.dataset import Dataset, FileMetaDataset
 from pydicom.uid import CTImageStorage, ExplicitVRLittleEndian
 
 from meshpacs.common.members import Role
 from tests.node.whole_nodes import LocalMesh, LocalNode, local_mesh
+from tests.waiting import until
 
 QUERY = "pneumothorax Modality:CT"
 TERMS = {"purpose": "Detect it", "permit": "EC 1", "until": "2099-12-31"}
@@ -36,12 +36,6 @@ def ct(study, patient, *, image=1, series=1, **attributes):
     out = io.BytesIO()
     data.save_as(out, enforce_file_format=True)
     return out.getvalue()
-
-
-async def until(holds):
-    with trio.fail_after(40):
-        while not holds():
-            await trio.sleep(0.01)
 
 
 async def store(node, *files):

@@ -10,8 +10,8 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import WantManifests
 from meshpacs.node.research.collections.state import State
-from tests.node.research.collections.lab import until
 from tests.node.research.collections.test_manager import STUDY, asked, held, released  # noqa: F401
+from tests.waiting import until
 
 # ruff: noqa: F811
 

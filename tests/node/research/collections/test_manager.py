@@ -24,8 +24,9 @@ from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.outgoing.gate import OtherMember, Withheld
 from meshpacs.node.research.collections.documents import sign
 from meshpacs.node.research.collections.sources import review_name
-from tests.node.research.collections.lab import QUERY, TERMS, ct, research, store, until
+from tests.node.research.collections.lab import QUERY, TERMS, ct, research, store
 from tests.node.whole_nodes import ALL_STUDIES, uids
+from tests.waiting import until
 
 STUDY = "1.2.826.0.1.1"
 

@@ -4,8 +4,9 @@ import math
 from contextlib import asynccontextmanager
 
 from meshpacs.node.research.teaching.publishing import Draft
-from tests.node.research.collections.lab import ct, store, until
+from tests.node.research.collections.lab import ct, store
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 
 ROOT = "1.2.826.0.1"
 

@@ -13,7 +13,7 @@ from meshpacs.mesh.protocol.messages import FindCases, OpenCollection
 from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.research.teaching import case_search as finding
 from meshpacs.node.research.teaching.publishing import _check_text
-from tests.node.research.collections.lab import research, store, until
+from tests.node.research.collections.lab import research, store
 from tests.node.research.teaching.community import (
     ROOT,
     act,
@@ -24,6 +24,7 @@ from tests.node.research.teaching.community import (
     publish,
     striped,
 )
+from tests.waiting import until
 
 STUDY, PATIENT = f"{ROOT}.1", PatientId("ID77A", "NORTH")
 
