@@ -11,7 +11,7 @@ from tests.campaigns.lifecycle.histories import Runner
 from tests.campaigns.lifecycle.steps import read_steps
 from tests.campaigns.lifecycle.world import Rule
 
-pytestmark = [pytest.mark.slow, pytest.mark.no_coverage, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.no_coverage, pytest.mark.timeout(300)]
 
 FOUND = tomllib.loads(Path(__file__).with_name("found.toml").read_text(encoding="utf-8"))
 
@@ -22,6 +22,7 @@ def runner(tmp_path_factory: pytest.TempPathFactory) -> Runner:
     return Runner(tmp_path_factory.mktemp("histories"))
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize("rule", FOUND)
 def test_a_history_that_has_found_a_fault_holds(runner: Runner, rule: str) -> None:
     steps = read_steps(FOUND[rule]["steps"])
@@ -29,6 +30,7 @@ def test_a_history_that_has_found_a_fault_holds(runner: Runner, rule: str) -> No
     assert history.violation is None, str(history)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3, 4])
 def test_the_rules_hold_in_a_random_history(tmp_path: Path, seed: int) -> None:
     history = Runner(tmp_path).random(seed, 40)
@@ -36,6 +38,7 @@ def test_the_rules_hold_in_a_random_history(tmp_path: Path, seed: int) -> None:
     assert len(history.steps) > 40
 
 
+@pytest.mark.slow
 def test_a_cache_that_drops_without_asking_is_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -49,6 +52,7 @@ def test_a_cache_that_drops_without_asking_is_found(
     assert Runner(tmp_path).replay(1, steps).violation.rule is Rule.NOT_LOST
 
 
+@pytest.mark.slow
 def test_a_gate_without_rules_is_found_and_shrunk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -63,6 +67,7 @@ def test_a_gate_without_rules_is_found_and_shrunk(
     assert str(shrunk).endswith("--seed 1 --replay 'receive South 1 A1; restrict South A1'")
 
 
+@pytest.mark.slow
 def test_the_rules_hold_with_the_images_in_s3(tmp_path, s3_store):
     history = Runner(tmp_path, s3=s3_store).random(2, 40)
     assert history.violation is None, str(history)
