@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 import check_async
 
 SOURCE = '''import trio
@@ -53,6 +55,7 @@ class Link(
 '''
 
 
+@pytest.mark.expensive
 def test_each_mistake_is_reported_at_its_own_line(tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
     Path("link.py").write_text(SOURCE)

@@ -66,6 +66,7 @@ libc.malloc_stats()
 """
 
 
+@pytest.mark.expensive
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="of glibc alone")
 @pytest.mark.parametrize("arenas_of", ["shared", "own"])
 def test_threads_of_a_node_share_few_arenas(arenas_of):

@@ -70,6 +70,7 @@ async def served(broken, tmp_path, monkeypatch, nursery):
     return nord, started[0]
 
 
+@pytest.mark.journey
 async def test_the_node_survives_each_worker_and_health_names_it_while_it_fails(
     served, broken, tmp_path, monkeypatch, worker_bugs
 ):

@@ -12,6 +12,7 @@ from tests.cli.installed_program import ANYWHERE, meshpacs, up
 pytestmark = [pytest.mark.live, pytest.mark.skipif(sys.platform != "linux", reason="forks")]
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("is_forked", [True, pytest.param(False, marks=pytest.mark.no_fork)])
 def test_a_node_is_a_child_of_the_test_and_forked_unless_a_marker_forbids_it(tmp_path, is_forked):
     assert meshpacs(tmp_path, "init", "--name", "Nord", *ANYWHERE).code == 0

@@ -12,6 +12,7 @@ PROJECT = Path(__file__).parents[1]
 LIVE = "import pytest\n@pytest.mark.live\ndef test_fails(): assert False\ndef test_passes(): pass"
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 @pytest.mark.parametrize(
     ("other", "listed"),

@@ -24,6 +24,7 @@ def test_each_measurement_of_engines_has_a_rate() -> None:
     assert len(simulator.measure_engines(30, 4, 2, 1, 1)["rates"]) == 2
 
 
+@pytest.mark.expensive
 def test_the_same_figures_make_the_same_plot(tmp_path: Path) -> None:
     rates = {"rounds": (90.0, 110.0, 100.0), "events": (5.0, 6.0, 7.0), "heap": (0.5, 0.6, 0.7)}
     speeds = [simulator.Speed(size, rates, {}) for size in (1_000, 10_000)]

@@ -49,6 +49,7 @@ def contents(folder):
     return {str(f.relative_to(folder)): f.read_bytes() for f in folder.rglob("*") if f.is_file()}
 
 
+@pytest.mark.expensive
 async def test_labels_are_set_whole_or_not_at_all_and_go_with_their_study(found, tmp_path):
     (_, one), (_, two), table = released(found.nodes, 1), released(found.nodes, 2), tmp_path / "t"
     await found.run("label", "lungs", one, "Side=left", "size=1")
@@ -66,6 +67,7 @@ async def test_labels_are_set_whole_or_not_at_all_and_go_with_their_study(found,
     assert await rows(lambda con: con.execute("SELECT count(*) FROM labels").fetchone()) == (1,)
 
 
+@pytest.mark.expensive
 async def test_a_replaced_study_keeps_its_labels_and_is_replaced_in_the_export(found):
     _, series = released(found.nodes, 1)
     await found.run("label", "lungs", series, "side=left")
@@ -78,6 +80,7 @@ async def test_a_replaced_study_keeps_its_labels_and_is_replaced_in_the_export(f
     assert (done["written"], done["removed"], await found.findings()) == (3, 2, {})
 
 
+@pytest.mark.expensive
 async def test_an_export_is_repeatable_has_no_identifier_and_needs_no_node(found, tmp_path):
     study, series = released(found.nodes, 1)
     browser = Browser(found.nodes.lab.service, tmp_path / "web")
@@ -106,6 +109,7 @@ async def test_an_export_is_repeatable_has_no_identifier_and_needs_no_node(found
     assert found.nodes.south.context.node.hex() in alone.out
 
 
+@pytest.mark.expensive
 async def test_verify_names_what_differs_also_if_the_digests_were_written_anew(found):
     await found.export()
     first, second, *_ = sorted(path for path in contents(found.folder) if path.endswith(".dcm"))
@@ -128,6 +132,7 @@ async def test_verify_names_what_differs_also_if_the_digests_were_written_anew(f
     assert "invalid" in (await found.run("collection", "verify", found.folder)).err
 
 
+@pytest.mark.expensive
 async def test_another_export_removes_what_was_withdrawn_and_nothing_of_the_users(found):
     await found.export()
     study, _ = released(found.nodes, 1)
@@ -142,6 +147,7 @@ async def test_another_export_removes_what_was_withdrawn_and_nothing_of_the_user
     assert await found.findings() == {"extra": [*done["left_behind"], *done["set_aside"]]}
 
 
+@pytest.mark.expensive
 async def test_a_study_that_the_node_lacks_is_named_and_its_exported_files_stay(found, tmp_path):
     await found.export()
     study, _ = released(found.nodes, 1)
@@ -155,6 +161,7 @@ async def test_a_study_that_the_node_lacks_is_named_and_its_exported_files_stay(
     assert await found.findings() == {"absent": [study]}
 
 
+@pytest.mark.expensive
 async def test_an_interrupted_export_continues_and_knows_its_files(found, monkeypatch):
     def fail(*_):
         raise Unavailable("The disk is full.")
@@ -168,6 +175,7 @@ async def test_an_interrupted_export_continues_and_knows_its_files(found, monkey
     assert (done["written"], done["removed"], await found.findings()) == (0, 2, {})
 
 
+@pytest.mark.expensive
 async def test_an_export_overwrites_no_other_folder(found):
     found.folder.mkdir()
     (found.folder / "README.md").write_text("mine")

@@ -85,6 +85,7 @@ async def test_a_node_that_does_not_stop_is_killed(
     assert logged(home) == ["hangs", "node_killed", "service_stopped"]
 
 
+@pytest.mark.expensive
 @pytest.mark.live
 async def test_a_node_stops_cleanly_also_while_it_starts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -65,12 +65,14 @@ def used(tmp_path_factory):
     return SimpleNamespace(home=home, seen=seen, backup=folder / "backup")
 
 
+@pytest.mark.expensive
 def test_the_table_has_each_file_of_a_home_in_which_every_feature_was_used(used):
     assert [name for name in used.seen if home_file(name) is None] == []
     unused = {*HOME_FILES} - {*map(home_file, used.seen)} - AFTER_A_FAULT - ELSEWHERE
     assert [row.name for row in unused] == [], "Use their features in used_home.py."
 
 
+@pytest.mark.expensive
 def test_a_backup_has_the_files_that_the_table_says(used):
     saved = BackupFolder(used.backup).complete_record().files
     names = (name for name in files_in(used.home) if home_file(name) is not H.archive)
@@ -78,12 +80,14 @@ def test_a_backup_has_the_files_that_the_table_says(used):
     assert {name for name in saved if home_file(name) is not H.archive} == expected
 
 
+@pytest.mark.expensive
 def test_only_the_files_that_the_table_says_name_patients(used):
     for name in files_in(used.home):
         if re.search(PATIENT, (used.home.folder / name).read_bytes()):
             assert home_file(name).patients, name
 
 
+@pytest.mark.expensive
 def test_an_import_reads_the_files_that_the_table_says(used, monkeypatch):
     read, path = {H.archive}, OldHome._path
 
@@ -97,6 +101,7 @@ def test_an_import_reads_the_files_that_the_table_says(used, monkeypatch):
     assert read == {row for row in HOME_FILES if row.imported}
 
 
+@pytest.mark.expensive
 async def test_a_restore_goes_without_a_damaged_file_only_if_the_node_makes_it_anew(used, tmp_path):
     backup = BackupFolder(shutil.copytree(used.backup, tmp_path / "backup"))
     files = backup.complete_record().files
@@ -230,6 +235,7 @@ async def node(used, tmp_path):
         yield node
 
 
+@pytest.mark.journey
 async def test_the_features_work_while_no_file_is_damaged(node):
     assert pending_changes(node.home.folder)  # a running node takes them at once
     await node.start()

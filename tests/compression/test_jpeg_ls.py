@@ -9,6 +9,7 @@ from meshpacs.compression.jpeg_ls import HEAD, Layout, decode, encode
 from tests.compression.pixels import PIXEL_DATA, chunks, pixels
 
 
+@pytest.mark.expensive
 @given(chunks)
 @settings(deadline=None)
 def test_any_bytes_are_declined_or_come_back_identical(chunk: bytes) -> None:

@@ -98,6 +98,7 @@ def without_empty_groups(record: Record) -> Record:
     }
 
 
+@pytest.mark.expensive
 def test_values_of_real_files_agree_with_pydicom() -> None:
     compared = 0
     for path in corpus():
@@ -139,6 +140,7 @@ ELEMENTS = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.expensive
 @settings(max_examples=150, deadline=None)
 @given(
     found=ELEMENTS,
@@ -543,6 +545,7 @@ def test_damaged_deflated_data_sets_are_refused() -> None:
     assert refusal(b"\xff" * 200, DEFLATED) is Reason.MALFORMED
 
 
+@pytest.mark.expensive
 def test_a_decompression_bomb_is_refused() -> None:
     packer = zlib.compressobj(wbits=-zlib.MAX_WBITS)
     size = 4 * MAX_HEADER_BYTES
@@ -555,6 +558,7 @@ def test_a_decompression_bomb_is_refused() -> None:
     assert refusal(raw, DEFLATED) is Reason.TOO_LARGE
 
 
+@pytest.mark.expensive
 @settings(max_examples=400, deadline=None)
 @given(data=st.data())
 def test_random_bytes_are_read_or_refused(data: st.DataObject) -> None:

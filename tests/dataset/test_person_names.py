@@ -39,6 +39,7 @@ def test_a_name_is_folded(text: str, folded: str) -> None:
     assert fold_name(text) == folded
 
 
+@pytest.mark.expensive
 @settings(max_examples=500, deadline=None)
 @given(texts)
 def test_folding_again_changes_nothing(text: str) -> None:

@@ -324,6 +324,7 @@ async def test_a_protocol_error_aborts_only_its_own_association(
         assert await echo(other) == 0
 
 
+@pytest.mark.expensive
 async def test_a_silent_peer_is_disconnected_in_every_state(
     mock_clock: trio.testing.MockClock,
 ) -> None:

@@ -331,6 +331,7 @@ async def test_tls_at_the_port_without_tls_is_named_by_both_sides(files: TlsFile
     assert line["why"] == "It speaks TLS to a port for DICOM without TLS."
 
 
+@pytest.mark.expensive
 async def test_a_malformed_client_hello_ends_only_its_own_connection(files: TlsFiles) -> None:
     seed = 11
     chance = random.Random(seed)

@@ -14,6 +14,7 @@ SLOW = {
 """Measured only by `scripts/campaign garbage`."""
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 def test_mutated_files_are_stored_or_refused_and_nothing_is_left(node):
     report = Report()

@@ -77,6 +77,7 @@ async def send(server, seed):
             raise AssertionError(f"the connection of seed {seed} stays open") from None
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 async def test_mutated_input_ends_only_its_own_association():
     seeds = iter(range(STREAMS))

@@ -23,6 +23,7 @@ def report_of(node, name, count, block=0):
     return report
 
 
+@pytest.mark.expensive
 def test_a_repeated_block_has_the_same_outcomes(node):
     first, second = (report_of(node, "engine", 200, block=1) for _ in range(2))
     assert first.outcomes == second.outcomes

@@ -45,6 +45,7 @@ def test_too_many_values_are_refused_unparsed(read, value):
     assert refusal.value.reason is Reason.TOO_LARGE
 
 
+@pytest.mark.expensive
 def test_ordinary_metadata_of_the_largest_size_is_accepted():
     attribute = b'"00080060":{"vr":"LO","Value":["generated text"]},'
     check_json(b"[{%b}]" % (attribute * (MAX_STORED_METADATA_BYTES // len(attribute)))[:-1])

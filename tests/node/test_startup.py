@@ -97,6 +97,7 @@ async def test_every_node_that_a_query_reaches_has_its_trail(tmp_path):
         assert await sued.service.status.trails("no such start") == ()
 
 
+@pytest.mark.expensive
 async def test_a_clinic_can_join_through_a_member_while_the_founder_is_off(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -176,6 +177,7 @@ async def test_peers_show_address_times_and_traffic_of_a_neighbour(tmp_path):
         assert (peer.last_error, peer.mend, peer.blamed, peer.messages_dropped) == ("", "", 0, 0)
 
 
+@pytest.mark.expensive
 async def test_a_revoked_member_is_disconnected_and_neither_asked_nor_admitted_again(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -208,6 +210,7 @@ async def test_a_revoked_member_is_disconnected_and_neither_asked_nor_admitted_a
         assert nord.context.connections.links_with(gone.node) == ()
 
 
+@pytest.mark.expensive
 async def test_a_revoked_node_gets_no_answer_under_any_name(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -254,6 +257,7 @@ async def test_the_roster_is_the_same_after_a_restart(tmp_path):
         assert set(nord.service.names().values()) == {"Nord", "Sued"}
 
 
+@pytest.mark.expensive
 async def test_a_fetched_study_is_stored_and_exported(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -322,6 +326,7 @@ async def test_two_contents_with_one_uid_are_listed_as_a_conflict(tmp_path):
         assert (await nord.service.status.report()).archive.conflicts == 1
 
 
+@pytest.mark.expensive
 async def test_requests_wait_until_all_parts_have_started(tmp_path, monkeypatch):
     may_open, open_store, answers = trio.Event(), CopyStore.open, []
 

@@ -64,6 +64,7 @@ def keys(attribute: Attribute, value: str, rng: Random) -> Iterator[list[str]]:
             yield [value[: cut // 2] + "*" + value[cut:], "nothing"]
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(2))
 def test_matching_agrees_with_the_reference_on_real_files(seed: int) -> None:

@@ -104,6 +104,7 @@ def test_compressed_pixels_stay_as_they_are() -> None:
     assert {tag for tag in before | after if before.get(tag) != after.get(tag)} == {PATIENT}
 
 
+@pytest.mark.expensive
 @settings(max_examples=30, deadline=None)
 @given(made=elements(), syntax=st.sampled_from(UNCOMPRESSED_SYNTAXES))
 @pytest.mark.filterwarnings("ignore")  # what pydicom says of such values

@@ -76,6 +76,7 @@ def test_there_is_a_file_of_every_transfer_syntax_that_is_decoded() -> None:
     assert len(COMPRESSED) >= 38  # pydicom's own; with pydicom-data 60
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 @pytest.mark.parametrize("name", sorted(COMPRESSED.keys() - REFUSED.keys() - NO_PIXELS))
 def test_pixels_equal_those_of_pydicom_and_nothing_else_changes(name: str) -> None:
@@ -136,6 +137,7 @@ def by_dcmtk(path: Path, syntax: str, folder: Path, *more: str) -> pydicom.FileD
     return pydicom.dcmread(folder / "out.dcm") if done.returncode == 0 else None
 
 
+@pytest.mark.expensive
 def test_dcmtk_decodes_the_same_values(tmp_path: Path) -> None:
     same: set[str] = set()
     for name in sorted(COMPRESSED.keys() - REFUSED.keys() - NO_PIXELS):
@@ -159,6 +161,7 @@ def test_dcmtk_decodes_the_same_values(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.expensive
 def test_colours_of_lossy_jpeg_equal_those_of_dcmtk_except_for_rounding(tmp_path: Path) -> None:
     import numpy as np
 

@@ -123,6 +123,7 @@ def archive(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Archive]:
         yield opened
 
 
+@pytest.mark.expensive
 @settings(max_examples=100, deadline=None, suppress_health_check=list(HealthCheck))
 @given(made=elements(), undefined=st.booleans())
 @pytest.mark.filterwarnings("ignore")  # what pydicom says of such values
@@ -188,6 +189,7 @@ def test_too_many_nested_sequences_are_refused() -> None:
     assert caught.value.reason is Reason.TOO_DEEP
 
 
+@pytest.mark.expensive
 @settings(max_examples=300, deadline=None)
 @given(data=st.data())
 def test_damaged_data_is_converted_or_refused(data: st.DataObject) -> None:

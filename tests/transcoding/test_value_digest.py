@@ -13,6 +13,7 @@ from tests.transcoding.test_element_writer import Elements, data_set, elements
 PRIVATE = 0x2001_105F
 
 
+@pytest.mark.expensive
 @settings(max_examples=100, deadline=None)
 @given(made=elements())
 @pytest.mark.filterwarnings("ignore")  # what pydicom says of such values

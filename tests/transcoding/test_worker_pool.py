@@ -65,6 +65,7 @@ async def decode_word(decoders: DecoderPool, word: str) -> bytes:
     return bytes(await decoders.decode(word.encode(), RLE, EXPLICIT_LITTLE))
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     ("word", "fault", "why"),
     [
@@ -86,6 +87,7 @@ async def test_the_next_instance_is_decoded_after_one_has_harmed_its_decoder(
         assert await decode_word(decoders, "after") == b"AFTER" + TAIL
 
 
+@pytest.mark.expensive
 async def test_a_decoder_that_hangs_is_ended_and_replaced() -> None:
     async with harmful_decoders() as decoders:
         assert await decode_word(decoders, "before") == b"BEFORE" + TAIL
@@ -97,6 +99,7 @@ async def test_a_decoder_that_hangs_is_ended_and_replaced() -> None:
         assert await decode_word(decoders, "after") == b"AFTER" + TAIL
 
 
+@pytest.mark.expensive
 async def test_a_decoding_that_ends_after_its_pool_was_closed_leaves_no_process() -> None:
     async with harmful_decoders() as decoders:
         await decoders.close()
@@ -104,6 +107,7 @@ async def test_a_decoding_that_ends_after_its_pool_was_closed_leaves_no_process(
         assert not decoder_processes()
 
 
+@pytest.mark.expensive
 async def test_a_cancelled_decoding_leaves_no_process() -> None:
     async with harmful_decoders() as decoders:
         await decode_word(decoders, "before")
@@ -125,6 +129,7 @@ async def test_nothing_is_imported_from_the_current_folder(
     assert not [path.name for path in tmp_path.iterdir() if path.suffix != ".py"]
 
 
+@pytest.mark.expensive
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such limit")
 async def test_a_decoder_can_open_neither_file_nor_connection() -> None:
     async with harmful_decoders() as decoders:
@@ -152,6 +157,7 @@ async def test_a_decoder_imports_everything_before_it_may_open_no_more_files(
         assert bytes(found) == decode(data, source, IMPLICIT_LITTLE)
 
 
+@pytest.mark.expensive
 async def test_output_of_libraries_does_not_get_into_answers() -> None:
     async with harmful_decoders() as decoders:
         assert await decode_word(decoders, "print") == b"PRINT" + TAIL
@@ -164,6 +170,7 @@ async def test_an_answer_that_announces_too_many_bytes_ends_the_process() -> Non
             await decode_word(decoders, "x")
 
 
+@pytest.mark.expensive
 async def test_the_number_of_decoders_is_limited() -> None:
     async with harmful_decoders() as decoders:
         async with trio.open_nursery() as nursery:
@@ -172,6 +179,7 @@ async def test_the_number_of_decoders_is_limited() -> None:
         assert len(decoder_processes()) == MAX_DECODERS
 
 
+@pytest.mark.expensive
 async def test_a_decoder_that_has_ended_is_replaced() -> None:
     async with harmful_decoders() as decoders:
         await decode_word(decoders, "before")
@@ -181,6 +189,7 @@ async def test_a_decoder_that_has_ended_is_replaced() -> None:
         assert await decode_word(decoders, "after") == b"AFTER" + TAIL
 
 
+@pytest.mark.expensive
 async def test_simultaneous_jobs_succeed_after_all_decoders_have_ended() -> None:
     async def decode_at_once() -> None:
         async with trio.open_nursery() as nursery:
@@ -197,6 +206,7 @@ async def test_simultaneous_jobs_succeed_after_all_decoders_have_ended() -> None
         assert ended.isdisjoint(decoders._idle)
 
 
+@pytest.mark.expensive
 async def test_a_decoder_that_is_about_to_end_gets_no_job() -> None:
     async with harmful_decoders() as decoders:
         await decode_word(decoders, "before")
@@ -213,6 +223,7 @@ async def test_an_instance_fails_if_no_process_can_be_started() -> None:
     assert decoders._processes.borrowed_tokens == 0
 
 
+@pytest.mark.expensive
 async def test_a_decoder_limits_its_own_time() -> None:
     async with harmful_decoders() as decoders:
         assert (

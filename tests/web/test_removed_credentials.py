@@ -2,6 +2,8 @@
 
 import shutil
 
+import pytest
+
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.dicom.ae_registry import add_ae, remove_ae
 from meshpacs.node.core.pending_changes import pending_changes
@@ -36,6 +38,7 @@ async def test_changes_while_the_node_is_off_are_audited_with_their_user_and_tim
         assert abs(entries[-1].at_us - last_us) <= 1
 
 
+@pytest.mark.expensive
 async def test_removals_return_from_a_member_and_spare_a_later_user_of_the_name(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         node = await mesh.founder()

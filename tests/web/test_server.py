@@ -115,6 +115,7 @@ async def test_another_port_is_taken_only_on_request() -> None:
             stop.set()
 
 
+@pytest.mark.expensive
 async def test_requests_over_tls_need_a_server_with_a_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -75,6 +75,7 @@ def medium() -> Path:
 # Folders
 
 
+@pytest.mark.expensive
 def test_importing_real_files_again_changes_nothing(archive: Archive) -> None:
     folders = sorted({next(p for p in f.parents if p.name == "data") for f in corpus()})
     first, tally = run(archive, *folders)

@@ -101,6 +101,7 @@ def queries(draw: st.DrawFn, archive: Archive) -> Query:
     return Query(level, tuple(sorted(keys.items())), rules=rules)
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 @settings(
     max_examples=400, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
@@ -121,6 +122,7 @@ def test_search_finds_what_matching_every_record_finds(real: Archive, data: st.D
         assert sorted(key[:-1] for key in wanted) == sorted(key[:-1] for key in seen)
 
 
+@pytest.mark.expensive
 @settings(
     max_examples=200, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )

@@ -19,6 +19,7 @@ KEY, OTHER = BucketKey(bytes(range(32))), BucketKey(bytes(32))
 IMAGE = ObjectId(b"r" * 32, "1.2.840.10008.1.2.1")
 
 
+@pytest.mark.expensive
 @given(st.binary(min_size=32, max_size=32), st.from_regex(r"[0-9.]{1,64}", fullmatch=True))
 def test_only_the_key_reads_a_name(root, syntax):
     name = KEY.name(ObjectId(root, syntax))

@@ -246,6 +246,7 @@ def random_query(dice: random.Random, depth: int = 0) -> tuple[str, Scan]:
     )
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("seed", [1, 2])
 def test_results_equal_those_of_a_plain_scan(archive: Archive, seed: int) -> None:
     dice, studies = random.Random(seed), dict[int, list[pydicom.DataElement]]()

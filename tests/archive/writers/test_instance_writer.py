@@ -64,6 +64,7 @@ def refusal(archive: Archive, file: bytes) -> Reason:
 # Files and data sets
 
 
+@pytest.mark.expensive
 def test_every_real_file_is_stored_or_refused_with_its_reason(archive: Archive) -> None:
     outcomes: Counter[str] = Counter()
     for path in corpus():

@@ -547,6 +547,7 @@ def test_a_command_passes_on_the_nodes_error(node: Served) -> None:
     assert isinstance(node.run("find").exception, Unavailable)
 
 
+@pytest.mark.expensive
 def test_an_answer_that_is_cut_off_is_an_error(node: Served) -> None:
     node.mesh.late_fault = ZeroDivisionError("x")
     fault = node.run("find").exception

@@ -26,6 +26,7 @@ def test_settings_are_changed_without_a_running_node(home):
         assert "is in use" in meshpacs(home, "config", "set", taken).err
 
 
+@pytest.mark.expensive
 @pytest.mark.live
 def test_a_restart_applies_settings_or_takes_the_previous_ones_back(home):
     with up(home) as node:

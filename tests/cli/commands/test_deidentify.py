@@ -43,6 +43,7 @@ def edit(file, change):
             writer.writerow(row | change(row) | mangled)
 
 
+@pytest.mark.expensive
 def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(folder):
     done = run("in", "out", "--key", "key")
     left_out = {each["path"].rpartition("/")[2]: each["why"] for each in done["left_out"]}

@@ -7,6 +7,7 @@ from tests.node.attachments.test_attachments import PDF
 from tests.web.page.test_patients import ANNA, file
 
 
+@pytest.mark.journey
 @pytest.mark.live
 def test_files_for_a_patient_become_one_study_and_are_in_the_patients_export(tmp_path):
     files = {"1.dcm": file("1.1", "4711", ANNA), "a.pdf": PDF, "b.txt": b"text", "c.pdf": PDF}

@@ -80,6 +80,7 @@ def test_entries_of_long_ago_are_removed_when_one_is_added(home):
     assert [entry_of(step).accession for step in read_entries(home)] == ["A2"]
 
 
+@pytest.mark.expensive
 @pytest.mark.live
 def test_the_patient_id_of_somebody_else_needs_anyway_and_an_erasure_names_entries(tmp_path):
     (image := tmp_path / "1.dcm").write_bytes(file("1.1", "4711", ANNA))

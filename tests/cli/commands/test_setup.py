@@ -21,6 +21,7 @@ async def test_a_setup_that_nobody_opens_ends_after_fifteen_minutes(tmp_path, mo
     assert shown[0].startswith("http://127.0.0.1:")
 
 
+@pytest.mark.expensive
 @pytest.mark.live
 def test_an_interrupted_setup_says_how_to_continue(tmp_path):
     line = [sys.executable, "-m", "meshpacs.cli", "setup", "--home", tmp_path]

@@ -78,6 +78,7 @@ def test_init_creates_nothing_if_an_address_is_wrong(tmp_path: Path) -> None:
     assert not (tmp_path / "new").exists()
 
 
+@pytest.mark.expensive
 def test_init_and_join_warn_of_a_port_that_is_in_use(home: Path, tmp_path: Path) -> None:
     with up(home), socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
@@ -110,6 +111,7 @@ def dicom_rejection(address: str) -> str:
     return describe_reject(answer)
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     "by",
     [
@@ -138,6 +140,7 @@ def test_up_prints_ready_when_it_serves_and_stops_within_five_seconds(home: Path
         assert "Traceback" not in node.log
 
 
+@pytest.mark.expensive
 def test_a_second_up_names_the_process_of_the_first(home: Path) -> None:
     with up(home) as node:
         second = meshpacs(home, "up")
@@ -147,6 +150,7 @@ def test_a_second_up_names_the_process_of_the_first(home: Path) -> None:
         assert meshpacs(home, "import", str(TEST_FILES / "CT_small.dcm")).code == 0
 
 
+@pytest.mark.expensive
 def test_a_killed_node_starts_again_with_its_archive(home: Path) -> None:
     with up(home) as node:
         assert meshpacs(home, "import", str(TEST_FILES / "CT_small.dcm")).code == 0
@@ -160,6 +164,7 @@ def test_a_killed_node_starts_again_with_its_archive(home: Path) -> None:
         assert len(found.json["matches"]) == 1
 
 
+@pytest.mark.expensive
 def test_a_port_in_use_is_named(home: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -173,6 +178,7 @@ def test_a_port_in_use_is_named(home: Path) -> None:
     assert not (home / "running.json").exists()
 
 
+@pytest.mark.expensive
 def test_a_wrong_config_file_prevents_a_start_and_does_not_stop_a_running_node(home: Path) -> None:
     good = (home / "config.toml").read_text(encoding="utf-8")
     bad = good.replace('level = "info"', 'level = "loud"')
@@ -203,6 +209,7 @@ def wait_for_refusal(home: Path) -> str:
     raise AssertionError("the node has not read its configuration")
 
 
+@pytest.mark.expensive
 @pytest.mark.skipif(sys.platform != "linux", reason="systemd's sockets")
 @pytest.mark.no_fork
 def test_systemd_is_notified_of_start_and_stop(home: Path, tmp_path: Path) -> None:
@@ -242,6 +249,7 @@ def two_nodes(nord: Path, sued: Path) -> Iterator[tuple[Live, Live]]:
             yield first, second
 
 
+@pytest.mark.expensive
 @pytest.mark.skipif(sys.platform != "linux", reason="prlimit is Linux's")
 @pytest.mark.no_fork
 def test_a_node_continues_when_it_may_open_no_more_files(home: Path) -> None:
@@ -276,6 +284,7 @@ def test_a_node_continues_when_it_may_open_no_more_files(home: Path) -> None:
         running.__exit__(None, None, None)
 
 
+@pytest.mark.journey
 @pytest.mark.no_fork
 def test_two_nodes_find_and_fetch_studies_of_each_other(home: Path, tmp_path: Path) -> None:
     sued = tmp_path / "sued"
@@ -334,6 +343,7 @@ def test_the_demo_fits_one_screen_and_its_logs_name_no_patient(tmp_path: Path) -
         assert study.born not in text
 
 
+@pytest.mark.expensive
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 @pytest.mark.no_fork
 def test_a_node_loads_no_codec_and_its_workers_decode(home: Path) -> None:

@@ -104,6 +104,7 @@ def records(draw: st.DrawFn) -> Record:
     return found
 
 
+@pytest.mark.expensive
 @settings(max_examples=200, deadline=None)
 @given(records(), st.booleans(), st.sampled_from([(), ("ISO_IR 100",), ("ISO_IR 192",)]))
 def test_a_data_set_is_decoded_as_it_was_encoded(
@@ -115,6 +116,7 @@ def test_a_data_set_is_decoded_as_it_was_encoded(
     assert found.unknown == {}
 
 
+@pytest.mark.expensive
 @settings(max_examples=150, deadline=None)
 @given(records(), st.booleans())
 def test_pydicom_decodes_our_data_sets(record: Record, explicit: bool) -> None:
@@ -138,6 +140,7 @@ def test_random_bytes_raise_only_malformed_identifier(garbage: bytes, explicit: 
         read(garbage, explicit=explicit)
 
 
+@pytest.mark.expensive
 @settings(max_examples=300, deadline=None)
 @given(records(), st.booleans(), st.data())
 def test_damaged_data_sets_raise_only_malformed_identifier(

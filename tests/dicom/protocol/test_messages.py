@@ -197,6 +197,7 @@ def commands(draw: st.DrawFn) -> Command:
     return kind(has_data=kind.REQUIRES_DATA or draw(st.booleans()), **values)
 
 
+@pytest.mark.expensive
 @settings(max_examples=300, deadline=None)
 @given(commands())
 def test_a_command_set_is_decoded_as_it_was_encoded(command: Command) -> None:
@@ -257,6 +258,7 @@ def test_random_bytes_raise_only_malformed_message(garbage: bytes) -> None:
         decode(garbage)
 
 
+@pytest.mark.expensive
 @settings(max_examples=400, deadline=None)
 @given(commands(), st.data())
 def test_damaged_command_sets_raise_only_malformed_message(

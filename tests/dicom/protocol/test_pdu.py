@@ -47,12 +47,14 @@ def read(stream: bytes) -> list[Pdu | Pdv]:
     return copied(PduReader().feed(memoryview(stream)))
 
 
+@pytest.mark.expensive
 @settings(max_examples=300, deadline=None)
 @given(pdus)
 def test_a_pdu_is_decoded_as_it_was_encoded(pdu: Pdu) -> None:
     assert read(encode(pdu)) == [pdu]
 
 
+@pytest.mark.expensive
 @settings(max_examples=200, deadline=None)
 @given(
     st.lists(pdus.map(encode) | st.lists(pdvs, min_size=1, max_size=3).map(data_pdu), max_size=5),
@@ -103,6 +105,7 @@ def test_random_bytes_raise_only_peer_faults(garbage: bytes) -> None:
         read(garbage)
 
 
+@pytest.mark.expensive
 @settings(max_examples=400, deadline=None)
 @given(pdus, st.integers(0, 2**32), st.integers(1, 6))
 def test_damaged_pdus_raise_only_peer_faults(pdu: Pdu, seed: int, changes: int) -> None:
@@ -386,6 +389,7 @@ def test_requests_of_dcmtk_are_decoded(name: str, calling: str, contexts: int, r
     assert read(encode(pdu)) == [pdu]
 
 
+@pytest.mark.expensive
 @settings(max_examples=60, deadline=None)
 @given(requests.filter(lambda request: request.version < 65536))
 def test_pynetdicom_decodes_our_requests(request_: AssociateRequest) -> None:

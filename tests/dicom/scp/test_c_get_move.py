@@ -659,6 +659,7 @@ async def test_movescu_sends_a_study_of_another_member(tmp_path: Path) -> None:
 INSTANCES = 24
 
 
+@pytest.mark.journey
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("who", ["get", "move"])
 async def test_a_holder_that_stops_during_a_retrieval_is_replaced_by_another(

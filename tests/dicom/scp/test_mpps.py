@@ -163,6 +163,7 @@ async def progress_on(person):
     return [" ".join(re.sub("<[^>]+>", "", cell).split()) for cell in cells]
 
 
+@pytest.mark.expensive
 async def test_the_page_follows_a_modality_from_worklist_to_rejection(node, tmp_path, monkeypatch):
     monkeypatch.setattr(storage_commitment, "IDLE_S", 0.0)
     file, person = schedule(node), await browser(node.service, tmp_path)
@@ -242,6 +243,7 @@ async def test_each_wrong_request_has_its_status_and_changes_nothing(node, monke
     ]
 
 
+@pytest.mark.expensive
 async def test_a_grouped_step_ends_its_entries_also_across_a_restart(node):
     for number in "123":
         schedule(node, f"A{number}", f"1.3.{number}")
@@ -269,6 +271,7 @@ async def test_unscheduled_steps_and_those_of_other_people_have_their_own_rows(n
     ]
 
 
+@pytest.mark.expensive
 async def test_a_discontinued_entry_returns_if_it_was_the_wrong_one_or_is_postponed(node, tmp_path):
     schedule(node)
     async with modality(node) as ct:

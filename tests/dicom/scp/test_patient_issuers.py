@@ -57,6 +57,7 @@ async def patients(server: RunningServer, *keys: str) -> list[tuple[str, ...]]:
     )
 
 
+@pytest.mark.expensive
 @pytest.mark.timeout(180)
 async def test_one_patient_id_of_two_people_is_never_mixed(tmp_path: Path) -> None:
     anna, bert = ("Muster^Anna", "NORTH"), ("Muster^Bert", "SOUTH")
@@ -80,6 +81,7 @@ async def test_one_patient_id_of_two_people_is_never_mixed(tmp_path: Path) -> No
         assert list(rows) == [anna, bert]
 
 
+@pytest.mark.expensive
 @pytest.mark.timeout(180)
 async def test_movescu_sends_only_studies_of_the_selected_patient(tmp_path: Path) -> None:
     received = tmp_path / "received"

@@ -349,6 +349,7 @@ async def wait_for_sharers(node: LocalNode, title: str, *sharers: LocalNode) -> 
             await trio.sleep(0.01)
 
 
+@pytest.mark.expensive
 @pytest.mark.timeout(180)
 async def test_movescu_sends_through_another_member_the_study_of_a_third(
     tmp_path: Path,
@@ -392,6 +393,7 @@ async def test_movescu_sends_through_another_member_the_study_of_a_third(
     assert received == sorted(pixels(io.BytesIO(data)) for data in files.values())
 
 
+@pytest.mark.expensive
 @pytest.mark.timeout(180)
 async def test_a_sending_member_that_stops_is_named(tmp_path: Path) -> None:
     files = {f"{n}.dcm": instance(n, size=1_200_000) for n in range(INSTANCES)}
@@ -421,6 +423,7 @@ async def test_a_sending_member_that_stops_is_named(tmp_path: Path) -> None:
         assert (result.end.status, result.end.comment) == (0xA702, "Sud CANNOT BE REACHED")
 
 
+@pytest.mark.expensive
 @pytest.mark.timeout(180)
 async def test_a_cancelled_move_stops_the_other_member(tmp_path: Path) -> None:
     files = {f"{n}.dcm": instance(n, size=1_200_000) for n in range(INSTANCES)}
@@ -453,6 +456,7 @@ async def test_a_cancelled_move_stops_the_other_member(tmp_path: Path) -> None:
     assert len(receiver.arrived) == completed
 
 
+@pytest.mark.expensive
 @pytest.mark.timeout(180)
 async def test_the_sharing_member_decides_who_may_use_its_destinations(tmp_path: Path) -> None:
     (port,) = free_ports(1)

@@ -294,6 +294,7 @@ async def findscu_rows(server: RunningServer, question: Path, folder: Path) -> l
     return sorted(rows)
 
 
+@pytest.mark.expensive
 async def test_matches_equal_those_of_wlmscpfs(tmp_path: Path) -> None:
     """With the examples of DCMTK."""
     dumps = sorted((EXAMPLES / "wlistdb" / "OFFIS").glob("*.dump"))

@@ -72,6 +72,7 @@ async def find_rows(requestor: Requestor, asked: Question) -> list[tuple[str, tu
     return found
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
@@ -111,6 +112,7 @@ async def test_random_queries_of_findscu_match_as_pydicom_reads_the_files(tmp_pa
             assert difference(asked, rows) == "", f"seed {SEED}, question {number}"
 
 
+@pytest.mark.expensive
 def test_random_queries_have_enough_matches() -> None:
     known = tuple(made(SEED, 15, 5))
     asking = Questions(SEED, known, 5)

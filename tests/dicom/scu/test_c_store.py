@@ -323,6 +323,7 @@ async def test_without_the_pixel_extra_only_uncompressed_instances_are_converted
     assert compressed == 5 - (options in (("+xs",), ("+xv",), ("+xr",)))
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 @needs_extra
 @pytest.mark.timeout(180)
@@ -363,6 +364,7 @@ async def test_a_failing_decoder_affects_one_instance(
     assert count == 1
 
 
+@pytest.mark.expensive
 @needs_extra
 @pytest.mark.timeout(180)
 async def test_pynetdicom_receives_big_endian_if_it_accepts_nothing_else(tmp_path: Path) -> None:

@@ -100,6 +100,7 @@ async def test_a_node_that_fetched_a_study_passes_its_manifests_on(tmp_path: Pat
         assert manifest.origin == anna.node
 
 
+@pytest.mark.expensive
 async def test_only_missing_instances_are_fetched(tmp_path: Path) -> None:
     async with fetch_nodes(tmp_path, "anna", "bert") as nodes:
         anna, bert = nodes
@@ -111,6 +112,7 @@ async def test_only_missing_instances_are_fetched(tmp_path: Path) -> None:
         assert len(anna.served) == 2
 
 
+@pytest.mark.expensive
 async def test_a_study_of_three_contributions_is_fetched_although_a_holder_stops(
     tmp_path: Path,
 ) -> None:
@@ -137,6 +139,7 @@ async def test_a_study_of_three_contributions_is_fetched_although_a_holder_stops
         assert versions == {anna.node: 2, bert.node: 1}
 
 
+@pytest.mark.expensive
 async def test_leaves_are_fetched_from_all_holders(tmp_path: Path) -> None:
     async with fetch_nodes(tmp_path, "anna", "bert", "carl") as nodes:
         anna, bert, carl = nodes
@@ -150,6 +153,7 @@ async def test_leaves_are_fetched_from_all_holders(tmp_path: Path) -> None:
         assert sum(given.values()) == 30 + 25
 
 
+@pytest.mark.expensive
 async def test_another_holder_replaces_one_that_stops(tmp_path: Path) -> None:
     async with fetch_nodes(tmp_path, "anna", "bert", "carl") as nodes:
         anna, bert, carl = nodes
@@ -169,6 +173,7 @@ async def test_another_holder_replaces_one_that_stops(tmp_path: Path) -> None:
         assert carl.blamed == []
 
 
+@pytest.mark.expensive
 async def test_without_holders_nothing_becomes_visible_and_everything_stays_staged(
     tmp_path: Path,
 ) -> None:
@@ -271,6 +276,7 @@ async def test_a_fetch_waits_for_a_busy_relay_but_not_for_ever(
                 await bert.fetch()
 
 
+@pytest.mark.expensive
 async def test_a_fetch_resumes_after_a_restart_without_the_staged_instances(
     tmp_path: Path,
 ) -> None:
@@ -293,6 +299,7 @@ async def test_a_fetch_resumes_after_a_restart_without_the_staged_instances(
         assert not staged & {root for root, _ in anna.served}
 
 
+@pytest.mark.expensive
 async def test_a_large_instance_resumes_at_the_first_missing_leaf(tmp_path: Path) -> None:
     async with fetch_nodes(tmp_path, "anna", "bert") as nodes:
         anna, bert = nodes
@@ -382,6 +389,7 @@ async def test_a_damaged_part_of_a_staged_instance_is_fetched_again(tmp_path: Pa
         assert bert.entries() == (entry,)
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     ("count", "size"), [(40, 400 * KIB), (4, 6 * LEAF_BYTES)], ids=["small", "large"]
 )
@@ -817,6 +825,7 @@ async def test_each_instance_is_available_once_it_is_durable(
         assert sorted(stored) == list(anna.entries())
 
 
+@pytest.mark.expensive
 async def test_a_lost_link_is_dialled_again_while_the_fetch_makes_progress(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

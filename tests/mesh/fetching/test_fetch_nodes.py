@@ -29,6 +29,7 @@ async def fetch(house: LocalNode, study: str = STUDY) -> FetchDone:
     return cast("FetchDone", events[-1])
 
 
+@pytest.mark.expensive
 async def test_a_study_of_three_contributions_is_one_row_and_is_fetched_although_a_holder_stops(
     tmp_path: Path,
     monkeypatch,

@@ -93,6 +93,7 @@ def test_too_many_entries_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         read_body(write_body(first(ANNA, entry("1"), entry("2"))))
 
 
+@pytest.mark.expensive
 @settings(max_examples=300, deadline=None)
 @given(st.data())
 def test_garbage_raises_only_peer_faults(data: st.DataObject) -> None:

@@ -246,6 +246,7 @@ def test_of_many_admissions_by_one_invite_only_two_are_stored() -> None:
     assert names(mesh.roster) == ["anna", "carl"]
 
 
+@pytest.mark.expensive
 @given(st.integers(0, 2**32))
 @settings(max_examples=30, deadline=None)
 def test_nodes_that_store_different_redemptions_of_one_invite_agree(seed: int) -> None:
@@ -529,6 +530,7 @@ def sample_items() -> tuple[Mesh, RosterItems]:
 MESH, EVERYTHING = sample_items()
 
 
+@pytest.mark.expensive
 @given(st.integers(0, 2**32))
 @settings(max_examples=30, deadline=None)
 def test_the_order_of_items_does_not_matter(seed: int) -> None:
@@ -934,6 +936,7 @@ def test_a_founders_first_entry_follows_the_mesh_id() -> None:
 # ---------------------------------------------------------------- garbage
 
 
+@pytest.mark.expensive
 @given(st.binary(max_size=300), st.integers(0, 2**16), st.integers(0, 7))
 @settings(max_examples=200, deadline=None)
 def test_garbage_is_refused_without_an_error(garbage: bytes, place: int, bit: int) -> None:

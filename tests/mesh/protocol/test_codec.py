@@ -356,6 +356,7 @@ nested = st.recursive(
 )
 
 
+@pytest.mark.expensive
 @settings(max_examples=1000, deadline=None)
 @given(st.binary(max_size=80))
 def test_random_bytes_are_a_peer_fault(data: bytes) -> None:
@@ -363,6 +364,7 @@ def test_random_bytes_are_a_peer_fault(data: bytes) -> None:
         decode(data)
 
 
+@pytest.mark.expensive
 @settings(max_examples=100, deadline=None)
 @given(st.sampled_from(sorted(MESSAGES)), st.lists(nested, max_size=8))
 def test_random_msgpack_is_a_message_or_a_peer_fault(number: int, raw: list[object]) -> None:
@@ -373,6 +375,7 @@ def test_random_msgpack_is_a_message_or_a_peer_fault(number: int, raw: list[obje
     assert type(message) is MESSAGES[number]
 
 
+@pytest.mark.expensive
 @settings(max_examples=300, deadline=None)
 @given(messages, st.data())
 def test_a_message_with_a_changed_byte_is_another_one_or_a_peer_fault(

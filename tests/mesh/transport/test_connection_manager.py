@@ -107,6 +107,7 @@ async def test_the_engine_gets_begin_messages_and_end_of_a_control_link(setup: S
     assert setup.manager._count == 0
 
 
+@pytest.mark.expensive
 async def test_a_newer_link_replaces_the_older_one_in_one_call(setup: Setup) -> None:
     old = await setup.serve(FakeLink(ANNA))
     new = await setup.serve(FakeLink(ANNA, outbound=True, boot=2))

@@ -114,6 +114,7 @@ def test_bytes_within_one_frame_can_be_written_into_its_buffer() -> None:
     assert list(reader.feed(frame(b"next"))) == [b"next"]
 
 
+@pytest.mark.expensive
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.binary(max_size=60), max_size=10))
 def test_garbage_raises_only_frame_too_large(pieces: list[bytes]) -> None:

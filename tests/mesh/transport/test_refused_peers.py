@@ -436,6 +436,7 @@ def message_positions(stream: bytes, opening: int) -> list[int]:
     return places
 
 
+@pytest.mark.expensive
 async def test_a_changed_first_message_gets_no_answer() -> None:
     mesh = mesh_of("bert")
     async with running_listener(authenticator(mesh.anna, mesh.roster)) as listener:

@@ -68,6 +68,7 @@ async def test_a_document_joins_the_corrected_study_of_another_clinic(clinics, t
     assert (await nord.service.audit.who("", "1.1"))[0].detail == "attached a document"
 
 
+@pytest.mark.expensive
 async def test_photos_are_upright_and_without_metadata(clinics, tmp_path):
     _, sued = clinics
     attachments = sued.service.attachments

@@ -167,6 +167,7 @@ async def test_reading_the_metadata_of_another_clinics_study_is_an_access(tmp_pa
         assert _who([entry]) == [("DICOM Instances Transferred", "Eva Muster", "Sued")]
 
 
+@pytest.mark.expensive
 async def test_a_record_that_was_written_anew_as_a_whole_is_found(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         north = await mesh.founder()

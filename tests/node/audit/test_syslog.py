@@ -113,6 +113,7 @@ async def test_a_damaged_entry_does_not_keep_the_others(tls, home):
     assert received == ["a"]
 
 
+@pytest.mark.expensive
 async def test_a_server_that_closes_without_reading_gets_the_entries_again(tls, home):
     write(home, "2023-11", *map(str, range(1000)))
 

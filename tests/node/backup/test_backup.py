@@ -52,6 +52,7 @@ async def lose_and_restore(node: LocalNode, folder: Path) -> None:
     await node.start()
 
 
+@pytest.mark.expensive
 async def test_a_restored_node_has_all_that_was_acknowledged_before_its_backup(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -74,6 +75,7 @@ async def test_a_restored_node_has_all_that_was_acknowledged_before_its_backup(t
         assert not nord.context.archive.losses()
 
 
+@pytest.mark.journey
 async def test_what_came_in_after_the_backup_is_fetched_from_other_clinics(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         copies = {"copies_least": 2, "copies_space_gib": 1, "copy_times": QUICK}
@@ -93,6 +95,7 @@ async def test_what_came_in_after_the_backup_is_fetched_from_other_clinics(tmp_p
                 await trio.sleep(0.05)
 
 
+@pytest.mark.expensive
 async def test_own_studies_that_others_have_fetched_are_found_after_a_restore(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -113,6 +116,7 @@ async def test_own_studies_that_others_have_fetched_are_found_after_a_restore(tm
         assert (await nord.service.own_studies.lacking()).studies == ()
 
 
+@pytest.mark.expensive
 async def test_a_study_that_has_grown_since_the_backup_is_found_after_a_restore(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -196,6 +200,7 @@ def images_in(folder: Path) -> int:
     return len(list(folder.glob("archive/*/*/*.dcm")))
 
 
+@pytest.mark.expensive
 async def test_images_of_a_lost_disk_stay_in_the_backup_until_they_are_restored(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord, folder = await mesh.founder(), tmp_path / "backup"
@@ -212,6 +217,7 @@ async def test_images_of_a_lost_disk_stay_in_the_backup_until_they_are_restored(
         assert uids(await nord.find(local_only=True)) == [uid(1), uid(2), uid(3)]
 
 
+@pytest.mark.expensive
 async def test_a_restore_brings_back_the_images_of_a_lost_disk(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord, folder = await mesh.founder(), tmp_path / "backup"
@@ -239,6 +245,7 @@ async def test_an_erased_study_leaves_the_backup_and_others_stay(tmp_path, disk_
         assert images_in(folder) == 1
 
 
+@pytest.mark.expensive
 async def test_a_lost_copy_that_its_owner_erases_later_leaves_the_backup(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord, folder = await mesh.founder(), tmp_path / "backup"
@@ -253,6 +260,7 @@ async def test_a_lost_copy_that_its_owner_erases_later_leaves_the_backup(tmp_pat
         assert ((await save(nord, folder)).missing, images_in(folder)) == ((), 0)
 
 
+@pytest.mark.expensive
 async def test_a_deletion_reaches_each_of_two_backups_also_after_a_restart(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord, folders = await mesh.founder(), (tmp_path / "one", tmp_path / "two")
@@ -326,6 +334,7 @@ async def test_an_interrupted_restore_is_continued_and_other_homes_are_refused(t
             restore(tmp_path / "backup", Home(tmp_path / "in"), quiet)
 
 
+@pytest.mark.expensive
 async def test_a_folder_that_cannot_have_the_backup_is_refused(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

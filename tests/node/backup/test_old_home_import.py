@@ -75,6 +75,7 @@ async def leave_and_join_again(mesh, tmp_path, *, shared):
     return nord, old, await mesh.member("Sued", nord, issuer="NEW")
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     ("source", "shared", "handed_over"),
     [
@@ -112,6 +113,7 @@ async def test_an_old_home_keeps_its_decisions(tmp_path, source, shared, handed_
         assert (await imported(new, path)).stored == 0
 
 
+@pytest.mark.expensive
 async def test_a_successor_does_not_restrict_its_own_patient_with_the_same_id(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord, old, _ = await leave_and_join_again(mesh, tmp_path, shared=True)
@@ -132,6 +134,7 @@ async def test_files_that_were_copied_out_of_an_archive_stay_erased(tmp_path):
         assert (summary.stored, summary.unchanged, summary.left_out) == (0, 1, 1)
 
 
+@pytest.mark.expensive
 async def test_a_stopped_node_imports_no_old_home(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         old, new = await mesh.founder("Old"), await mesh.founder("New")
@@ -149,6 +152,7 @@ async def test_a_stopped_node_imports_no_old_home(tmp_path):
         assert [each.number for each in await new.service.restrictions.all()] == ["7"]
 
 
+@pytest.mark.expensive
 async def test_a_successor_is_told_of_restricted_studies_until_it_has_imported_them(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord, old, _ = await leave_and_join_again(mesh, tmp_path, shared=False)

@@ -48,6 +48,7 @@ def uptime(monkeypatch):
     return uptime
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("backup_in_between", [False, True])
 async def test_a_lost_disk_comes_back_with_its_owners_and_without_what_was_erased(
     tmp_path, backup_in_between
@@ -78,6 +79,7 @@ async def test_a_lost_disk_comes_back_with_its_owners_and_without_what_was_erase
         assert (await save(nord, folder)).missing == ()
 
 
+@pytest.mark.expensive
 async def test_images_that_the_index_has_outlived_come_back_right_after_the_start(
     tmp_path, monkeypatch
 ):
@@ -222,6 +224,7 @@ async def test_the_backup_of_another_node_is_refused(tmp_path):
             await sued.service.backups.restore(tmp_path / "backup")
 
 
+@pytest.mark.expensive
 async def test_a_held_erased_study_stays_in_the_backup_and_returns_hidden(tmp_path, uptime):
     async with local_mesh(tmp_path) as mesh:
         nord, folder = await mesh.founder(), tmp_path / "backup"
@@ -238,6 +241,7 @@ async def test_a_held_erased_study_stays_in_the_backup_and_returns_hidden(tmp_pa
         assert (hidden(nord), await here(nord)) == (1, [])
 
 
+@pytest.mark.expensive
 async def test_an_erased_image_and_a_copy_that_its_owner_restricted_are_not_restored(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord, folder = await mesh.founder(), tmp_path / "backup"

@@ -56,6 +56,7 @@ async def test_a_first_backup_names_a_damaged_file_and_keeps_it_damaged(nord, ba
     assert restored(backup).opt_outs_file.read_bytes() == b'{"patients": ['
 
 
+@pytest.mark.expensive
 async def test_a_new_key_does_not_displace_the_former_one(nord, backup):
     key = nord.home.s3_key.read_bytes()
     await save(nord, backup)
@@ -79,6 +80,7 @@ async def test_a_list_that_is_begun_again_after_its_loss_does_not_displace_the_f
     assert [each.copy.read_text() for each in done.kept] == ['{"patients": [1, 2]}']
 
 
+@pytest.mark.expensive
 async def test_a_database_that_was_made_anew_does_not_displace_the_former_one(nord, backup):
     await nord.take_in(backup.with_name("in"), {"1": study(1)})
     await save(nord, backup)
@@ -102,6 +104,7 @@ async def test_an_audit_log_may_grow_or_lose_a_torn_line_but_not_shrink(nord, ba
     assert done.kept[0].copy.read_bytes() == b"1\n2\n4\n"
 
 
+@pytest.mark.expensive
 async def test_the_command_fails_for_a_lost_file_but_not_for_an_offline_key(nord, backup):
     def run(*options):
         words = ["backup", str(backup), "--home", str(nord.home.folder), *options]

@@ -1,5 +1,6 @@
 """A restored node, before and after it has had the notes of a member."""
 
+import pytest
 import trio
 
 from meshpacs.node.audit.audit_log import patient_of
@@ -9,6 +10,8 @@ from meshpacs.node.signed_notes import exchange
 from tests.node.backup.test_backup import lose_and_restore, save, uid
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until
+
+pytestmark = pytest.mark.expensive
 
 
 async def test_members_get_nothing_until_later_restrictions_are_back(tmp_path, monkeypatch):

@@ -4,6 +4,8 @@ import shutil
 import time
 from datetime import datetime
 
+import pytest
+
 from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.node.backup import schedule as module
 from meshpacs.node.backup.restore import check
@@ -58,6 +60,7 @@ async def test_a_due_backup_is_made_and_a_failed_one_is_a_problem(tmp_path, monk
         assert not await failures()
 
 
+@pytest.mark.expensive
 async def test_a_node_from_an_older_backup_does_not_overwrite_a_newer_one_by_itself(
     tmp_path, monkeypatch
 ):

@@ -85,6 +85,7 @@ def test_invalid_configurations_are_refused_with_file_key_and_expected_value(tex
     assert mend in refused.value.mend
 
 
+@pytest.mark.expensive
 @given(
     name=st.text(min_size=1, max_size=64).filter(lambda t: t.isprintable() and bool(t.strip())),
     charset=st.sampled_from(CHARSETS),

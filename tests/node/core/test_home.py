@@ -195,6 +195,7 @@ def test_all_files_of_a_home_are_in_its_folder(home):
         assert path.parent == home.folder
 
 
+@pytest.mark.expensive
 @pytest.mark.skipif(
     not hasattr(os, "geteuid") or os.geteuid() != 0, reason="only root can be another user"
 )

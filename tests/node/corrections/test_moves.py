@@ -36,6 +36,7 @@ def counts(node):
     return [len(node.context.archive.study_entries(uid)) for uid in (STUDY, TARGET)]
 
 
+@pytest.mark.expensive
 async def test_a_series_moves_at_all_clinics_without_its_former_patient_and_back(mesh, node):
     other, moves = await mesh.member("Ost", node), node.service.moves
     await other.fetch(STUDY)

@@ -52,6 +52,7 @@ async def correct(node, values, part=None, patient=""):
     return await corrections.correct(STUDY, patient, values, part or StudyPart(), confirmed=True)
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(("part", "after"), [(SERIES, ["7", "7", "8"]), (IMAGE, ["7", "8", "7"])])
 async def test_only_the_part_changes_at_all_clinics_until_it_is_undone(mesh, node, part, after):
     other = await mesh.member("Ost", node)
@@ -90,6 +91,7 @@ async def test_a_correction_applies_when_the_files_are_imported_again(mesh, node
     assert shown(node) == ["8", "8", "8"]
 
 
+@pytest.mark.expensive
 async def test_a_successor_keeps_the_correction_of_imported_files_and_can_undo_it(mesh):
     founder = await mesh.founder()
     old, new = await mesh.member("Alt", founder), await mesh.member("Neu", founder)

@@ -63,6 +63,7 @@ async def test_a_correction_reaches_copies_and_can_be_withdrawn(tmp_path) -> Non
         await shown(nord, "Mutser^Eva")
 
 
+@pytest.mark.expensive
 async def test_only_where_a_study_came_in_or_a_founder_can_correct_it(tmp_path) -> None:
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

@@ -49,6 +49,7 @@ async def delivered(node):
             return without_originals(bytes(data))
 
 
+@pytest.mark.expensive
 async def test_copies_and_later_fetches_follow_a_correction_until_it_is_withdrawn(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -78,6 +79,7 @@ async def test_copies_and_later_fetches_follow_a_correction_until_it_is_withdraw
             await shown(node, "Mutser")
 
 
+@pytest.mark.expensive
 async def test_copies_follow_the_choice_of_another_image(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)

@@ -20,6 +20,7 @@ def hidden(node):
     return sum(map(studies.count, studies.names()))
 
 
+@pytest.mark.expensive
 async def test_a_study_of_two_owners_is_gone_when_both_have_erased_it(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -35,6 +36,7 @@ async def test_a_study_of_two_owners_is_gone_when_both_have_erased_it(tmp_path):
         await until(lambda: not held(nord) and not held(sued))
 
 
+@pytest.mark.expensive
 async def test_only_a_founder_erases_the_study_of_a_former_member(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -55,6 +57,7 @@ async def test_only_a_founder_erases_the_study_of_a_former_member(tmp_path):
         await until(lambda: held(west) == 3)
 
 
+@pytest.mark.expensive
 async def test_what_a_successor_has_erased_comes_back_if_the_handover_is_stopped(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -77,6 +80,7 @@ async def test_what_a_successor_has_erased_comes_back_if_the_handover_is_stopped
         await until(lambda: held(nord) == 3)
 
 
+@pytest.mark.journey
 async def test_one_series_is_erased_everywhere_and_one_of_two_erasures_stopped(
     tmp_path, monkeypatch
 ):
@@ -181,6 +185,7 @@ async def test_a_node_alone_does_not_delete_because_its_clock_jumps(tmp_path, mo
         assert hidden(nord) == 3
 
 
+@pytest.mark.expensive
 async def test_an_erasure_deletes_damaged_files_and_ends_their_loss(tmp_path, monkeypatch):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

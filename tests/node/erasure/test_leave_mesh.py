@@ -22,6 +22,7 @@ async def retire(founder, node, seen_by):
     await until(lambda: seen_by.context.roster.members()[node.context.node].retired)
 
 
+@pytest.mark.expensive
 async def test_only_copies_go_that_a_staying_clinic_can_read(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

@@ -23,6 +23,7 @@ def held(node):
     return len(node.context.archive.study_entries(STUDY))
 
 
+@pytest.mark.expensive
 async def test_a_study_that_others_hold_is_deleted_here_and_can_be_fetched_again(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -74,6 +75,7 @@ async def test_a_content_aside_that_no_other_clinic_has_is_a_last_copy(tmp_path)
         assert (await delete(nord, even_if_last=True)).aside == 1
 
 
+@pytest.mark.expensive
 async def test_members_that_did_not_answer_are_named(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

@@ -76,6 +76,7 @@ async def test_an_erased_study_is_hidden_everywhere_and_deleted_after_a_week(tmp
         await receipt_of(sued, nord, ReceiptState.DELETED)
 
 
+@pytest.mark.expensive
 async def test_a_corrected_study_can_be_stored_and_fetched_again(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -93,6 +94,7 @@ async def test_a_corrected_study_can_be_stored_and_fetched_again(tmp_path):
             assert held(node) == 2
 
 
+@pytest.mark.expensive
 async def test_what_also_came_in_elsewhere_stays(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -114,6 +116,7 @@ async def test_what_also_came_in_elsewhere_stays(tmp_path):
         assert held(nord) == 1
 
 
+@pytest.mark.expensive
 async def test_what_came_in_elsewhere_stays_after_the_index_was_lost(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -132,6 +135,7 @@ async def test_what_came_in_elsewhere_stays_after_the_index_was_lost(tmp_path):
         await until(lambda: held(west) == 1)
 
 
+@pytest.mark.expensive
 async def test_a_copy_with_unknown_owners_is_hidden_and_kept_until_they_are_known(
     tmp_path, monkeypatch
 ):
@@ -162,6 +166,7 @@ async def test_a_copy_with_unknown_owners_is_hidden_and_kept_until_they_are_know
         assert held(west) == 1
 
 
+@pytest.mark.expensive
 async def test_a_member_that_was_off_erases_before_it_answers(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -199,6 +204,7 @@ async def test_an_erasure_that_another_contact_has_just_stored_counts_before_an_
         assert not (await nord.find()).matches
 
 
+@pytest.mark.expensive
 async def test_a_founder_can_stop_an_erasure(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -236,6 +242,7 @@ async def test_a_hold_outranks_an_erasure_and_a_deletion(tmp_path):
         assert (await erase(nord)).erased
 
 
+@pytest.mark.expensive
 async def test_a_backup_from_before_the_erasure_does_not_bring_the_study_back(
     tmp_path, monkeypatch
 ):
@@ -262,6 +269,7 @@ async def test_a_backup_from_before_the_erasure_does_not_bring_the_study_back(
             await until(lambda node=node: not held(node))
 
 
+@pytest.mark.expensive
 async def test_too_many_erasures_wait_until_a_founder_approves_them(tmp_path, monkeypatch):
     monkeypatch.setattr("meshpacs.mesh.signed_notes.study_notes.ERASURES_AN_HOUR", 1)
     async with local_mesh(tmp_path) as mesh:
@@ -305,6 +313,7 @@ def fail(*_, **__):
     raise Unavailable("The disk is full.")
 
 
+@pytest.mark.expensive
 async def test_a_corrected_study_is_copied_to_other_clinics(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
@@ -317,6 +326,7 @@ async def test_a_corrected_study_is_copied_to_other_clinics(tmp_path):
         await until(lambda: sorted(map(held, others)) == [0, 1])
 
 
+@pytest.mark.expensive
 async def test_a_promise_of_who_has_not_heard_of_the_erasure_does_not_count(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
@@ -337,6 +347,7 @@ async def test_a_promise_of_who_has_not_heard_of_the_erasure_does_not_count(tmp_
         await until(lambda: not held(sued) and not kept(sued))
 
 
+@pytest.mark.expensive
 async def test_a_running_fetch_does_not_keep_an_erased_study_on_show(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
@@ -392,6 +403,7 @@ async def test_a_jump_of_the_clock_deletes_nothing(tmp_path, monkeypatch):
             await sued.service.erasures.erase("1.2.826.0.1.8", "test", confirmed=True)
 
 
+@pytest.mark.expensive
 async def test_a_node_that_has_lost_its_notes_does_not_show_erased_studies(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

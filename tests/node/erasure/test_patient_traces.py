@@ -77,6 +77,7 @@ async def test_past_worklist_entries_are_removed_and_appointments_are_named(clin
     assert {entry_of(each).accession for each in read_entries(nord.home)} == {"NEXT", "BELA"}
 
 
+@pytest.mark.expensive
 async def test_the_page_says_what_is_removed_beside_the_images(clinics, tmp_path):
     nord, _ = clinics
     values = {"modality": "CT", "description": "Head", "accession": "<b>", "date": "29990131"}

@@ -1,11 +1,15 @@
 """A hidden copy of a restricted study stays until its owner has the study, and gets it back."""
 
+import pytest
+
 from meshpacs.mesh.protocol.messages import ConfirmHeld, ReadHidden
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.erasure.test_erasure_plan import hidden
 from tests.node.erasure.test_mesh_erasure import FILES, held, pass_a_week
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
+
+pytestmark = pytest.mark.expensive
 
 
 async def restricted_at_two(mesh, folder):

@@ -70,6 +70,7 @@ async def test_only_the_clinic_where_a_study_came_in_must_keep_it(tmp_path):
         await north.service.deletion.delete(UID, even_if_last=True, confirmed=True)
 
 
+@pytest.mark.expensive
 async def test_expired_studies_are_erased_with_one_approval(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

@@ -85,6 +85,7 @@ def out(tmp_path):
     return tmp_path / "out ?#%41"
 
 
+@pytest.mark.expensive
 async def test_all_own_studies_are_written_as_stored_and_audited(mesh, out):
     nord = await mesh.founder()
     sued = await mesh.member("Sued", nord)

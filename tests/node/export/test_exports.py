@@ -58,6 +58,7 @@ def run(*command):
     return done.stdout + done.stderr
 
 
+@pytest.mark.expensive
 async def test_other_programs_read_an_export_and_an_import_finds_all_of_it(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(issuer="NORD")
@@ -111,6 +112,7 @@ async def test_an_export_never_has_two_patients(tmp_path):
         assert view.studies == ("1.1",)
 
 
+@pytest.mark.expensive
 async def test_an_export_does_not_name_the_patient_for_whom_images_were_mistaken(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

@@ -161,6 +161,7 @@ def mail(tls):
         yield Config("Nord", notify_mail=("eva@example.org",), notify_smtp=f"smtp://{place}"), mails
 
 
+@pytest.mark.expensive
 def test_a_mail_server_on_this_host_needs_no_trusted_certificate(mail):
     config, mails = mail
     send_mail(config, NEW, ())

@@ -139,6 +139,7 @@ def test_a_clinic_without_copies_is_told_how_to_switch_them_on(least):
     assert "Set least = 2" in words
 
 
+@pytest.mark.expensive
 async def test_clinics_with_the_same_issuer_of_patient_numbers_are_named(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(issuer="CLINIC")
@@ -320,6 +321,7 @@ def test_a_disk_that_will_be_full_is_reported_thirty_days_before():
     assert report(status, copies=held, arrived=(week,) * 5)[0] is Health.FINE
 
 
+@pytest.mark.expensive
 async def test_a_copy_that_is_missing_for_days_and_one_without_proof_are_counted(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)

@@ -83,6 +83,7 @@ async def test_an_archive_that_cannot_be_read_or_written_is_broken(tmp_path, mon
             assert status.troubles[0].what.endswith("The disk does not answer.")
 
 
+@pytest.mark.expensive
 async def test_a_node_whose_archive_is_not_mounted_says_so_instead_of_having_no_studies(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -117,6 +118,7 @@ async def test_a_node_whose_archive_is_not_mounted_says_so_instead_of_having_no_
         assert (await nord.service.status.report()).level is Health.FINE
 
 
+@pytest.mark.expensive
 async def test_a_copied_home_that_runs_beside_the_original_is_named_at_both_and_elsewhere(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -259,6 +261,7 @@ async def test_a_new_member_that_was_never_connected_is_not_a_trouble(tmp_path):
         assert peer.last_seen_us == 0
 
 
+@pytest.mark.expensive
 async def test_members_with_the_same_name_are_reported_and_shown_with_their_ids(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

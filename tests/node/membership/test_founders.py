@@ -34,6 +34,7 @@ async def test_with_the_recovery_key_another_clinic_invites_and_revokes(tmp_path
         assert south.context.is_founder
 
 
+@pytest.mark.expensive
 async def test_a_further_founder_is_added_on_request(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         north = await mesh.founder()
@@ -106,6 +107,7 @@ async def test_a_new_member_gets_an_address_that_was_not_yet_published(tmp_path,
         assert south.context.roster.members()[node].addresses
 
 
+@pytest.mark.expensive
 async def test_a_node_with_new_keys_is_the_same_member_and_the_old_keys_are_refused(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         north = await mesh.founder()

@@ -109,6 +109,7 @@ async def test_a_founders_key_of_another_mesh_is_refused(tmp_path):
             nord.service.membership.invite(local=True)
 
 
+@pytest.mark.expensive
 async def test_a_member_to_revoke_is_given_by_its_name_or_the_beginning_of_its_id(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -132,6 +133,7 @@ async def test_a_member_to_revoke_is_given_by_its_name_or_the_beginning_of_its_i
         assert [peer.name for peer in await service.status.peers()] == ["Sued"]
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize("way", ["query", "open direct link", "bulk link"])
 async def test_a_revocation_crosses_a_split_overlay_when_members_talk(tmp_path, way):
     async with local_mesh(tmp_path) as mesh:
@@ -154,6 +156,7 @@ async def test_a_revocation_crosses_a_split_overlay_when_members_talk(tmp_path, 
         await until(lambda: west_id not in ost.context.roster.members())
 
 
+@pytest.mark.expensive
 async def test_a_revoked_clinic_still_finds_its_own_studies(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -294,6 +297,7 @@ async def test_status_shows_two_entries_of_a_founder_with_one_number(tmp_path):
         assert any("stolen" in trouble.mend for trouble in status.troubles)
 
 
+@pytest.mark.expensive
 async def test_a_member_that_another_node_has_admitted_proves_it_when_it_connects(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -399,6 +403,7 @@ async def test_the_number_of_an_entry_that_could_not_be_written_is_used_again(
         assert not status.roster.forks
 
 
+@pytest.mark.expensive
 async def test_two_revocations_at_the_same_time_get_different_numbers(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -412,6 +417,7 @@ async def test_two_revocations_at_the_same_time_get_different_numbers(tmp_path):
         assert not status.roster.forks
 
 
+@pytest.mark.expensive
 async def test_a_home_restored_from_a_backup_publishes_its_record_again(tmp_path, monkeypatch):
     monkeypatch.setattr("meshpacs.node.membership.membership.RECORD_CHECK_S", 0.05)
 

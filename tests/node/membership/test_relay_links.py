@@ -29,6 +29,7 @@ async def until_callable(node: LocalNode, *others: LocalNode) -> None:
             await trio.sleep(0.02)
 
 
+@pytest.mark.expensive
 async def test_two_members_that_nobody_can_dial_fetch_from_each_other_through_a_third(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         middle = await mesh.founder("Mitte", relay_times=FAST)
@@ -43,6 +44,7 @@ async def test_two_members_that_nobody_can_dial_fetch_from_each_other_through_a_
         assert (await west.service.status.report()).troubles == ()
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("checked", [False, True])
 async def test_a_member_whose_firewall_has_just_closed_is_fetched_from(
     tmp_path, monkeypatch, checked
@@ -109,6 +111,7 @@ async def test_a_node_does_not_dial_its_own_address_for_a_member_that_has_the_sa
         assert not any(line["event"] == "dialer_refused" for line in logs)
 
 
+@pytest.mark.expensive
 async def test_a_restarted_relay_is_used_again_and_no_record_is_published(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         middle = await mesh.founder("Mitte", relay_times=FAST)
@@ -125,6 +128,7 @@ async def test_a_restarted_relay_is_used_again_and_no_record_is_published(tmp_pa
         assert east.context.roster.record(east.context.node) == published
 
 
+@pytest.mark.expensive
 async def test_a_member_accepts_calls_while_the_relay_still_tries_to_dial_it(tmp_path, monkeypatch):
     async def call_first(relay, link):
         """The relay answers only when the member has accepted a call."""

@@ -24,6 +24,7 @@ def dated(file: bytes, day: int, year: int = 2024) -> bytes:
 ONE, TWO = "1.2.826.0.1.1", "1.2.826.0.1.2"
 
 
+@pytest.mark.expensive
 async def test_what_a_retired_member_has_is_copied_to_enough_others(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
@@ -71,6 +72,7 @@ async def test_an_image_that_only_the_member_has_is_named_also_if_others_have_mo
         assert (look.complete, look.only_there) == (True, ())
 
 
+@pytest.mark.expensive
 async def test_a_study_with_an_impossible_date_or_a_copy_only_at_a_retired_member_is_named(
     tmp_path,
 ):

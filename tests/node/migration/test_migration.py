@@ -76,6 +76,7 @@ async def test_the_newest_studies_come_first_and_those_without_a_date_last(nord,
     assert len(pacs.sent) == 4
 
 
+@pytest.mark.expensive
 async def test_migrated_studies_stay_inside_until_released_but_shared_ones_stay_shared(
     nord, pacs, tmp_path
 ):
@@ -126,6 +127,7 @@ async def test_an_emergency_does_not_tell_of_a_restricted_study_that_is_not_rele
     assert (await answer()).studies == ("1.1",)
 
 
+@pytest.mark.expensive
 async def test_a_source_that_begins_to_refuse_is_waited_for_and_not_flooded(nord, pacs):
     pacs.limit = 10
     for number in range(30):
@@ -145,6 +147,7 @@ async def test_a_source_that_begins_to_refuse_is_waited_for_and_not_flooded(nord
     assert (await view_when(nord.service.migration)).copied == 30
 
 
+@pytest.mark.expensive
 async def test_they_stay_inside_after_a_rebuilt_index_and_a_restored_backup(nord, pacs, tmp_path):
     pacs.add("1.1")
     await migrate(nord.service.migration)
@@ -237,6 +240,7 @@ async def test_a_start_unites_the_lists_of_unreleased_studies_only_if_one_has_ch
     assert (await start())[0] == ["1.1", "1.2", "1.3"]
 
 
+@pytest.mark.expensive
 async def test_a_release_reaches_replication_after_a_crash(nord, pacs):
     sued = await nord.mesh.member("Sued", nord, **COPYING)
     pacs.add("1.1")
@@ -298,6 +302,7 @@ async def test_a_migration_stops_if_nothing_ever_arrives_and_goes_further_next_t
     assert (view.phase, view.failed, view.copied) == ("finished", 12, 3)
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("counts", [True, False])
 async def test_follow_takes_new_instances_but_none_that_were_erased_or_deleted(nord, pacs, counts):
     service, today, pacs.counts = nord.service, time.strftime("%Y%m%d"), counts
@@ -384,6 +389,7 @@ async def test_outside_its_hours_it_lists_but_copies_nothing(nord, pacs):
     assert held(nord, "1.1")
 
 
+@pytest.mark.expensive
 async def test_it_is_no_faster_than_its_limit_and_estimates_the_rest(nord, pacs):
     for n in range(40):
         pacs.add(f"1.{n}", 5)

@@ -214,6 +214,7 @@ WAYS_OUT = [
 ]
 
 
+@pytest.mark.journey
 @pytest.mark.parametrize(("way", "leaves_clinic", "name", "entry"), WAYS_OUT)
 async def test_every_way_out_is_restricted_corrected_and_audited(
     tmp_path, way, leaves_clinic, name, entry

@@ -142,6 +142,7 @@ async def retrieved(node, **narrowed):
     return came, found
 
 
+@pytest.mark.expensive
 @pytest.mark.timeout(120)
 async def test_a_retrieval_gives_local_instances_first_then_fetched_ones(tmp_path):
     files = {f"{n}": instance(n, size=1_500_000) for n in range(4)}
@@ -210,6 +211,7 @@ async def test_a_study_that_no_member_has_is_an_error_with_the_number_of_silent_
         assert caught.value.silent == 1
 
 
+@pytest.mark.expensive
 async def test_a_viewer_gets_the_image_it_shows_first_and_then_the_whole_series(
     tmp_path, monkeypatch
 ):

@@ -20,6 +20,7 @@ def uids(found):
     return [json.loads(text)["00080018"]["Value"][0] for text in found.documents()]
 
 
+@pytest.mark.expensive
 async def test_a_study_at_two_other_clinics_is_described_whole_and_stays_there(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -85,6 +86,7 @@ async def test_a_wrong_answer_is_an_error(answer, fault, autojump_clock, monkeyp
         await request_metadata(mine, STUDY, [f"{STUDY}.1"])
 
 
+@pytest.mark.expensive
 async def test_metadata_that_cannot_be_read_is_the_holders_fault(tmp_path, monkeypatch):
     async def send_nonsense(_link, _study, series):
         return [b"nonsense"] * len(series)

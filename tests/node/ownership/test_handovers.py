@@ -11,6 +11,8 @@ from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 
+pytestmark = pytest.mark.expensive
+
 
 def states(node):
     return [view.state for view in node.service.handovers.all()]

@@ -35,6 +35,7 @@ async def test_only_a_home_without_an_issuer_is_asked_for_one_and_stays_fine(tmp
         assert f"dicom.issuer={default_issuer('Nord', old.context.node)}" in status.troubles[0].mend
 
 
+@pytest.mark.expensive
 async def test_a_clinic_that_joins_again_is_told_its_issuer_and_keeps_its_restrictions(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

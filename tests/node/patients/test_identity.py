@@ -320,6 +320,7 @@ async def test_a_persons_studies_are_found_at_other_clinics(tmp_path):
         assert [each.record[STUDY_UID][0] for each in other.matches] == ["1.2"]
 
 
+@pytest.mark.expensive
 async def test_a_copy_keeps_the_issuer_of_its_number_while_that_clinic_is_off(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(issuer="NORD")

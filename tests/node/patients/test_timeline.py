@@ -25,6 +25,7 @@ async def test_studies_that_two_clinics_have_received_are_certain_at_both(tmp_pa
             assert await relations(node, "1.1") == {"1.1": "same", "1.2": "same"}
 
 
+@pytest.mark.expensive
 async def test_a_confirmed_prior_leaves_when_it_is_given_to_another_person_or_restricted(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

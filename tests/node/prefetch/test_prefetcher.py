@@ -85,6 +85,7 @@ async def clinics(tmp_path, monkeypatch):
         yield Clinics(nord, sued)
 
 
+@pytest.mark.expensive
 async def test_an_entry_fetches_three_certain_priors_and_both_clinics_audit_it(clinics, tmp_path):
     nord, sued = clinics.nord, clinics.sued
     save_entry(nord.home, KNEE)
@@ -106,6 +107,7 @@ async def test_an_entry_fetches_three_certain_priors_and_both_clinics_audit_it(c
     )
 
 
+@pytest.mark.expensive
 async def test_only_opening_a_prefetched_prior_counts_as_demand(clinics):
     nord, sued = clinics.nord, clinics.sued
 
@@ -181,6 +183,7 @@ async def test_a_part_of_a_prior_whose_holder_is_off_is_neither_here_nor_coming(
     assert (priors.here, priors.coming, priors.failed, priors.silent) == (0, 0, 1, ("Sued",))
 
 
+@pytest.mark.expensive
 async def test_only_todays_study_from_a_modality_fetches_priors(clinics, tmp_path, monkeypatch):
     monkeypatch.setattr(prefetcher, "SOON_S", 0.05)
     nord = clinics.nord
@@ -198,6 +201,7 @@ async def test_only_todays_study_from_a_modality_fetches_priors(clinics, tmp_pat
         assert nord.service.prefetch.priors_of(["2.3"], "4711").studies == ("2.1", "1.4", "1.3")
 
 
+@pytest.mark.expensive
 async def test_a_holder_that_is_off_is_named_and_asked_when_it_returns(clinics):
     await clinics.sued.stop()
     save_entry(clinics.nord.home, KNEE)
@@ -281,6 +285,7 @@ async def test_emergency_access_opens_nothing_to_a_prefetch(clinics):
     assert (await nord.fetch("1.1")).instances == 1
 
 
+@pytest.mark.expensive
 async def test_it_yields_to_users_and_not_to_copies_and_a_viewer_takes_it_over(clinics, tmp_path):
     nord, sued = clinics.nord, clinics.sued
     large = {"pixels": os.urandom(3_000_000), "StudyDescription": "Knee"}

@@ -9,6 +9,8 @@ from meshpacs.node.health.views import PeerState
 from meshpacs.node.repair import manifest_recovery
 from tests.node.whole_nodes import LocalNode, local_mesh, study, wait_for_state
 
+pytestmark = pytest.mark.expensive
+
 STUDY = "1.2.826.0.1.1"
 
 

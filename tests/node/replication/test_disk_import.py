@@ -163,6 +163,7 @@ async def ignore(_progress):
     """Show no progress."""
 
 
+@pytest.mark.expensive
 async def test_copies_travel_on_a_disk_and_count_once_the_clinics_are_connected(
     tmp_path, monkeypatch
 ):

@@ -43,6 +43,7 @@ def kept(node):
     return dict(con.execute("SELECT study_uid, good FROM studies"))
 
 
+@pytest.mark.expensive
 async def test_each_study_is_copied_to_another_clinic_unless_it_is_erased(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
@@ -62,6 +63,7 @@ async def test_each_study_is_copied_to_another_clinic_unless_it_is_erased(tmp_pa
         assert fetched.fetchall() == [(STUDIES[0],)], "it is never removed to make space"
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("refusals", [0, 2])
 async def test_a_copy_stops_counting_when_its_holder_starts_without_its_disk(
     tmp_path, monkeypatch, refusals
@@ -85,6 +87,7 @@ async def test_a_copy_stops_counting_when_its_holder_starts_without_its_disk(
         await until(lambda: kept(nord) == {STUDY: 1}, 20)
 
 
+@pytest.mark.expensive
 async def test_a_study_that_grows_after_its_owner_deleted_it_is_copied_whole(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
@@ -97,6 +100,7 @@ async def test_a_study_that_grows_after_its_owner_deleted_it_is_copied_whole(tmp
         await until(lambda: [*instances([nord, sued], uid)] == [3, 3])
 
 
+@pytest.mark.expensive
 async def test_after_a_restriction_demand_counts_again_and_surplus_leases_end(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
@@ -127,6 +131,7 @@ async def test_a_clinic_that_is_off_is_neither_online_nor_beyond_the_ttl(tmp_pat
         assert not report.complete
 
 
+@pytest.mark.expensive
 async def test_a_clinic_gives_and_takes_no_copies_until_they_are_switched_on(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
@@ -207,6 +212,7 @@ async def test_an_instance_counts_as_copied_once_another_clinic_has_promised_to_
     assert await anna.copying.uncopied(uids, 2) == {entry.sop_uid}
 
 
+@pytest.mark.expensive
 async def test_copies_of_a_member_that_is_gone_are_made_elsewhere(
     copying_nodes, autojump_clock, short_days
 ):
@@ -219,6 +225,7 @@ async def test_copies_of_a_member_that_is_gone_are_made_elsewhere(
     await eventually(lambda: anna.counted() == {STUDY: 3})
 
 
+@pytest.mark.expensive
 async def test_a_clinic_with_too_little_space_removes_a_copy_once_there_is_another(
     copying_nodes, autojump_clock, short_days
 ):
@@ -363,6 +370,7 @@ async def test_a_growing_study_does_not_fail_its_proof(copying_nodes, autojump_c
     assert anna.counted() == {STUDY: 2}
 
 
+@pytest.mark.expensive
 async def test_narrowing_the_allowed_holders_moves_the_copy_and_never_leaves_a_gap(
     copying_nodes, autojump_clock, short_days
 ):
@@ -374,6 +382,7 @@ async def test_narrowing_the_allowed_holders_moves_the_copy_and_never_leaves_a_g
     assert anna.counted() == {STUDY: 2}
 
 
+@pytest.mark.expensive
 async def test_an_excluded_clinic_keeps_the_last_copy(copying_nodes, autojump_clock, short_days):
     anna, holder, _ = await copied(await copying_nodes(2, **short_days))
     anna.settings.copies_members = ()
@@ -382,6 +391,7 @@ async def test_an_excluded_clinic_keeps_the_last_copy(copying_nodes, autojump_cl
     assert anna.counted() == {STUDY: 1}
 
 
+@pytest.mark.expensive
 async def test_the_allowed_holders_bind_the_next_coordinator(copying_nodes, autojump_clock):
     nodes = await copying_nodes(4)
     anna, holder, (excluded, allowed) = await copied(nodes)
@@ -395,6 +405,7 @@ async def test_the_allowed_holders_bind_the_next_coordinator(copying_nodes, auto
     assert not excluded.entries()
 
 
+@pytest.mark.expensive
 async def test_a_successor_fetches_and_coordinates_the_studies_of_a_former_member(
     copying_nodes, autojump_clock
 ):

@@ -1,5 +1,6 @@
 """Studies that several clinics use get further copies, and lose them again."""
 
+import pytest
 import trio
 
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
@@ -12,6 +13,7 @@ def leaves_sent(nodes):
     return sum(len(node.served) for node in nodes)
 
 
+@pytest.mark.expensive
 async def test_a_study_that_three_clinics_use_gets_a_third_lease_without_a_transfer(
     copying_nodes, autojump_clock
 ):
@@ -54,6 +56,7 @@ async def test_an_owner_that_was_off_hears_of_the_uses_when_it_is_back(
     await eventually(lambda: anna.parts and anna.counted() == {STUDY: 3}, hours=0.1)
 
 
+@pytest.mark.expensive
 async def test_weeks_later_the_third_lease_ends_and_its_copy_is_cached_again(
     copying_nodes, autojump_clock
 ):

@@ -102,6 +102,7 @@ async def test_a_study_stays_restricted_until_all_its_restricted_ids_are_lifted(
         assert len(store(nord).table.notes.restrictions(store(nord).digest(FIRST))) == 1
 
 
+@pytest.mark.expensive
 async def test_a_former_id_restricts_until_the_new_one_is_lifted_also_after_a_restore(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -137,6 +138,7 @@ async def test_a_study_that_is_sent_again_with_another_id_never_leaves(tmp_path,
         assert await withheld(nord) == {FIRST}
 
 
+@pytest.mark.expensive
 async def test_decisions_about_patients_without_studies_survive_a_restore(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -176,6 +178,7 @@ async def test_no_member_can_read_a_note_about_a_patient_and_no_founder_can_end_
         assert len(await sued.service.restrictions.all()) == 2
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("fetched_back", [False, True])
 async def test_a_study_received_after_the_restored_backup_is_restricted(tmp_path, fetched_back):
     async with local_mesh(tmp_path) as mesh:
@@ -239,6 +242,7 @@ async def hand_over(founder, old, new):
     await until(lambda: all(n.service.ownership.owner_of(old) != old for n in (founder, new)))
 
 
+@pytest.mark.expensive
 async def test_a_former_owner_is_named_until_its_studies_are_handed_over(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -260,6 +264,7 @@ async def test_a_former_owner_is_named_until_its_studies_are_handed_over(tmp_pat
         await until(lambda: not held(nord) and not held(nord, SECOND))
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("handed_over", [False, True])
 async def test_importing_a_former_members_study_keeps_its_restriction(tmp_path, handed_over):
     async with local_mesh(tmp_path) as mesh:

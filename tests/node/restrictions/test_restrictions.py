@@ -37,6 +37,7 @@ def held(node, uid=STUDY):
     return len(node.context.archive.study_entries(uid))
 
 
+@pytest.mark.expensive
 async def test_a_restricted_patients_studies_stay_inside_the_clinic(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
@@ -63,6 +64,7 @@ async def test_a_restricted_patients_studies_stay_inside_the_clinic(tmp_path):
         assert uids(await sued.find()) == [STUDY, NEW]
 
 
+@pytest.mark.expensive
 async def test_an_emergency_opens_them_for_a_day_and_is_recorded(tmp_path, monkeypatch):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(issuer="NORD")
@@ -122,6 +124,7 @@ async def test_an_emergency_needs_a_reason_and_a_patient(tmp_path):
                 await nord.service.emergencies.declare([query], "an accident")
 
 
+@pytest.mark.expensive
 async def test_a_restriction_survives_a_restart_and_is_lifted_only_by_its_number(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -142,6 +145,7 @@ async def test_a_restriction_survives_a_restart_and_is_lifted_only_by_its_number
         assert (await sued.find()).matches
 
 
+@pytest.mark.expensive
 async def test_a_restriction_survives_the_restore_of_an_older_backup(tmp_path, monkeypatch):
     monkeypatch.setattr("meshpacs.node.restrictions.restrictions.LOOK_S", 0.05)
     async with local_mesh(tmp_path) as mesh:

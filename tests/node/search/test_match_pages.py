@@ -59,6 +59,7 @@ async def test_a_long_list_has_every_match_of_every_member_once(
     assert alone[-1].complete
 
 
+@pytest.mark.expensive
 async def test_what_a_member_returned_first_is_listed_if_it_sends_no_more(
     clinics: tuple[LocalMesh, LocalNode, LocalNode], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -89,6 +89,7 @@ def _listed(pages):
     return [match for page in pages for match in page.matches]
 
 
+@pytest.mark.expensive
 async def test_pages_list_each_study_once_in_each_order(clinics):
     nord, _ = clinics
     for order in (Order(column, down, count=5) for column in COLUMNS for down in (False, True)):
@@ -113,6 +114,7 @@ async def test_pages_are_full_although_members_send_studies_that_the_text_leaves
     assert (uids(result), result.complete) == (["1.3"], True)
 
 
+@pytest.mark.expensive
 async def test_a_release_that_cannot_sort_is_asked_for_the_days_of_the_page_or_named(clinics):
     nord, west = clinics
     search = west.context.archive.search
@@ -131,6 +133,7 @@ async def test_a_release_that_cannot_sort_is_asked_for_the_days_of_the_page_or_n
     ]
 
 
+@pytest.mark.expensive
 async def test_the_list_follows_updates_corrections_restrictions_and_deletions(clinics):
     nord, west = clinics
     await west.stop()

@@ -13,6 +13,8 @@ from tests.archive.text.test_index import file_of, index_bytes
 from tests.node.whole_nodes import local_mesh, uids
 from tests.waiting import until
 
+pytestmark = pytest.mark.expensive
+
 FILES = {
     "1": file_of("1.1.1", StudyDescription="Schädel", private="GE_Zebra", PatientName="Xylophon"),
     "2": file_of("2.1.1", Modality="CT"),

@@ -1,5 +1,6 @@
 """New notes reach every feature."""
 
+import pytest
 import trio
 
 from meshpacs.common.errors import PeerFault
@@ -27,6 +28,7 @@ async def test_notes_are_applied_also_if_their_link_ends_meanwhile(tmp_path):
             await applied.wait()
 
 
+@pytest.mark.expensive
 async def test_notes_are_applied_also_if_their_sender_breaks_the_protocol_afterwards(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

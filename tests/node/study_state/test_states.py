@@ -23,6 +23,7 @@ async def lost_for(node, patient_id):
     return sum(member.lost for member in found.report.members)
 
 
+@pytest.mark.expensive
 async def test_the_state_names_owners_holders_and_decisions(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -78,6 +79,7 @@ async def test_a_lost_study_is_reported_as_lost_unless_restricted_or_given_up(tm
         assert await lost_for(nord, patient) == 0
 
 
+@pytest.mark.expensive
 async def test_reports_do_not_wait_until_replication_has_noted_a_change(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord, folder = await mesh.founder(**COPYING), tmp_path / "backup"
@@ -100,6 +102,7 @@ async def test_reports_do_not_wait_until_replication_has_noted_a_change(tmp_path
         assert (await nord.service.copies.overview()).arriving
 
 
+@pytest.mark.expensive
 async def test_all_clinics_agree_on_a_study_that_was_restricted_after_the_backup(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)

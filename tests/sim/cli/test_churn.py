@@ -9,6 +9,8 @@ from meshpacs_sim.cli import main
 from meshpacs_sim.lab.grid import Grid
 from meshpacs_sim.lab.run_inputs import RunInputs
 
+pytestmark = pytest.mark.expensive
+
 OFFICE = """[mesh]
 size = 12
 [churn]

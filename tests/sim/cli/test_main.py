@@ -88,6 +88,7 @@ def test_describe_prints_a_scenario_in_words_or_as_toml(
     assert 'kind = "complete"' in capsys.readouterr().out
 
 
+@pytest.mark.expensive
 def test_keys_lists_one_table_or_all(capsys: pytest.CaptureFixture[str]) -> None:
     assert main.run(["keys", "content"]) == 0
     assert "copies = [1]" in capsys.readouterr().out

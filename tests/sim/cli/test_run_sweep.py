@@ -16,6 +16,8 @@ from meshpacs_sim.reports.summaries import summary_of
 from meshpacs_sim.statistics.replications import Precision, Verdict
 from tests.sim.reports.sample_results import group, tables
 
+pytestmark = pytest.mark.expensive
+
 SCENARIO = """
 fidelity = "kernel"
 [mesh]

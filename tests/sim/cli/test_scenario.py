@@ -11,6 +11,8 @@ from meshpacs_sim.lab.description import described
 from meshpacs_sim.lab.grid import Grid
 from meshpacs_sim.lab.sweeps import Sweep
 
+pytestmark = pytest.mark.expensive
+
 SIM = Path(__file__).parents[3] / "sim"
 SCENARIOS = sorted((SIM / "scenarios").glob("*.toml"))
 EXAMPLES = sorted((SIM / "examples").glob("*.py"))

@@ -21,6 +21,7 @@ def swept(tmp_path_factory: pytest.TempPathFactory) -> Sweep:
     return sweep(Scenario.of(RING), GRID, out=tmp_path_factory.mktemp("sweep"), seeds=2, jobs=1)
 
 
+@pytest.mark.expensive
 def test_each_row_of_each_run_has_its_swept_values_and_seed(swept: Sweep, tmp_path: Path) -> None:
     file = tmp_path / "all.parquet"
     assert main.run(["table", str(swept.folder), "queries", "--out", str(file)]) == 0

@@ -79,6 +79,7 @@ def sample_lorenz_plot() -> Plot:
     return lorenz_plot("load", "Load", [("", series)], "messages received")
 
 
+@pytest.mark.expensive
 def test_the_same_numbers_give_the_same_bytes_in_another_process() -> None:
     code = (
         "import hashlib, sys; sys.path[:0] = ['sim', '.'];"
@@ -94,6 +95,7 @@ def test_the_same_numbers_give_the_same_bytes_in_another_process() -> None:
     assert result.stdout.strip() == hashlib.sha256(sample_lorenz_plot().svg()).hexdigest()
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "draw", [sample_curves, sample_latencies, sample_dot_plot, sample_lorenz_plot]
@@ -132,6 +134,7 @@ def test_a_logarithmic_axis_can_begin_at_0() -> None:
     assert zero < two < hundred < axes.transData.transform((400_000, 0))[0]
 
 
+@pytest.mark.expensive
 def test_ids_of_plots_in_one_page_are_unique() -> None:
     pictures = [
         sample_tradeoff(),
@@ -170,6 +173,7 @@ def test_names_are_never_taken_for_formulas_or_html() -> None:
     assert not [each for each in element.iter() if each.tag in {f"{SVG}b", f"{SVG}script"}]
 
 
+@pytest.mark.expensive
 def test_descriptions_have_the_numbers_with_their_intervals() -> None:
     result = sample_tradeoff().description
     assert (
@@ -207,6 +211,7 @@ def test_long_curves_are_thinned_and_keep_their_ends() -> None:
     assert (x[0], x[-1]) == (1, 1_999**2)
 
 
+@pytest.mark.expensive
 def test_zeros_and_unknown_ends_can_be_drawn() -> None:
     free = StrategyPoint(
         "free", Estimate(0, 0, 0, 9), Estimate(0.5, -inf, inf, 1), Estimate(0.5, 0, 1, 9)

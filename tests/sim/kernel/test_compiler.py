@@ -14,6 +14,8 @@ from meshpacs.mesh.protocol import prng
 from meshpacs_sim.kernel import compiler
 from meshpacs_sim.simulation import network
 
+pytestmark = pytest.mark.expensive
+
 CODE = "from meshpacs_sim.kernel import two; print(two.double(20))"
 
 

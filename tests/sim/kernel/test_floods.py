@@ -17,6 +17,8 @@ from meshpacs_sim.simulation.network import UNIT, Latency
 from meshpacs_sim.simulation.world import World
 from meshpacs_sim.verification.compiled_floods import Asks, FloodRecorder, first_asks
 
+pytestmark = pytest.mark.expensive
+
 GRAPHS = (
     topologies.regular(60, 4, 1),
     topologies.power_law(80, 2, 2),

@@ -10,6 +10,8 @@ from meshpacs_sim.kernel.overlay import OwnOverlay
 from meshpacs_sim.lab import Scenario, run
 from meshpacs_sim.lab.topology import Meshpacs, Regular, grow_overlay
 
+pytestmark = pytest.mark.expensive
+
 NIGHT = {"model": "office_hours", "begins": 2.0, "stay_on_percent": 33}
 
 

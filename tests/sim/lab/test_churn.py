@@ -9,6 +9,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import Run, Scenario, run
 from meshpacs_sim.lab.run_inputs import RunInputs
 
+pytestmark = pytest.mark.expensive
+
 CHURN = {
     "mesh": {"size": 16, "topology": {"kind": "regular", "degree": 4}},
     "churn": {"model": "sessions", "up_hours": 0.05, "down_hours": 0.03},

@@ -12,6 +12,8 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import Scenario, Sweep, run, runner, sweep, sweeps
 
+pytestmark = pytest.mark.expensive
+
 TINY = Scenario.of(
     {"mesh": {"size": 6, "topology": {"kind": "complete"}}, "measure": {"queries": 1}}
 )

@@ -11,6 +11,8 @@ from meshpacs.common.ids import SECOND
 from meshpacs_sim.lab import Scenario, run
 from meshpacs_sim.lab.run_inputs import RunInputs
 
+pytestmark = pytest.mark.expensive
+
 SMALL = Scenario.of(
     {
         "mesh": {"size": 6, "topology": {"kind": "complete"}},

@@ -11,6 +11,8 @@ from meshpacs_sim.lab import Run, Scenario, load, run, runner, sweep
 from meshpacs_sim.lab.run_folders import write_files
 from meshpacs_sim.lab.scenario import differences
 
+pytestmark = pytest.mark.expensive
+
 TINY = Scenario.of(
     {"mesh": {"size": 4, "topology": {"kind": "complete"}}, "measure": {"queries": 2}}
 )

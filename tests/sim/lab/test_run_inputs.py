@@ -11,6 +11,8 @@ from meshpacs_sim.lab.scenario import Scenario
 from meshpacs_sim.reports.result_groups import ResultFolder
 from meshpacs_sim.reports.summaries import summary_of
 
+pytestmark = pytest.mark.expensive
+
 TREE = {
     "fidelity": "kernel",
     "mesh": {"size": 12},

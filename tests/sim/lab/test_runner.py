@@ -16,6 +16,8 @@ from meshpacs_sim.lab.run_inputs import RunInputs, weights
 from meshpacs_sim.lab.topology import Regular
 from meshpacs_sim.strategies.catalogue import AskBall, AskRings
 
+pytestmark = pytest.mark.expensive
+
 SMALL = Scenario(
     mesh=Mesh(16, Regular(4), pruning=False),
     content=Content(contents=8, copies=(1, 3)),

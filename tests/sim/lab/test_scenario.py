@@ -16,6 +16,8 @@ from meshpacs_sim.lab.scenario import Content, Mesh, Scenario
 from meshpacs_sim.lab.topology import TOPOLOGIES, Complete, Grid, Regular, SmallWorld, Topology
 from meshpacs_sim.planning.plan import Plan
 
+pytestmark = pytest.mark.expensive
+
 ROOT = Path(__file__).parents[3]
 
 GOOD = """

@@ -13,6 +13,8 @@ from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.lab.sweeps import Sweep
 from meshpacs_sim.lab.topology import Complete
 
+pytestmark = pytest.mark.expensive
+
 TINY = Scenario(mesh=Mesh(4, Complete()), content=Content(contents=3), measure=Measure(queries=3))
 BALL = {"strategy": "ball", "ttl": 1}
 

@@ -13,6 +13,8 @@ from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.reports.fault_plots import fault_plots
 from meshpacs_sim.reports.result_groups import ResultFolder
 
+pytestmark = pytest.mark.expensive
+
 BASE = Scenario.of(
     {
         "mesh": {"size": 8, "topology": {"kind": "complete"}},

@@ -6,6 +6,8 @@ from meshpacs.common.ids import SECOND
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs_sim.lab.topology import grow_overlay
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.mark.parametrize("apart_us", [0, SECOND])
 def test_degrees_of_a_grown_overlay_stay_within_the_engines_limits(apart_us: int) -> None:

@@ -11,6 +11,8 @@ from meshpacs_sim.lab import Run, Scenario, run, run_folders, runner
 from meshpacs_sim.reports.report import html_of
 from meshpacs_sim.reports.result_groups import ResultFolder
 
+pytestmark = pytest.mark.expensive
+
 FEW = Scenario.of({"viewers": {"count": 3, "study_mb": 10}, "measure": {"sample_s": 1}})
 
 

@@ -43,6 +43,7 @@ def test_variants_are_one_more_copy_and_the_best_site_always_on(evaluation: Eval
     assert all(share is not None and share.value >= planned.value for share in shares)
 
 
+@pytest.mark.expensive
 def test_few_repetitions_give_an_interval_over_lookups(evaluation: Evaluation) -> None:
     planned = evaluation.planned
     at_once = sum(each.count(PriorAvailability.AT_ONCE) for each in planned.repetitions)
@@ -66,6 +67,7 @@ def test_the_real_protocol_and_opening_hours_give_the_same_availability(
         assert first == second, pair[0].name
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 def test_the_same_seed_gives_the_same_bytes(evaluation: Evaluation, tmp_path: Path) -> None:
     again = evaluate(two_repetitions(), check_progress)
@@ -83,6 +85,7 @@ def test_the_same_seed_gives_the_same_bytes(evaluation: Evaluation, tmp_path: Pa
     assert Plan.load(first[1]) == evaluation.plan
 
 
+@pytest.mark.expensive
 def test_csv_tables_agree_with_the_simulated_transfers_and_lookups(
     evaluation: Evaluation, tmp_path: Path
 ) -> None:
@@ -107,6 +110,7 @@ def test_csv_tables_agree_with_the_simulated_transfers_and_lookups(
     assert looked_up == evaluation.planned.lookups()
 
 
+@pytest.mark.expensive
 def test_low_bandwidth_late_copies_and_sites_that_never_meet_get_warnings() -> None:
     result = evaluate(
         plan(
@@ -130,6 +134,7 @@ def test_low_bandwidth_late_copies_and_sites_that_never_meet_get_warnings() -> N
     assert len(result.variants) == 2
 
 
+@pytest.mark.expensive
 def test_sites_that_others_cannot_dial_meet_through_a_relay_and_only_then() -> None:
     result = evaluate(
         plan(
@@ -168,6 +173,7 @@ def test_without_a_site_that_others_can_dial_nothing_is_available() -> None:
     assert any(each.startswith("Others can dial no site") for each in warnings_of(result))
 
 
+@pytest.mark.expensive
 def test_a_plan_without_lookups_of_priors_from_elsewhere_has_no_shares() -> None:
     result = evaluate(
         plan(site("A", studies_a_day=5, questions_a_day=5), site("B"), elsewhere_percent=0),
@@ -177,6 +183,7 @@ def test_a_plan_without_lookups_of_priors_from_elsewhere_has_no_shares() -> None
     assert report.html_of(result)
 
 
+@pytest.mark.journey
 def test_the_example_can_be_copied_edited_and_evaluated(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -9,6 +9,8 @@ from meshpacs_sim.cli.scenario import shipped_files
 from meshpacs_sim.lab import toml_tables
 from meshpacs_sim.planning.plan import Plan
 
+pytestmark = pytest.mark.expensive
+
 GOOD = """
 copies = 2
 

@@ -16,6 +16,8 @@ from meshpacs_sim.planning.studies import PlanWorkload
 from meshpacs_sim.simulation.transfers import PREFETCH
 from tests.sim.planning.sample_plans import no_messages, plan, site
 
+pytestmark = pytest.mark.expensive
+
 
 def simulated(planned):
     work, week = PlanWorkload(planned, 0), planned.week

@@ -33,6 +33,7 @@ def simulate(planned: Plan) -> tuple[PlanWorkload, Repetition, EngineAnswers]:
     return work, repetition, answers
 
 
+@pytest.mark.expensive
 def test_only_the_studies_of_a_site_that_is_never_open_are_unavailable() -> None:
     planned = plan(
         site("A", questions_a_day=60),
@@ -112,6 +113,7 @@ def test_later_that_day_ends_at_midnight_by_the_clock_of_the_site_that_searches(
         assert result.availability is expected, minute
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("seed", range(2))
 def test_a_second_copy_makes_no_lookup_worse(seed: int) -> None:
     work, answers = simulated(seed)
@@ -156,6 +158,7 @@ def test_with_least_copies_go_to_sites_that_are_open_when_the_others_are_closed(
     assert sorted(all_holders) == [1, 2, 3]
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("seed", range(2))
 def test_all_open_sites_answer_and_all_holders_among_them_find_the_study(seed: int) -> None:
     work, answers = simulated(seed)

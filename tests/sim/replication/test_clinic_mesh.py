@@ -58,6 +58,7 @@ def test_fetches_raise_the_demand_and_a_cached_copy_gets_the_lease_without_a_tra
     assert (totals["copies_held"], totals["copies_cached"], totals["copies_made"]) == (9, 1, 3)
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 def test_without_a_cache_a_popular_study_has_more_copies_until_it_is_no_longer_used(diary):
     before = [new(-HOUR, 0, 7), new(-HOUR, 1, 9), *(search(n * HOUR, n, 7) for n in range(5))]
@@ -106,6 +107,7 @@ def under_churn(fidelity, **copies):
     return run(Scenario.of(tables))
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 @pytest.mark.parametrize("copies", [{}, {"cache_gb": 0}])
 def test_under_churn_the_kernel_and_the_years_agree_with_the_engine(copies):
@@ -123,6 +125,7 @@ def test_under_churn_the_kernel_and_the_years_agree_with_the_engine(copies):
     assert mean(fast["messages"]) == pytest.approx(mean(real["messages"]), rel=0.15)
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 def test_messages_about_copies_are_counted_apart_from_searches():
     messages = under_churn("engine").results.messages.to_pylist()

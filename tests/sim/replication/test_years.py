@@ -12,6 +12,8 @@ from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.replication.holders import pack
 from meshpacs_sim.replication.years import CopySimulation
 
+pytestmark = pytest.mark.expensive
+
 SIZE = 20
 QUIET = {"holidays": 0, "vacation_days": 0, "outages": 0, "lost_disks_percent": 0}
 SMALL = {"days": 19, "studies_a_day": 20, "requests_a_day": 20, "cache_gb": 0}

@@ -1,5 +1,7 @@
 """Warnings about results: each appears when its reason holds, and only then."""
 
+import pytest
+
 from meshpacs_sim.lab.results import Results
 from meshpacs_sim.lab.scenario import Measure
 from meshpacs_sim.reports.comparisons import warnings_of
@@ -7,6 +9,8 @@ from meshpacs_sim.reports.result_groups import ResultFolder
 from meshpacs_sim.reports.summaries import summary_of
 from meshpacs_sim.strategies.catalogue import AskBall
 from tests.sim.reports.sample_results import Runs, folder, noisy, queries, run, scenario, tables
+
+pytestmark = pytest.mark.expensive
 
 QUERIES = 400
 

@@ -18,6 +18,8 @@ from meshpacs_sim.reports.summaries import summary_of
 from meshpacs_sim.strategies.catalogue import AskBall
 from tests.sim.reports.sample_results import folder, noisy, queries, run, scenario, tables
 
+pytestmark = pytest.mark.expensive
+
 VOID = {"meta", "br", "link", "img"}
 SPECIAL_TEXT = '</title><script>alert("x")</script> & $y$'
 

@@ -11,6 +11,8 @@ from meshpacs_sim.reports.result_plots import plots_of
 from meshpacs_sim.reports.summaries import summary_of
 from tests.sim.reports.sample_results import folder, queries, run, tables
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.fixture
 def results(tmp_path: Path) -> Path:

@@ -11,6 +11,8 @@ from meshpacs_sim.statistics.intervals import mean_of, proportion_of
 from meshpacs_sim.strategies.catalogue import AskBall
 from tests.sim.reports.sample_results import group, queries, run, scenario, tables
 
+pytestmark = pytest.mark.expensive
+
 
 def result(**columns: Any) -> Summary:
     count = len(next(iter(columns.values()), [0] * 8))

@@ -33,6 +33,8 @@ from meshpacs_sim.reproductions.reproduction import (
 from meshpacs_sim.statistics.intervals import mean_of
 from meshpacs_sim.strategies.digests import Digests
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.mark.parametrize(
     ("right", "wrong"),

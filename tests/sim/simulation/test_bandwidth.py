@@ -446,6 +446,7 @@ def test_lines_without_limits_change_nothing() -> None:
     assert asked(Conditions())[2] == asked(None)[2]
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 def test_limited_lines_make_queries_slower_and_traces_still_depend_on_the_seed_alone() -> None:
     conditions = Conditions(lines=(ADSL, BANDWIDTHS["fibre"]), loss_ppm=1_000)

@@ -96,6 +96,7 @@ def test_extreme_random_numbers_give_the_ends_of_the_table() -> None:
     assert durations.duration(0, 1) == 1
 
 
+@pytest.mark.expensive
 def test_duration_tables_are_the_same_on_every_host() -> None:
     edges = [duration_table(kind, shape).edges for kind, shape in KINDS]
     digest = hashlib.sha256(repr(edges).encode()).hexdigest()[:16]

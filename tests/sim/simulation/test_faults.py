@@ -216,6 +216,7 @@ def test_a_partition_makes_members_unreachable_until_it_ends() -> None:
     world.end()
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("seed", range(2))
 def test_a_half_open_link_of_the_origin_hides_no_member(seed: int) -> None:
     for peer in settled(mesh(20, seed), seed).graph.neighbours[0]:
@@ -269,6 +270,7 @@ def test_slow_links_prevent_no_answer() -> None:
     assert missing(world, answered(world)) == {}
 
 
+@pytest.mark.expensive
 def test_a_link_that_breaks_during_a_query_prevents_no_answer() -> None:
     for seed in range(10):
         world = settled(mesh(20, seed), seed)

@@ -56,6 +56,7 @@ def test_lognormal_quantiles_are_exact() -> None:
         assert table[slot] == pytest.approx(1_000_000 * 2.718281828459045**z, rel=1e-9, abs=1)
 
 
+@pytest.mark.expensive
 def test_tables_are_the_same_on_every_host() -> None:
 
     text = repr((distributions.exponential(), distributions.lognormal(15_000, 60))).encode()

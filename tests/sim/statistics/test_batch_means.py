@@ -143,6 +143,7 @@ def test_the_interval_contains_the_proportion_of_correlated_hits() -> None:
     assert held / runs > 0.95 - 4 * sqrt(0.95 * 0.05 / runs)
 
 
+@pytest.mark.expensive
 def test_the_interval_contains_the_quantile_of_correlated_observations() -> None:
     runs, held, naive = 300, 0, 0
     for seed in range(runs):

@@ -1,5 +1,7 @@
 """A broadcast tree reaches each node once and repairs itself."""
 
+import pytest
+
 from meshpacs_sim.graphs import topologies
 from meshpacs_sim.strategies.broadcast_tree import BroadcastTree
 from meshpacs_sim.strategies.strategy import Kind
@@ -11,6 +13,8 @@ from tests.sim.strategies.sample_scenes import (
     mostly_online,
     searches,
 )
+
+pytestmark = pytest.mark.expensive
 
 SHAPES = (
     topologies.regular(120, 5, 1),

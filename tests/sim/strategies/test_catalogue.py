@@ -11,6 +11,8 @@ from meshpacs_sim.strategies.replication import REPLICATIONS
 from meshpacs_sim.strategies.strategy import Searches, Strategy
 from tests.sim.strategies.sample_scenes import copies_at, equal, make_scene, searches
 
+pytestmark = pytest.mark.expensive
+
 GRAPH = topologies.regular(60, 6, 2)
 
 

@@ -8,6 +8,8 @@ from meshpacs_sim.strategies.flooding import TtlFlood
 from meshpacs_sim.strategies.strategy import Kind
 from tests.sim.strategies.sample_scenes import UNIT, copies_at, make_scene, mostly_online, searches
 
+pytestmark = pytest.mark.expensive
+
 RING = topologies.ring(20)
 
 

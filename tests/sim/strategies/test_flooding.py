@@ -28,6 +28,8 @@ from tests.sim.strategies.sample_scenes import (
     searches,
 )
 
+pytestmark = pytest.mark.expensive
+
 ROUGH = LatencyRange(500, 60_000, 9_000)
 """Latencies so different that detours are often quicker."""
 

@@ -14,6 +14,8 @@ from meshpacs_sim.strategies.strategy import Kind, LatencyRange, Scene, Strategy
 from meshpacs_sim.strategies.super_nodes import SuperNodes
 from tests.sim.strategies.sample_scenes import UNIT, copies_at, make_scene, mostly_online, searches
 
+pytestmark = pytest.mark.expensive
+
 RING = topologies.ring(30)
 
 

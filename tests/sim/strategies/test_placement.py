@@ -30,6 +30,8 @@ from meshpacs_sim.strategies.random_search import RandomProbing
 from meshpacs_sim.strategies.strategy import Kind
 from tests.sim.strategies.sample_scenes import UNIT, make_scene, searches
 
+pytestmark = pytest.mark.expensive
+
 RATES = np.array([81.0, 36.0, 16.0, 9.0, 4.0, 4.0, 1.0, 1.0, 0.25, 0.25])
 
 

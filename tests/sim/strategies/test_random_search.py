@@ -1,11 +1,14 @@
 """Random walkers compared with known results on random walks."""
 
 import numpy as np
+import pytest
 
 from meshpacs_sim.graphs import topologies
 from meshpacs_sim.strategies.random_search import RandomWalkers
 from meshpacs_sim.strategies.strategy import Kind
 from tests.sim.strategies.sample_scenes import UNIT, copies_at, equal, make_scene, searches
+
+pytestmark = pytest.mark.expensive
 
 
 def test_a_walk_without_state_finds_new_nodes_at_the_rate_known_for_trees() -> None:

@@ -10,6 +10,8 @@ from meshpacs_sim.strategies.replication import REPLICATIONS, Owner, Path, Rando
 from meshpacs_sim.strategies.strategy import Copies, LatencyRange, Scene, Searches
 from tests.sim.strategies.sample_scenes import UNIT, copies_at, make_scene, searches
 
+pytestmark = pytest.mark.expensive
+
 ALONE = {"walkers": 1, "check_every": 0, "steps": 10_000}
 
 

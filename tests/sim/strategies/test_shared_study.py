@@ -96,12 +96,14 @@ def sent(study: SharedStudy) -> float:
     return study.clinic_sent / HEADERS
 
 
+@pytest.mark.expensive
 def test_the_clinic_sends_the_first_images_to_each_browser_and_the_others_about_once() -> None:
     for count in (1, 4, 8):
         expected = 1 + (count - 1) * SHOWN / 160
         assert sent(simulated(count=count, study_mb=80)) == pytest.approx(expected, abs=0.04)
 
 
+@pytest.mark.expensive
 def test_browsers_exchange_leaves_in_groups_of_eight() -> None:
     groups = [sent(simulated(count=count, study_mb=80)) for count in (8, 1, 9)]
     assert groups[2] == pytest.approx(groups[0] + groups[1], abs=0.04)
@@ -118,6 +120,7 @@ def test_browsers_that_send_slowly_are_not_slower_together_than_alone(
     assert together.now < alone.now + 10 * SECOND
 
 
+@pytest.mark.expensive
 def test_with_quick_browsers_the_clinic_sends_little_twice() -> None:
     for opened_s in (2, 120):
         assert simulated(study_mb=200, up_mbit=50, opened_s=opened_s).clinic_sent < 1.3
@@ -140,6 +143,7 @@ def test_without_each_other_all_wait_until_the_clinic_has_sent_everything_to_eac
         assert browser.complete_us / SECOND == pytest.approx(4 * HEADERS * 40 / 2.5, rel=0.06)
 
 
+@pytest.mark.expensive
 def test_browsers_that_load_in_order_ask_the_clinic_for_the_same_leaves() -> None:
     for seed in range(1, 4):
         assert sent(simulated(seed, strategy="in_order")) > sent(simulated(seed)) + 0.02
@@ -167,6 +171,7 @@ def test_a_leaf_that_another_browser_sends_too_slowly_comes_from_the_clinic() ->
     assert slow > quick + 0.5
 
 
+@pytest.mark.expensive
 def test_a_leaf_that_takes_the_clinic_long_is_requested_by_others_as_well() -> None:
     quick, slow = (sent(simulated(clinic_mbit=mbit, study_mb=10)) for mbit in (20, 0.1))
     assert slow > quick + 0.05

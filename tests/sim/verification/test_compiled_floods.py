@@ -13,6 +13,8 @@ from meshpacs_sim.verification import compiled_floods
 from meshpacs_sim.verification.compiled_floods import Asks, Compared, compare
 from meshpacs_sim.verification.safety import Violation
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.mark.parametrize("seed", [1, 2, 3, 4, 5, 10, 12, 16, 28])
 def test_compiled_floods_send_what_the_protocol_sends(seed: int) -> None:

@@ -12,6 +12,8 @@ from meshpacs_sim.verification.copy_histories import FAULTS, run_copy_history
 from meshpacs_sim.verification.copy_rules import BrokenRule
 from tests.sim.verification.planted_bugs import edited
 
+pytestmark = pytest.mark.expensive
+
 
 @pytest.mark.parametrize("seed", range(12))
 def test_copies_keep_their_rules_under_random_faults(seed):

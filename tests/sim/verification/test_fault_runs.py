@@ -35,6 +35,8 @@ from meshpacs_sim.verification.random_faults import FAULTS
 from meshpacs_sim.verification.trace import Trace
 from tests.sim.verification.planted_bugs import edited
 
+pytestmark = pytest.mark.expensive
+
 # ---------------------------------------------------------------- fixed digests
 
 

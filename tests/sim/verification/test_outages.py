@@ -13,6 +13,8 @@ from meshpacs_sim.verification import outages
 from meshpacs_sim.verification.outages import Outage, cut_power, largest_part
 from meshpacs_sim.verification.safety import Violation
 
+pytestmark = pytest.mark.expensive
+
 SEED = 20_261_223
 
 

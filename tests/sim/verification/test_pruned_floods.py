@@ -30,6 +30,7 @@ def ask(world, origin=0):
     return query
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     ("size", "messages", "size_bytes"),
     [(5, 22, 5_000), (20, 100, 24_000), (50, 250, 56_000), (200, 1_000, 240_000)],
@@ -68,6 +69,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize(
     "links", [topologies.regular(12, 4, 1), topologies.ring(12)], ids=["regular", "ring"]

@@ -42,6 +42,8 @@ from meshpacs_sim.verification.safety import (
 )
 from tests.sim.verification.stopped_world import SentAsks, stopped
 
+pytestmark = pytest.mark.expensive
+
 QUERY = QueryId(b"a query's number")
 ROWS: tuple[Row, ...] = clinic(1, 0, 3).search(every_study())[0]
 

@@ -59,6 +59,7 @@ def holders(arrivals: Iterable[Arrival]) -> dict[int, set[int]]:
 # ---------------------------------------------------------------- arrivals
 
 
+@pytest.mark.expensive
 @pytest.mark.no_coverage
 def test_a_workload_depends_on_its_seed_alone(week: list[Arrival]) -> None:
     assert week == list(SMALL.arrivals(5, SIZE, WEEK_US))

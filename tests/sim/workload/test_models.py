@@ -11,6 +11,8 @@ from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.workload import models
 from meshpacs_sim.workload.clinics import DAY_US, EXACT, Clinics
 
+pytestmark = pytest.mark.expensive
+
 CLINICS = {"kind": "clinics", "patients": 60, "studies_before": 150, "questions_a_day": 2_000}
 MESH = {"size": 10, "topology": {"kind": "regular", "degree": 4}}
 

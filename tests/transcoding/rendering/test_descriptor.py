@@ -23,6 +23,7 @@ def picture(name):
     return whole
 
 
+@pytest.mark.expensive
 @pytest.mark.filterwarnings("ignore::UserWarning")
 def test_a_rotated_cropped_copy_ranks_in_the_top_3_of_20_real_images():
     pictures = {name: picture(name) for name in NAMES}

@@ -139,6 +139,7 @@ def as_described(document, pixels, count):
     return pixel_array(data, raw=True).ravel()
 
 
+@pytest.mark.expensive
 async def test_whatever_is_acknowledged_has_metadata_that_describes_its_frames(tmp_path):
     numbers = itertools.count(1)
 

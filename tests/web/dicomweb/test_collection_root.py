@@ -1,5 +1,7 @@
 """DICOMweb below `/collections/NAME` serves that collection, and nothing else."""
 
+import pytest
+
 from meshpacs.common.patient_id import PatientId
 from meshpacs.node.outgoing.gate import CollectionReader
 from meshpacs.node.research.reviews.reviews import Subject
@@ -8,6 +10,8 @@ from tests.node.research.collections.lab import ct, research, store
 from tests.node.research.datasets.laboratory import released, segmentation, stow
 from tests.waiting import until
 from tests.web.page.browser import Browser
+
+pytestmark = pytest.mark.expensive
 
 ROOT, ORIGINAL = "/collections/lungs", "1.2.826.0.1.1"
 

@@ -3,6 +3,8 @@
 import html
 import re
 
+import pytest
+
 from meshpacs.web.users import UserRole
 from tests.node.research.collections.lab import store
 from tests.node.research.teaching.community import ROOT, chest, community, striped
@@ -17,6 +19,7 @@ async def page(browser, path, status=200):
     return reply.body.decode()
 
 
+@pytest.mark.journey
 async def test_a_case_is_published_found_quizzed_edited_and_withdrawn(tmp_path):
     async with community(tmp_path) as (north, south, east):
         doctor = Browser(north.service, tmp_path / "n", UserRole.STAFF)

@@ -148,6 +148,7 @@ def expected_image(data):
     return 255 - grey if data.PhotometricInterpretation == "MONOCHROME1" else grey
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("name", FILES)
 def test_decoded_pixels_equal_those_of_pydicom(images, name):
     data, pixels, *_ = images[name]
@@ -166,6 +167,7 @@ def test_drawn_images_equal_those_of_pydicom(images, name):
     assert difference.max() <= 1
 
 
+@pytest.mark.expensive
 def test_high_throughput_jpeg_2000_is_decoded():
     data = pydicom.dcmread(get_testdata_file("MR_small.dcm"))
     data.Rows = data.Columns = 16
@@ -187,6 +189,7 @@ def test_jpeg_with_12_bits_is_decoded_as_by_dcmtk(tmp_path):
     assert np.abs(pixels.astype(int) - expected).max() <= 1  # they round differently
 
 
+@pytest.mark.expensive
 def test_overlays_are_drawn_where_pydicom_has_them(images):
     data, _, _, drawn = images["MR-SIEMENS-DICOM-WithOverlays.dcm"]
     groups = [group for group in range(0x6000, 0x6020, 2) if (group, 0x3000) in data]

@@ -46,6 +46,7 @@ def test_each_answer_has_its_text_and_an_event_may_lack_values():
     assert texts_in("en").event("member_back", {}, "eva") == "? is reachable again. (eva)"
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("role", UserRole)
 async def test_each_role_sends_a_test_query_and_only_administrators_can_remove(tmp_path, role):
     async with local_mesh(tmp_path) as mesh:

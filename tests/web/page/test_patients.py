@@ -80,6 +80,7 @@ async def test_a_viewer_sees_the_patient_and_links_nothing(nord, tmp_path):
     assert (await person.post("/patients/1.1/link", number)).status == 403
 
 
+@pytest.mark.expensive
 async def test_staff_confirm_and_reject_possible_priors_in_the_timeline(nord, tmp_path):
     person = await browser(nord, tmp_path)
 
@@ -140,6 +141,7 @@ async def test_a_number_without_issuer_is_not_linked(tmp_path):
     assert "/patients/1.1/find" not in page
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     ("query", "shown"),
     [
@@ -210,6 +212,7 @@ async def test_an_old_or_endless_link_is_refused(nord, tmp_path):
     assert "too long" in long.body.decode()
 
 
+@pytest.mark.expensive
 async def test_parts_of_a_study_that_two_clinics_have_received_are_of_one_patient(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

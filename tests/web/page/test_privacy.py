@@ -59,6 +59,7 @@ async def test_a_patient_is_restricted_only_by_this_clinics_patient_id(browser):
     assert "can find one study again" in text(lifted)
 
 
+@pytest.mark.expensive
 async def test_a_study_is_erased_after_its_plan_unless_it_is_held_and_can_come_back(browser):
     path, reason = "/privacy/study/1.1", {"reason": "faulty"}
     await browser.post(f"{path}/hold", {"reason": "legal"})

@@ -1,10 +1,13 @@
 """An administrator reviews, releases and declines on the page, and records opt-outs."""
 
+import pytest
+
 from tests.node.research.collections.lab import TERMS, research
 from tests.waiting import until
 from tests.web.page.browser import Browser
 
 
+@pytest.mark.journey
 async def test_a_request_is_reviewed_released_and_a_patient_opts_out(tmp_path):
     async with research(tmp_path) as found:
         browser = Browser(found.north.service, tmp_path / "web")

@@ -67,6 +67,7 @@ async def test_no_file_of_a_reviewed_export_names_patient_or_clinic(nord, tmp_pa
     assert (await person.get(export)).status == 400
 
 
+@pytest.mark.expensive
 async def test_staff_neither_see_nor_export_an_administrators_review(nord, tmp_path):
     await nord.service.reviews.prepare("r", KEY, SUBJECTS, LocalUser())
     person = await browser(nord.service, tmp_path, UserRole.STAFF)

@@ -84,6 +84,7 @@ async def test_a_number_field_has_the_range_that_its_setting_declares(browser):
     assert "Use 0 to 200." in reply.body.decode()
 
 
+@pytest.mark.expensive
 async def test_clinics_for_copies_are_stored_by_their_ids(browser):
     south = (await browser.mesh.member("South", browser.north)).context.node.hex()
     await save(browser, "replication", {"members": "chosen", south: "on"})

@@ -73,6 +73,7 @@ def study(uid, patient_id, variant=""):
     )  # fmt: skip
 
 
+@pytest.mark.expensive
 @pytest.mark.filterwarnings("ignore::UserWarning:pydicom")
 async def test_html_in_every_text_stays_text_in_every_view(tmp_path, monkeypatch):
     resolve = socket.getaddrinfo

@@ -4,6 +4,7 @@ import io
 import zipfile
 
 import pydicom
+import pytest
 
 from tests.web.sharing.clinic import OTHER_SERIES, STUDY
 
@@ -15,6 +16,7 @@ async def test_a_link_allows_no_download_unless_it_was_made_so(clinic):
     assert (await viewer.ask("/picture/save", method="POST")).status == 403
 
 
+@pytest.mark.expensive
 async def test_a_download_has_only_the_shared_series_and_is_audited(clinic):
     viewer = await clinic.opened(download=True, series=(OTHER_SERIES,))
     with zipfile.ZipFile(io.BytesIO((await viewer.ask("/download")).body)) as packed:

@@ -92,6 +92,7 @@ async def test_a_link_of_an_earlier_release_ends_too(node):
     assert await states(node) == ["revoked"]
 
 
+@pytest.mark.expensive
 async def test_a_revocation_survives_the_return_to_an_older_home(mesh, node):
     other = await mesh.member("Ost", node)
     await node.stop()

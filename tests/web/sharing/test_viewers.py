@@ -181,6 +181,7 @@ async def test_a_browser_that_has_fallen_silent_is_not_served_any_more(clinic, m
             assert await viewer.connect(clinic.viewers, nursery)
 
 
+@pytest.mark.expensive
 async def test_an_error_in_meshpacs_ends_only_the_viewer(clinic, monkeypatch) -> None:
     async def fail(_viewing, _event):
         raise ValueError

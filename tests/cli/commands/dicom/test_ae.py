@@ -64,6 +64,7 @@ def test_check_finds_a_running_node_by_its_ae_title(home: Path) -> None:
         assert "The title of that AE is not OTHER" in output
 
 
+@pytest.mark.expensive
 def test_find_searches_another_archive(home: Path, tmp_path: Path) -> None:
     for number in (1, 2, 3):
         (tmp_path / f"{number}.dcm").write_bytes(instance(1, study=f"1.2.826.0.1.{number}"))

@@ -57,6 +57,7 @@ def media(folder: Path) -> Path:
     return folder
 
 
+@pytest.mark.expensive
 def test_an_ae_is_named_by_title_or_address_or_both(home: Path) -> None:
     with up(home) as node:
         (address,) = node.ready["dicom"]
@@ -75,6 +76,7 @@ def test_an_ae_is_named_by_title_or_address_or_both(home: Path) -> None:
         assert "Add --called TITLE." in untitled.err
 
 
+@pytest.mark.journey
 def test_files_folders_and_zip_files_are_sent_unchanged(home: Path, tmp_path: Path) -> None:
     other = create_node(tmp_path / "o", "Ost", "OST")
     folder = media(tmp_path / "media")
@@ -237,6 +239,7 @@ def test_a_wrong_ae_title_is_refused_before_a_connection_is_made(home: Path, tit
         assert f"{title!r} is not an AE title." in done.err
 
 
+@pytest.mark.expensive
 @pytest.mark.skipif(sys.platform == "win32", reason="Ctrl-C is sent as a signal")
 def test_ctrl_c_cancels_a_move_at_the_other_archive(home: Path) -> None:
     requests: list[object] = []

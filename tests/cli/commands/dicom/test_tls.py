@@ -180,6 +180,7 @@ def moved(pair: Path, port: int) -> tuple[int, int]:
     return int(last.Status), int(last.NumberOfCompletedSuboperations)
 
 
+@pytest.mark.expensive
 def test_contradicting_options_are_refused(home: Path) -> None:
     done = meshpacs(home, "up", "--no-plain-dicom", "--dicom-port", "0")
     assert done.code == 2

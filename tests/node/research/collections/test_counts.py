@@ -39,6 +39,7 @@ def test_counts_have_noise_that_asking_again_does_not_change():
     assert len({told(145, 1) for _ in range(9)}) == 1
 
 
+@pytest.mark.expensive
 async def test_a_clinic_counts_its_own_patients_for_those_whom_it_names(tmp_path, monkeypatch):
     monkeypatch.setattr(
         "meshpacs.node.research.collections.counts.blurred", lambda found, _: len(found)

@@ -13,6 +13,8 @@ from meshpacs.node.research.collections.state import State
 from tests.node.research.collections.test_manager import STUDY, asked, held, released  # noqa: F401
 from tests.waiting import until
 
+pytestmark = pytest.mark.expensive
+
 # ruff: noqa: F811
 
 

@@ -28,6 +28,8 @@ from tests.node.research.collections.lab import QUERY, TERMS, ct, research, stor
 from tests.node.whole_nodes import ALL_STUDIES, uids
 from tests.waiting import until
 
+pytestmark = pytest.mark.expensive
+
 STUDY = "1.2.826.0.1.1"
 
 

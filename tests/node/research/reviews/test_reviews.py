@@ -29,6 +29,7 @@ async def written(node, study="1.9"):
     return files
 
 
+@pytest.mark.expensive
 async def test_decisions_outlast_a_restart_and_do_not_cover_later_images(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -76,6 +77,7 @@ async def test_words_of_many_patients_are_ticked_in_advance(tmp_path):
         assert [read(each).SeriesDescription for each in await written(nord)] == ["Thorax X"]
 
 
+@pytest.mark.expensive
 async def test_a_review_follows_corrections_restrictions_and_erasures(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

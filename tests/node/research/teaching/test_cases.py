@@ -54,6 +54,7 @@ async def ask_directly(asker, holder, opening):
         return answer
 
 
+@pytest.mark.expensive
 async def test_only_members_that_have_accepted_find_a_case(clinics):
     north, south, east = clinics
     uid = await publish(north, 1, discussion="Mediastinum verlagert.\nÜberblähung")
@@ -78,6 +79,7 @@ async def test_only_members_that_have_accepted_find_a_case(clinics):
     assert b"Mediastinum" not in everything_in(chest(east).folder)
 
 
+@pytest.mark.expensive
 async def test_another_clinic_and_a_researcher_get_no_case_even_with_the_definition(tmp_path):
     async with research(tmp_path) as found:
         await found.north.service.collections.create("chest", [], community=True)
@@ -88,6 +90,7 @@ async def test_another_clinic_and_a_researcher_get_no_case_even_with_the_definit
                 await ask_directly(outsider, found.north, opening)
 
 
+@pytest.mark.expensive
 async def test_holders_rank_by_similarity_and_a_silent_one_is_named(clinics, monkeypatch):
     north, south, east = clinics
     await act(east, "accept")
@@ -112,6 +115,7 @@ async def test_holders_rank_by_similarity_and_a_silent_one_is_named(clinics, mon
     assert ([e.diagnosis for e in found.cases], found.not_answered) == (["Upright"], ("South",))
 
 
+@pytest.mark.expensive
 async def test_a_clinic_that_cannot_render_publishes_and_answers(clinics, monkeypatch):
     north, south, _ = clinics
     await publish(north, 1, "Before")
@@ -126,6 +130,7 @@ async def test_a_clinic_that_cannot_render_publishes_and_answers(clinics, monkey
         await north.service.cases.descriptor(STUDY, f"{STUDY}.1.1", 1)
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("end", ["withdrawal", "opt-out", "erasure", "restriction"])
 async def test_an_ended_case_is_found_nowhere_and_deleted_where_it_was_opened(clinics, end):
     north, south, _ = clinics
@@ -153,6 +158,7 @@ async def test_an_ended_case_is_found_nowhere_and_deleted_where_it_was_opened(cl
             await node.publishing.outline(STUDY)
 
 
+@pytest.mark.expensive
 async def test_publishing_again_replaces_a_case_also_at_a_clinic_that_was_off(clinics):
     north, south, _ = clinics
     uid = await publish(north, 1, "Mistaken")
@@ -168,6 +174,7 @@ async def test_publishing_again_replaces_a_case_also_at_a_clinic_that_was_off(cl
     assert await diagnoses(south, "mistaken") == []
 
 
+@pytest.mark.expensive
 async def test_a_case_whose_files_are_lost_is_listed_and_the_end_deletes_all(clinics):
     north, south, _ = clinics
     await publish(north, 1)
@@ -185,6 +192,7 @@ async def test_a_case_whose_files_are_lost_is_listed_and_the_end_deletes_all(cli
         assert b"ebrafinding" not in everything_in(each.home.folder)
 
 
+@pytest.mark.expensive
 async def test_the_key_image_must_pass_the_review_and_is_described_with_its_masks(clinics):
     north, south, _ = clinics
     await north.service.publishing.publish(await prepare(north, 1, "First"))
@@ -203,6 +211,7 @@ async def test_the_key_image_must_pass_the_review_and_is_described_with_its_mask
     assert after.jpeg != before.jpeg
 
 
+@pytest.mark.expensive
 async def test_a_draft_is_refused_with_its_cause_and_erased_with_its_study(clinics):
     north, _, _ = clinics
     for study, more, cause in (
@@ -239,6 +248,7 @@ def test_typed_text_has_no_name_number_or_date(text, cause):
             _check_text("diagnosis", text, 200, own)
 
 
+@pytest.mark.expensive
 @pytest.mark.skipif(not shutil.which("dciodvfy"), reason="needs dicom3tools")
 async def test_a_case_is_a_valid_structured_report(clinics, tmp_path):
     north, _, _ = clinics

@@ -12,6 +12,7 @@ from tests.web.dicomweb.web_client import web_client
 SEED = 7
 
 
+@pytest.mark.journey
 @pytest.mark.no_coverage
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ URI = f"/wado?requestType=WADO&studyUID={STUDY}&seriesUID={STUDY}.1&objectUID={S
 SCRIPT = "<script>alert(1)</script>"
 
 
+@pytest.mark.expensive
 async def test_a_document_has_the_media_type_of_its_class_and_runs_no_script(tmp_path):
     content, files = SCRIPT.encode() * 201, []
     for number, sop_class in enumerate(DOCUMENT_TYPES):
@@ -56,6 +57,7 @@ async def test_the_original_comes_as_it_is_stored(tmp_path):
         assert dcmread(io.BytesIO(answer.content)).file_meta.TransferSyntaxUID.is_compressed
 
 
+@pytest.mark.expensive
 @needs_pixel
 @pytest.mark.parametrize("name", ["SC_rgb_small_odd.dcm", "SC_rgb_rle.dcm"])
 async def test_an_image_is_shown_without_what_its_other_attributes_imply(tmp_path, name):

@@ -59,6 +59,7 @@ def test_a_list_of_frames_has_numbers_from_one(text):
         read_frame_list(text)
 
 
+@pytest.mark.expensive
 async def test_a_client_gets_frames_of_images_here_and_elsewhere(tmp_path):
     names = ("SC_rgb_rle_2frame.dcm", "emri_small.dcm", "JPEG2000.dcm", "image_dfl.dcm")
     paths = {name: Path(get_testdata_file(name)) for name in names}

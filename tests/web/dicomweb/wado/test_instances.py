@@ -50,6 +50,7 @@ def test_instances_come_as_stored_or_as_the_client_needs_them(accept, plain, com
     assert accepted.choose(COMPRESSED, frozenset({JPEG})) == decoded
 
 
+@pytest.mark.expensive
 async def test_a_client_retrieves_a_study_of_another_clinic_byte_for_byte(tmp_path):
     files = {f"{n}": instance(n, series=str(n % 2), size=1 + n * 700_000) for n in range(4)}
     async with local_mesh(tmp_path) as mesh:

@@ -15,6 +15,7 @@ from tests.web.dicomweb.wado.test_rendered import address, file, served
 from tests.web.dicomweb.web_client import web_client
 
 
+@pytest.mark.expensive
 async def test_a_client_gets_an_image_as_metadata_and_bulk_data(tmp_path):
     names = ("CT_small.dcm", "MR_small_bigendian.dcm", "image_dfl.dcm", "JPEG2000.dcm")
     paths = {name: Path(get_testdata_file(name)) for name in names}
@@ -53,6 +54,7 @@ async def test_an_instance_without_metadata_is_named_with_the_reason(tmp_path, m
             assert reason in (await web.get(f"{address(2)}/metadata", "*/*")).json()["what"]
 
 
+@pytest.mark.expensive
 async def test_large_metadata_comes_in_pieces_as_json_and_xml(tmp_path):
     items = [Dataset() for _ in range(3)]
     for item in items:

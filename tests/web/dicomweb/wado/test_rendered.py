@@ -89,6 +89,7 @@ def parts(response):
     return [(part.get_content_type(), part.get_payload(decode=True)) for part in payload]
 
 
+@pytest.mark.expensive
 @needs_pixel
 async def test_a_client_gets_pictures_of_another_clinics_study(tmp_path):
     ct, cine, report = file("CT_small.dcm", 1), file("emri_small.dcm", 2), file("reportsi.dcm", 3)
@@ -114,6 +115,7 @@ async def test_a_client_gets_pictures_of_another_clinics_study(tmp_path):
             assert picture(thumbnail.content).size == (100, 100)
 
 
+@pytest.mark.expensive
 @needs_pixel
 async def test_what_has_no_picture_is_refused_or_sent_as_it_is(tmp_path):
     async with served(tmp_path, [file("reportsi.dcm", 3), document(4), video(5)]) as web:
@@ -133,6 +135,7 @@ async def test_what_has_no_picture_is_refused_or_sent_as_it_is(tmp_path):
             assert (await web.get(f"{address(number)}/thumbnail", "*/*")).status_code == 406
 
 
+@pytest.mark.expensive
 @needs_pixel
 async def test_a_damaged_image_does_not_hide_the_others(tmp_path):
     damaged = file("CT_small.dcm", 2, Columns=9000)
@@ -180,6 +183,7 @@ def test_the_middle_of_the_longest_series_represents_a_study():
 # ---------------------------------------------------------------- WADO-URI
 
 
+@pytest.mark.expensive
 @needs_pixel
 async def test_an_address_of_wado_uri_gives_the_picture_or_the_file(tmp_path):
     async with served(tmp_path, [file("CT_small.dcm", 1), file("emri_small.dcm", 2)]) as web:

@@ -13,6 +13,7 @@ from tests.web.dicomweb.wado.test_instances import COMPRESSED, PLAIN, data_set
 from tests.web.dicomweb.web_client import web_client
 
 
+@pytest.mark.expensive
 async def test_a_study_of_another_clinic_comes_as_a_zip_file_byte_for_byte(tmp_path):
     files = {str(n): instance(n, series=str(n % 2), size=n * 600_000) for n in range(1, 5)}
     async with local_mesh(tmp_path) as mesh:
