@@ -173,4 +173,4 @@ def test_a_damaged_index_stays_on_its_disk_and_is_rebuilt(home, disk):
     (home / "archive/index.sqlite").write_bytes(b"damaged" * 1000)
     with opened(home, disk) as archive:
         works(archive)
-        assert archive.hidden.damaged_index_s() is not None
+        assert archive.hidden.damaged_index()

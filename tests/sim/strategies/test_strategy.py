@@ -1,6 +1,6 @@
 """Message sizes of strategies are those of the protocol."""
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from meshpacs.common.ids import Digest, NodeId, QueryId
 from meshpacs.dataset.attributes import Level
@@ -14,8 +14,7 @@ from meshpacs_sim.strategies import strategy
 from meshpacs_sim.strategies.strategy import Kind
 
 
-@dataclass(frozen=True, slots=True)
-class Named:
+class Named(Struct, frozen=True):
     node: NodeId
 
 
