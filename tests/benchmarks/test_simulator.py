@@ -7,6 +7,7 @@ import pytest
 from benchmarks import simulator
 
 
+@pytest.mark.expensive
 def test_all_programs_send_the_calculated_number_of_messages(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,6 +14,7 @@ def output_of(tmp_path: Path, capsys: pytest.CaptureFixture[str], mesh: str, *wo
     return capsys.readouterr().out
 
 
+@pytest.mark.expensive
 def test_values_of_a_small_mesh_are_exact(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -33,6 +34,7 @@ def test_values_of_a_small_mesh_are_exact(
     assert output_of(tmp_path, capsys, ring, "--degrees") == "degree,nodes\n2,10\n"
 
 
+@pytest.mark.expensive
 def test_values_of_a_large_mesh_are_sampled(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -44,6 +44,7 @@ def test_each_placeholder_has_a_value():
 
 
 @pytest.mark.parametrize("language", ["en", "de"])
+@pytest.mark.journey
 def test_each_translation_has_a_template_and_uses_only_its_placeholders(language):
     stale = translations(language).keys() - templates().keys() - FROM_THE_SYSTEM
     assert list(filter(has_words, stale)) == []
