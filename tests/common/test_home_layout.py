@@ -243,6 +243,7 @@ async def test_the_features_work_while_no_file_is_damaged(node):
     assert [row.name for row in rows if not await works(row, node)] == []
 
 
+@pytest.mark.expensive
 async def test_a_database_that_was_set_aside_stops_the_start_only_if_the_table_says_so(node):
     for name in (f"{row.name}.damaged" for row in HOME_FILES if row.name.endswith(".sqlite")):
         (node.home.folder / name).touch()
