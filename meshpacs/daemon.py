@@ -18,7 +18,6 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from types import MappingProxyType
 
-import structlog
 import trio
 from starlette.types import ASGIApp
 
@@ -26,6 +25,7 @@ from meshpacs.common.addresses import parse_address
 from meshpacs.common.connection_limits import web_connection_limiter
 from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.logger import log
 from meshpacs.common.problems import Problem
 from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import Worker
@@ -73,7 +73,6 @@ from meshpacs.web.viewer_package import ViewerFiles
 if sys.platform != "win32":
     import resource
 
-log = structlog.get_logger()
 
 CONFIG_CHECK_S = 2.0
 """Seconds between two checks for a changed configuration file."""

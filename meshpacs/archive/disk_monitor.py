@@ -7,7 +7,6 @@ a worker thread, and no caller waits longer than `STUCK_S` for it.
 
 from enum import StrEnum
 
-import structlog
 import trio
 
 from meshpacs.archive.archive import Archive
@@ -15,11 +14,10 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.common.disk import DiskFull, DiskReadOnly
 from meshpacs.common.errors import MeshError
+from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.common.workers import Worker
-
-log = structlog.get_logger()
 
 LOW_DISK_BYTES = 1024**3
 """Space for instances below which the disk is low: about four large CT studies."""

@@ -10,7 +10,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar, TypeVarTuple
 
-import structlog
 import trio
 
 from meshpacs.archive.archive import Archive
@@ -18,10 +17,9 @@ from meshpacs.archive.context import CorrectionPolicy
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.index.search import Page, Position
 from meshpacs.common.ids import NodeId
+from meshpacs.common.logger import log
 from meshpacs.query.matching import may_be_unindexed
 from meshpacs.query.query import Query, Row
-
-log = structlog.get_logger()
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")

@@ -16,7 +16,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 
-import structlog
 import trio
 
 from meshpacs.common.addresses import subscriber_network, write_address
@@ -29,9 +28,8 @@ from meshpacs.common.limits import (
     MAX_UNIDENTIFIED_WEB_CLIENTS,
     MAX_WEB_CLIENTS,
 )
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable, field
-
-log = structlog.get_logger()
 
 OVERLOADED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 """Errors of accept(2) when no further socket can be opened; the same as in trio."""

@@ -107,6 +107,6 @@ class WatchedFile(Generic[T]):
 
 
 def _warn(event: str, **fields: object) -> None:
-    import structlog  # not at the top: commands import this module
+    from meshpacs.common.logger import log  # not at the top: commands import this module
 
-    structlog.get_logger().warning(event, **fields)
+    log.warning(event, **fields)

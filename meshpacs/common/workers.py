@@ -14,14 +14,12 @@ from pathlib import Path
 from traceback import extract_tb
 from typing import TypeVarTuple
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, Unavailable, fault_within
+from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Mutable
-
-log = structlog.get_logger()
 
 Arguments = TypeVarTuple("Arguments")
 Step = Callable[[], Awaitable[object]]

@@ -10,18 +10,16 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.limits import CHUNK_CODEC_THREADS, CHUNK_CODEC_TIMEOUT_S, DECODER_IDLE_S
+from meshpacs.common.logger import log
 from meshpacs.compression.codecs import Buffer, Codec, Undecodable, compress, decompress
 from meshpacs.compression.speed import Speed
 from meshpacs.compression.worker import Decode, Encode
 from meshpacs.transcoding.transfer_syntax import installed
 from meshpacs.transcoding.worker_pool import DecoderPool
-
-log = structlog.get_logger()
 
 COMMAND = (sys.executable, "-P", "-m", "meshpacs.compression.worker")
 

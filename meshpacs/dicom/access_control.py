@@ -2,11 +2,10 @@
 
 from collections.abc import Callable, Iterable
 
-import structlog
-
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_ae_title, is_loopback
 from meshpacs.common.limits import MIN_PDU_BYTES
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.uids import Service
@@ -22,8 +21,6 @@ from meshpacs.dicom.protocol.pdu import (
     describe_reject,
 )
 from meshpacs.node.incoming.recent_callers import RecentCallers
-
-log = structlog.get_logger()
 
 MAX_REMEMBERED = 1024
 """Log entries that `RepeatFilter` remembers."""

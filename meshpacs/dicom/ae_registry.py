@@ -15,7 +15,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 
 import msgspec
-import structlog
 import trio
 
 from meshpacs.common.addresses import (
@@ -29,6 +28,7 @@ from meshpacs.common.disk import locked, write_durably
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.file_watch import FileWatch
 from meshpacs.common.limits import MAX_SHARED_DESTINATIONS
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
@@ -36,8 +36,6 @@ from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS, syntax_uid
 from meshpacs.node.core.pending_changes import record_change
-
-log = structlog.get_logger()
 
 POLL_S = 1.0
 """Seconds between checks of the file. A change must take effect within 2 s."""

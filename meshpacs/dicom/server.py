@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.common.addresses import is_loopback, parse_address, subscriber_network, write_address
@@ -22,6 +21,7 @@ from meshpacs.common.limits import (
     MAX_ASSOCIATIONS_PER_ADDRESS,
     TLS_HANDSHAKE_TIMEOUT_S,
 )
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.dicom.access_control import RepeatFilter
 from meshpacs.dicom.association_driver import DicomConnection
@@ -29,8 +29,6 @@ from meshpacs.dicom.scp.acceptor import ScpContext, serve_association
 from meshpacs.dicom.tcp_transport import TcpTransport
 from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
 from meshpacs.dicom.tls_transport import TlsTransport, check_first_byte
-
-log = structlog.get_logger()
 
 BACKLOG = 64
 """Connections that the operating system queues until they are accepted."""

@@ -20,13 +20,13 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote, unquote
 
-import structlog
 import trio
 
 from meshpacs.common.addresses import is_wildcard, parse_address
 from meshpacs.common.disk import make_folder, read_secret, write_durably, write_secret
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.file_watch import FileWatch
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, field
@@ -47,8 +47,6 @@ from meshpacs.dicom.x509_certificates import (
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.own_addresses import own_addresses
-
-log = structlog.get_logger()
 
 POLL_S = 1.0
 """Seconds between checks of the folder, as for the AE registry."""

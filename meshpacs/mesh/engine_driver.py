@@ -11,11 +11,11 @@ from contextlib import suppress
 from traceback import extract_tb
 from typing import Protocol, TypeVar, assert_never
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ids import Micros, NodeId, QueryId, short
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
 from meshpacs.mesh.pending_query import PendingQuery, no_holdings
@@ -45,8 +45,6 @@ from meshpacs.query.query import (
     Status,
     TextIndexOff,
 )
-
-log = structlog.get_logger()
 
 T = TypeVar("T")
 

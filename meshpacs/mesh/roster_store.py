@@ -12,16 +12,14 @@ from pathlib import Path
 from threading import Lock
 from typing import Literal
 
-import structlog
 import trio
 
 from meshpacs.common.disk import remove_file, sync_file, sync_folder, write_durably
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.ids import NodeId
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable
 from meshpacs.mesh.protocol.messages import RosterItems
-
-log = structlog.get_logger()
 
 MAGIC = b"meshpacs/roster/1\n"
 

@@ -9,7 +9,6 @@ import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
-import structlog
 import trio
 
 from meshpacs.common import quoting
@@ -21,6 +20,7 @@ from meshpacs.common.limits import (
     MAX_DELIVERY_INSTANCES,
     MAX_FAILED_PER_MESSAGE,
 )
+from meshpacs.common.logger import log
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
@@ -39,8 +39,6 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.outgoing.gate import Gate, OtherMember, recipient, retrieve_for, sending_to
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts, is_uid
-
-log = structlog.get_logger()
 
 HEARTBEAT_S = 2.0
 """Longest time between two progress messages."""

@@ -6,12 +6,12 @@ from functools import partial
 from math import inf
 from typing import Any, NamedTuple
 
-import structlog
 import trio
 
 from meshpacs.archive.disk_monitor import DiskMonitor
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import short
+from meshpacs.common.logger import log
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.compression.compressor import Codecs
 from meshpacs.mesh.fetching.bulk_client import RETURN_S
@@ -106,8 +106,6 @@ from meshpacs.node.study_state.states import StudyStates
 from meshpacs.node.worklist.mpps_store import PerformedSteps
 from meshpacs.node.worklist.work_items import WorkItems
 from meshpacs.transcoding.worker_pool import DecoderPool, Transcoder
-
-log = structlog.get_logger()
 
 ROSTER_WRITE_S = 1.0
 """Seconds that a stop waits until the roster and the boot numbers are written."""

@@ -5,13 +5,13 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
-import structlog
 import trio
 
 from meshpacs.archive.file_import.importer import Import, RunningImport
 from meshpacs.archive.writers.instance_writer import AnnouncedInstance
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry, InstanceReference
+from meshpacs.common.logger import log
 from meshpacs.common.members import Role
 from meshpacs.common.workers import logged
 from meshpacs.node.audit.messages import Event
@@ -25,9 +25,6 @@ from meshpacs.node.network import Network
 from meshpacs.node.parts import NodeParts, Stores
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.sharing.signed_manifests import pack_manifests
-
-log = structlog.get_logger()
-
 
 IMPORTS = 2
 """Imports that run at the same time. Each has threads of its own."""

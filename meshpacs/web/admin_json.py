@@ -5,7 +5,6 @@ from functools import partial
 from typing import TypeVar
 
 import msgspec
-import structlog
 import trio
 from starlette.requests import Request
 from starlette.responses import JSONResponse
@@ -14,6 +13,7 @@ from starlette.types import Receive, Scope, Send
 from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId
+from meshpacs.common.logger import log
 from meshpacs.dataset.dicom_json import readable
 from meshpacs.dicom.protocol.storage_commitment import CommitmentReport
 from meshpacs.node.core.routes import SendEvents
@@ -23,8 +23,6 @@ from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import CompletenessReport
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.error_responses import error_response
-
-log = structlog.get_logger()
 
 T = TypeVar("T")
 

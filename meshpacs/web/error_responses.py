@@ -2,15 +2,13 @@
 
 from collections.abc import Awaitable, Callable
 
-import structlog
 from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshpacs.common.disk import no_file_handles
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, PeerFault
-
-log = structlog.get_logger()
+from meshpacs.common.logger import log
 
 
 def error_json(error: MeshError) -> dict[str, str]:

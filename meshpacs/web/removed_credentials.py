@@ -1,14 +1,12 @@
 """Removes users and tokens again that a restore from an older backup has brought back."""
 
-import structlog
 import trio
 
+from meshpacs.common.logger import log
 from meshpacs.common.workers import logged
 from meshpacs.node.service import NodeService
 from meshpacs.web.tokens import read_tokens, remove_token
 from meshpacs.web.users import read_users, remove_user
-
-log = structlog.get_logger()
 
 
 async def keep_removed(node: NodeService) -> None:

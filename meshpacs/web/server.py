@@ -16,7 +16,6 @@ from functools import partial
 from typing import Any
 
 import anyio.abc
-import structlog
 import trio
 from anycorn import Config
 from anycorn.app_wrappers import ASGIWrapper
@@ -38,10 +37,9 @@ from meshpacs.common.connection_limits import (
 )
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.web.admin_authentication import ON_TOKEN
-
-log = structlog.get_logger()
 
 FINISH_S = 1.0
 """Seconds that open requests may take once the node stops; the whole stop takes at most 5."""

@@ -17,10 +17,7 @@ import msgpack
 from meshpacs.archive.index.instance_header import WANTED, Header, header_of, scan
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND, Micros
-from meshpacs.common.structs import (
-    Frozen,
-    replace,
-)
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     CHARACTER_SET,
     ISSUER_OF_PATIENT_ID,

@@ -20,8 +20,6 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 
-import structlog
-
 from meshpacs.archive.context import CorrectionPolicy, Storage
 from meshpacs.archive.deletion import remove_unused_contents
 from meshpacs.archive.files.blob_store import BlobName
@@ -50,9 +48,8 @@ from meshpacs.archive.versions.reindexing import reindex_study
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content
+from meshpacs.common.logger import log
 from meshpacs.transcoding.corrections import is_same_image
-
-log = structlog.get_logger()
 
 OLD_CONFLICTS = 16
 """Maximum conflicts that one call of `settle_old` compares, so that a stop need not wait long."""

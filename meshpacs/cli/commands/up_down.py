@@ -69,9 +69,9 @@ def up(only_neighbour: tuple[NodeId, ...], home: Home, **options: Any) -> int:
     boot.
     """
     import_node()
-    import structlog
     import trio
 
+    from meshpacs.common.logger import log
     from meshpacs.daemon import serve
     from meshpacs.node.core.config_file import ConfigFile
     from meshpacs.node.core.logs import log_warnings_without_text, set_up_logs
@@ -81,7 +81,7 @@ def up(only_neighbour: tuple[NodeId, ...], home: Home, **options: Any) -> int:
     set_up_logs(config.config.log_level, config.config.log_format)
     log_warnings_without_text()
     if differing := config.overridden:
-        structlog.get_logger().info(
+        log.info(
             "options_for_this_run_only",
             differ=differing,
             mend=f"To keep them, set them in {home.config}.",

@@ -10,11 +10,11 @@ does.
 from collections import Counter
 from collections.abc import Callable
 
-import structlog
 import trio
 
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import MAX_IDENTIFIER_BYTES
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.dataset.encoding import (
@@ -35,8 +35,6 @@ from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.incoming.views import InstanceNotStored, NotStoredReason
 from meshpacs.node.service import NodeService
 from meshpacs.node.storage_commitment import RequestNotAccepted
-
-log = structlog.get_logger()
 
 
 class Operation(Mutable):

@@ -10,11 +10,11 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-import structlog
 import trio
 
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import Unavailable
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.encoding import OversizedIdentifier
 from meshpacs.dataset.uids import (
@@ -64,8 +64,6 @@ from meshpacs.dicom.scp.storage_commitment import serve_commitment_request, serv
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.service import NodeService
-
-log = structlog.get_logger()
 
 R = TypeVar("R", bound=Request)
 

@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Generic, TypeVar
 
-import structlog
 import trio
 
 from meshpacs.common import quoting
@@ -22,6 +21,7 @@ from meshpacs.common.addresses import is_ae_title
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.logger import log
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.encoding import MalformedIdentifier
@@ -68,8 +68,6 @@ from meshpacs.node.delivery import DeliveryInterrupted, DeliveryRefused
 from meshpacs.node.outgoing.gate import sending_to
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.query.delivery import PRIORITIES, DeliveryOrder, SubOperationCounts
-
-log = structlog.get_logger()
 
 PENDING_S = 2.0
 """Seconds between two pending responses, which PS3.4 leaves open."""

@@ -11,9 +11,9 @@ thread is free and with TLS; then each write is a switch to a thread.
 
 from functools import partial
 
-import structlog
 import trio
 
+from meshpacs.common.logger import log
 from meshpacs.dataset.uids import Service
 from meshpacs.dicom.association_driver import ThreadConnection
 from meshpacs.dicom.protocol.messages import DataSetFragment, StoreRequest, StoreResponse
@@ -22,8 +22,6 @@ from meshpacs.dicom.protocol.statuses import SOP_CLASS_NOT_SUPPORTED, STORE_STAT
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, refusal_comment
 from meshpacs.node.incoming.receiver import InstanceReceiver
 from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored
-
-log = structlog.get_logger()
 
 PAUSE_S = 0.05
 """Seconds without data after which a thread returns the association to the event loop. Senders read

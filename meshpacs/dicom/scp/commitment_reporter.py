@@ -9,12 +9,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from weakref import WeakValueDictionary
 
-import structlog
 import trio
 
 from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault, MeshError, PeerFault, Unavailable
 from meshpacs.common.instances import InstanceReference
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
@@ -41,8 +41,6 @@ from meshpacs.dicom.scu.requestor import Requestor, endpoint_of, open_associatio
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.service import NodeService
 from meshpacs.node.storage_commitment import GIVEN_UP, CommitmentResult, CommitmentTransaction
-
-log = structlog.get_logger()
 
 RESPONSE_S = 60.0
 """Seconds to acknowledge a report. Some requestors store it first."""

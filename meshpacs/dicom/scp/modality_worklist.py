@@ -15,12 +15,12 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, TypeVar
 
-import structlog
 import trio
 
 from meshpacs.common.disk import unreadable_source
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import MAX_WORKLIST_STEPS
+from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, Mutable, field, replace
 from meshpacs.dataset.encoding import MalformedIdentifier
@@ -53,7 +53,6 @@ try:
 except ImportError:  # Windows, where wlmscpfs locks in another way
     fcntl = None  # type: ignore[assignment]
 
-log = structlog.get_logger()
 
 T = TypeVar("T")
 

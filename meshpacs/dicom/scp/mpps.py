@@ -9,11 +9,11 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault
 from meshpacs.common.limits import MAX_COMMITMENT_BYTES, MAX_GROUPED_STEPS
+from meshpacs.common.logger import log
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Record, stripped_text
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID as STUDY_UID
@@ -30,8 +30,6 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.mpps_status import Order, PerformedStep, State
 from meshpacs.node.worklist.mpps_store import NoSuchStep, StepExists, TooManySteps
 from meshpacs.query.delivery import is_uid
-
-log = structlog.get_logger()
 
 ACCESSION, MODALITY, BIRTH_DATE, SEX = 0x0008_0050, 0x0008_0060, 0x0010_0030, 0x0010_0040
 CODE_VALUE, CODE_SCHEME, CODE_MEANING = 0x0008_0100, 0x0008_0102, 0x0008_0104

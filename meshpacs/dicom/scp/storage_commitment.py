@@ -7,11 +7,11 @@ request that this node has sent to another archive.
 
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.limits import MAX_COMMITMENT_BYTES
+from meshpacs.common.logger import log
 from meshpacs.dataset.encoding import MalformedIdentifier, OversizedIdentifier
 from meshpacs.dataset.uids import STORAGE_COMMITMENT
 from meshpacs.dicom.association_driver import COMMITMENT_DECODERS
@@ -40,8 +40,6 @@ from meshpacs.dicom.scu.storage_commitment import (
     take_report,
 )
 from meshpacs.node.storage_commitment import CommitmentTransaction, RequestNotAccepted
-
-log = structlog.get_logger()
 
 IDLE_S = 1.0
 """Seconds that an association must be idle before a report is sent on it. A requestor that does not

@@ -11,13 +11,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.fetch_results import NoHolderFound, StudyLost
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_DELIVERY_INSTANCES
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
@@ -36,8 +36,6 @@ from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
-
-log = structlog.get_logger()
 
 STUDIES_AT_ONCE = 16
 """Studies of one retrieval that are searched in the mesh at the same time. A node may have far more

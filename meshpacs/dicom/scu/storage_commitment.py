@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.instances import InstanceReference
 from meshpacs.common.limits import MAX_COMMITMENT_BYTES
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.encoding import MalformedIdentifier
 from meshpacs.dataset.uids import STORAGE_COMMITMENT, new_uid
@@ -32,8 +32,6 @@ from meshpacs.dicom.protocol.storage_commitment import (
     write_commitment_request,
 )
 from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, open_association
-
-log = structlog.get_logger()
 
 RESPONSE_S = 60.0
 """Seconds to answer the request."""

@@ -9,7 +9,6 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 
-import structlog
 import trio
 
 from meshpacs.archive.writers.staging import ReceivedLeaf, WrongLeaf
@@ -18,6 +17,7 @@ from meshpacs.common.errors import PeerFault, Refused, Unavailable, ungrouped
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES, MAX_MANIFESTS_BYTES
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable, field
 from meshpacs.compression.codecs import Undecodable
 from meshpacs.compression.compressor import ZSTD_CODECS, Codecs
@@ -39,8 +39,6 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.mesh.transport.dialer import RelayBusy
 from meshpacs.mesh.transport.link import MessageChannel
-
-log = structlog.get_logger()
 
 Bulk = Callable[[NodeId], AbstractAsyncContextManager[MessageChannel]]
 """Dials a bulk link to a member, which is closed at the end of the context."""

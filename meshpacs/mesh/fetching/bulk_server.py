@@ -12,7 +12,6 @@ from itertools import islice
 from types import MappingProxyType
 from typing import Any, Protocol
 
-import structlog
 import trio
 
 from meshpacs.archive.index.search import Position
@@ -24,6 +23,7 @@ from meshpacs.common.limits import (
     MAX_BULK_LINKS_PER_MEMBER,
     MAX_WANTS_PER_REQUEST,
 )
+from meshpacs.common.logger import log
 from meshpacs.common.members import Member, Role
 from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.compression.codecs import Codec
@@ -50,8 +50,6 @@ from meshpacs.mesh.protocol.messages import (
 from meshpacs.mesh.transport.encrypted_stream import WRITE_BYTES
 from meshpacs.mesh.transport.link import MessageChannel
 from meshpacs.query.query import Query
-
-log = structlog.get_logger()
 
 Buffer = bytes | bytearray | memoryview
 

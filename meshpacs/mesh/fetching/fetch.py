@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cache
 
-import structlog
 import trio
 
 from meshpacs.archive.writers.staging import Stage
@@ -23,6 +22,7 @@ from meshpacs.common.fetch_results import FetchDone, FetchProgress, NoHolderFoun
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry, leaf_count
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Mutable
 from meshpacs.mesh.fetching.bulk_client import Bulk, HolderSessions, StudyTransfer
@@ -35,8 +35,6 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.fetching.stage_writer import StageWriter
 from meshpacs.mesh.fetching.viewing import Viewing
 from meshpacs.query.query import CompletenessReport
-
-log = structlog.get_logger()
 
 MANIFESTS_S = 10.0
 """Seconds to wait for the manifests of all holders. Then the fetch begins as soon as one holder has

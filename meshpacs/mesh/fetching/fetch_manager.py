@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 
-import structlog
 import trio
 
 from meshpacs.archive.archive import Archive
@@ -17,14 +16,13 @@ from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.fetch_results import FetchDone, FetchEvent, FetchProgress
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.logger import log
 from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.bulk_client import Bulk, BulkClient
 from meshpacs.mesh.fetching.fetch import Fetch
 from meshpacs.mesh.fetching.fetch_plan import COPY_WINDOW_BYTES
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.selection import Selection
-
-log = structlog.get_logger()
 
 PROGRESS_S = 0.1
 """Shortest time in seconds between two progress events of one caller."""

@@ -32,11 +32,7 @@ from msgspec.structs import astuple
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId, QueryId
-from meshpacs.common.structs import (
-    OMITTED_IF_NONE,
-    Frozen,
-    marked_fields,
-)
+from meshpacs.common.structs import OMITTED_IF_NONE, Frozen, marked_fields
 from meshpacs.dataset.attributes import Record, Value
 from meshpacs.mesh.protocol.messages import MESSAGES, Chunk, Message
 from meshpacs.query.query import Query, beyond_limits

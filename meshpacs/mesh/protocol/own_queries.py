@@ -18,11 +18,7 @@ from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.ids import MILLISECOND, SECOND, MeshId, Micros, NodeId, QueryId
 from meshpacs.common.limits import MAX_OWN_QUERIES, MAX_QUERY_BYTES, MAX_RECALLS, MAX_TTL
 from meshpacs.common.members import MemberList
-from meshpacs.common.structs import (
-    Mutable,
-    field,
-    replace,
-)
+from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.protocol.admission_control import NOT_FORWARDED, RateLimiter, query_interval_us
 from meshpacs.mesh.protocol.answers import (

@@ -13,7 +13,6 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Protocol
 
-import structlog
 import trio
 from nacl.utils import random as random_bytes
 
@@ -21,6 +20,7 @@ from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
+from meshpacs.common.logger import log
 from meshpacs.common.members import Member
 from meshpacs.common.structs import Mutable, replace
 from meshpacs.mesh.membership.authentication import Authenticator
@@ -29,8 +29,6 @@ from meshpacs.mesh.transport.dialer import Dialer, RelayBusy, Ways, first_link
 from meshpacs.mesh.transport.handshake import answer, member_handshake
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.mesh.transport.relay import ANSWER_S, ExpectedCall, Relay
-
-log = structlog.get_logger()
 
 TOKEN_BYTES = 16
 

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Protocol
 
-import structlog
 import trio
 
 from meshpacs.common.addresses import is_loopback
@@ -20,12 +19,9 @@ from meshpacs.common.limits import (
     MAX_LINKS_PER_MEMBER,
     MAX_UNREACHED_HINTS,
 )
+from meshpacs.common.logger import log
 from meshpacs.common.members import Member
-from meshpacs.common.structs import (
-    Mutable,
-    field,
-    replace,
-)
+from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.compression.speed import FASTEST_BYTES_S, Speed
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
@@ -34,8 +30,6 @@ from meshpacs.mesh.transport.duplicate_nodes import DuplicateNodes
 from meshpacs.mesh.transport.link import Link, Precedence
 from meshpacs.mesh.transport.metrics import Meters, is_logged
 from meshpacs.mesh.transport.pacer import CopyPacer
-
-log = structlog.get_logger()
 
 DIRECT_WAITING = 64
 """Messages that can wait while a direct link is dialled. A query needs one."""

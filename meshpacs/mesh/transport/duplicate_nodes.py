@@ -10,16 +10,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol
 
-import structlog
 import trio
 
 from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Micros, NodeId, short
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Ping, Pong, RunsTwice
-
-log = structlog.get_logger()
 
 NONCE = 2**63 - 1
 """The nonce of the ping. The engine counts its own from 1."""

@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
@@ -22,12 +21,8 @@ from meshpacs.common.limits import (
     MAX_OUTBOX_MESSAGES,
     RESERVED_OUTBOX_MESSAGES,
 )
-from meshpacs.common.structs import (
-    Frozen,
-    Mutable,
-    field,
-    replace,
-)
+from meshpacs.common.logger import log
+from meshpacs.common.structs import Frozen, Mutable, field, replace
 from meshpacs.compression.speed import Speed
 from meshpacs.mesh.protocol.codec import Payload, UnknownType, decode, encode, encode_in_place
 from meshpacs.mesh.protocol.messages import (
@@ -42,8 +37,6 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.mesh.transport.encrypted_stream import EncryptedStream
 from meshpacs.mesh.transport.pacer import CopyPacer
-
-log = structlog.get_logger()
 
 CLOSE_S = 2.0
 """Seconds to send the rest of the outbox when a link is closed. The whole node stops within 5."""

@@ -4,20 +4,18 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.common.addresses import parse_address, write_address
 from meshpacs.common.connection_limits import ConnectionLimiter, peer_address
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S, MAX_HANDSHAKES, MAX_UNIDENTIFIED_PEERS
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.transport.handshake import answer
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.metrics import is_logged
-
-log = structlog.get_logger()
 
 CLOSE_S = 1.0
 """Seconds that closing the listeners may take."""

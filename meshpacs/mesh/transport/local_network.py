@@ -9,12 +9,10 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.common.ids import MeshId, NodeId
-
-log = structlog.get_logger()
+from meshpacs.common.logger import log
 
 CLOSE_S = 1.0
 """Seconds that a stop of the node waits for its goodbye to be sent."""

@@ -8,19 +8,14 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 
-import structlog
 import trio
 
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
+from meshpacs.common.logger import log
 from meshpacs.common.members import Member
-from meshpacs.common.structs import (
-    Frozen,
-    Mutable,
-    field,
-    replace,
-)
+from meshpacs.common.structs import Frozen, Mutable, field, replace
 from meshpacs.mesh.protocol.messages import (
     AcceptCall,
     AwaitCalls,
@@ -37,8 +32,6 @@ from meshpacs.mesh.protocol.messages import (
 from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.mesh.transport.pacer import TokenBucket
-
-log = structlog.get_logger()
 
 FIRST_MESSAGE_S = 10.0
 """Seconds within which a new link must send its first message."""

@@ -7,11 +7,11 @@ that identifies one of them, and not a later one with the same name.
 
 from collections.abc import Awaitable, Callable
 
-import structlog
 import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest
+from meshpacs.common.logger import log
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import WRITE_S, AuditLog
@@ -20,8 +20,6 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import forget_changes, pending_changes
 from meshpacs.node.signed_notes.exchange import NoteExchange
-
-log = structlog.get_logger()
 
 
 class AccessChanges:

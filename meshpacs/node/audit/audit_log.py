@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
-import structlog
 import trio
 
 from meshpacs.archive.archive import Archive
@@ -28,6 +27,7 @@ from meshpacs.common.acting_user import ActingUser, acting_user
 from meshpacs.common.disk import make_folder, sync_file, sync_folder, write_all
 from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
+from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Mutable
 from meshpacs.common.workers import Worker
@@ -48,8 +48,6 @@ from meshpacs.node.patients.identity import may_be, parse_patient_id
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.query import Query
-
-log = structlog.get_logger()
 
 T = TypeVar("T")
 

@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
-import structlog
 import trio
 
 from meshpacs.common.addresses import parse_address
 from meshpacs.common.disk import write_secret
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Mutable
 from meshpacs.common.workers import Worker
@@ -29,8 +29,6 @@ from meshpacs.node.audit.xml_messages import xml_message
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
-
-log = structlog.get_logger()
 
 Json = dict[str, Any]
 T = TypeVar("T")

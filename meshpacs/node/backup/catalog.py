@@ -16,13 +16,7 @@ from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.writers.restoring import SavedCorrection, SavedInstance
 from meshpacs.common.ids import SECOND, Digest, NodeId
-from meshpacs.common.structs import (
-    Component,
-    Frozen,
-    Mutable,
-    field,
-    replace,
-)
+from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
 from meshpacs.mesh.fetching.manifest import read_body, read_signed
 from meshpacs.mesh.signed_notes.note_sync import NoteTable
 from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, StudyNotes, notes_key, study_digest

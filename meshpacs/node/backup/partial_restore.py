@@ -11,7 +11,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-import structlog
 import trio
 
 from meshpacs.archive.archive import Archive
@@ -20,6 +19,7 @@ from meshpacs.archive.files.folder_id import REPLACED_FILE
 from meshpacs.common.disk import disk_fault, make_folder, remove_file, replace_file, sync_folder
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.ids import Micros, NodeId
+from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Mutable, field
 from meshpacs.mesh.fetching.fetch_services import FetchServices
@@ -39,8 +39,6 @@ from meshpacs.node.backup.folder import BackupFolder, copy_file, is_image_intact
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.apply_erasures import ErasedCopies
 from meshpacs.node.signed_notes.exchange import NoteExchange
-
-log = structlog.get_logger()
 
 
 class RestoredImages(Mutable):

@@ -21,12 +21,7 @@ from meshpacs.archive.writers.restoring import SavedInstance
 from meshpacs.common.disk import open_private
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND
-from meshpacs.common.structs import (
-    Frozen,
-    Mutable,
-    field,
-    replace,
-)
+from meshpacs.common.structs import Frozen, Mutable, field, replace
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, ErasureState
 from meshpacs.node.backup.catalog import (
     SCHEMA,

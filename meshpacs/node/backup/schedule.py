@@ -10,12 +10,12 @@ from datetime import datetime, timedelta
 from datetime import time as time_of_day
 from pathlib import Path
 
-import structlog
 import trio
 
 from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import counted, joined
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
@@ -25,8 +25,6 @@ from meshpacs.node.backup.folder import BackupFolder
 from meshpacs.node.core.config import WEEKDAYS, Config
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
-
-log = structlog.get_logger()
 
 LOOK_S = 60.0
 """Poll interval in seconds for a due backup."""

@@ -19,12 +19,7 @@ from meshpacs.common.ids import MeshId, NodeId, short
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import joined
-from meshpacs.common.structs import (
-    Frozen,
-    Mutable,
-    Secret,
-    replace,
-)
+from meshpacs.common.structs import Frozen, Mutable, Secret, replace
 from meshpacs.mesh.membership import founder_chains
 from meshpacs.mesh.membership.invite import Invite, read_invite
 from meshpacs.mesh.membership.keys import FounderKey, Identity

@@ -13,6 +13,7 @@ from typing import Any, TextIO, cast
 
 import structlog
 
+from meshpacs.common.logger import log
 from meshpacs.common.structs import SECRET, field_values, marked_fields
 from meshpacs.node.core.config import LogFormat, LogLevel
 from meshpacs.node.core.home import typable
@@ -190,9 +191,7 @@ class _ToStructlog(logging.Handler):
     """Passes log records of libraries to structlog, so that all lines have the same format."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        structlog.get_logger().log(
-            record.levelno, "library", logger=record.name, message=record.getMessage()
-        )
+        log.log(record.levelno, "library", logger=record.name, message=record.getMessage())
 
 
 def _catch_standard_logging(level: int) -> None:
@@ -217,8 +216,6 @@ def log_warnings_without_text() -> None:
         line: str | None = None,
     ) -> None:
         del message, file, line
-        structlog.get_logger().warning(
-            "python_warning", category=category.__name__, file=filename, line=lineno
-        )
+        log.warning("python_warning", category=category.__name__, file=filename, line=lineno)
 
     warnings.showwarning = show

@@ -5,18 +5,16 @@ from collections.abc import Awaitable, Callable, Iterable
 from enum import Enum
 from typing import Any, TypeVar
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_BULK_LINKS_PER_MEMBER
+from meshpacs.common.logger import log
 from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Unsupported
 from meshpacs.mesh.transport.connection_manager import ConnectionManager
 from meshpacs.mesh.transport.link import Link
-
-log = structlog.get_logger()
 
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")

@@ -12,13 +12,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
-import structlog
 import trio
 
 from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault, replace_file, sync_folder
 from meshpacs.common.errors import Unavailable
-
-log = structlog.get_logger()
+from meshpacs.common.logger import log
 
 P = ParamSpec("P")
 T = TypeVar("T")

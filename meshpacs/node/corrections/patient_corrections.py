@@ -7,12 +7,11 @@ from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from functools import partial
 
-import structlog
-
 from meshpacs.archive.versions.corrected_version import PatientCorrection
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component, Frozen, replace
@@ -59,8 +58,6 @@ from meshpacs.query.typed_patient import (
     read_name,
     read_sex,
 )
-
-log = structlog.get_logger()
 
 DESCRIPTION, SEX = (
     attribute.tag

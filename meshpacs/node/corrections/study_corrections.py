@@ -8,7 +8,6 @@ import math
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.archive.archive import Archive
@@ -17,6 +16,7 @@ from meshpacs.archive.index.stored_corrections import MOST_RULES, Rule, read_rul
 from meshpacs.archive.versions.active_version import Difference, StudyVersions
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import Value, attribute_by_tag
@@ -28,8 +28,6 @@ from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.signed_notes.store import NoteStore
-
-log = structlog.get_logger()
 
 LOOK_S = 2.0
 """Poll interval in seconds for new corrections."""

@@ -8,13 +8,13 @@ from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.common.disk import disk_faults, remove_file
 from meshpacs.common.errors import LocalFault, MeshError, PeerFault
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import counted
 from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
@@ -50,8 +50,6 @@ from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
-
-log = structlog.get_logger()
 
 HOUR_S = 3600.0
 

@@ -6,12 +6,11 @@ may each count on the other's copy.
 
 from collections.abc import Sequence
 
-import structlog
-
 from meshpacs.archive.index.database import NewManifest
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import replace
@@ -28,8 +27,6 @@ from meshpacs.node.erasure.retention import Retention
 from meshpacs.node.erasure.views import DeleteView
 from meshpacs.node.study_state.holdings import Holdings
 from meshpacs.node.study_state.states import StudyStates
-
-log = structlog.get_logger()
 
 
 class LastCopy(LocalFault):

@@ -5,11 +5,11 @@ from collections.abc import Collection
 from datetime import date
 from functools import cache, partial
 
-import structlog
 import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.logger import log
 from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.selection import Selection
@@ -39,8 +39,6 @@ from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.study_state.receipts import Receipts
-
-log = structlog.get_logger()
 
 MANIFESTS_AHEAD = 8
 """Further manifest versions that an erasure covers, as some may be signed while it is written. The

@@ -10,13 +10,13 @@ from contextlib import aclosing, suppress
 from functools import partial
 from math import inf
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_FILE_META_BYTES, MIB
+from meshpacs.common.logger import log
 from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
@@ -30,8 +30,6 @@ from meshpacs.node.outgoing.gate import CopyHolder, Gate
 from meshpacs.node.ownership.holder_manifests import MANIFESTS_S
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
-
-log = structlog.get_logger()
 
 ROOTS = 32
 """Contents that one request asks to verify."""

@@ -4,20 +4,18 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-import structlog
 import trio
 
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import SECOND
 from meshpacs.common.json_file import JsonFile
+from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.workers import Worker, logged
 from meshpacs.node.core.config import Config
 from meshpacs.node.health.channels import PartlyDelivered, post_webhook, send_mail
 from meshpacs.node.health.health_checks import SETTLED_US
 from meshpacs.node.health.views import HealthView
-
-log = structlog.get_logger()
 
 CHECK_S = 60.0
 """Seconds between two checks for problems."""

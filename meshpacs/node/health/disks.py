@@ -4,15 +4,13 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-import structlog
 import trio
 
+from meshpacs.common.logger import log
 from meshpacs.common.mounts import network_fault
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.core.context import NodeContext
-
-log = structlog.get_logger()
 
 LOOK_S = 2.0
 """Poll interval in seconds for a missing archive."""

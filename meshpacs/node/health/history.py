@@ -9,12 +9,12 @@ from datetime import UTC, date, datetime, timedelta
 from math import inf
 from typing import TypeVar
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.json_file import JsonFile
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.node.core.context import NodeContext
@@ -30,8 +30,6 @@ from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.health.views import PeerState, PeerView, StatusView
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.replication.views import CopiesView
-
-log = structlog.get_logger()
 
 T = TypeVar("T")
 

@@ -1,11 +1,11 @@
 """`Founders`: restores a lost founder's key, and adds further founders."""
 
-import structlog
 import trio
 
 from meshpacs.common.disk import write_secret
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import short
+from meshpacs.common.logger import log
 from meshpacs.mesh.membership.founder_chains import Close, Founder
 from meshpacs.mesh.membership.invite import read_invite
 from meshpacs.mesh.membership.keys import (
@@ -17,8 +17,6 @@ from meshpacs.mesh.membership.keys import (
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.views import FounderRequestView, FounderView
-
-log = structlog.get_logger()
 
 
 class Founders:

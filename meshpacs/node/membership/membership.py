@@ -4,7 +4,6 @@ Each change of the roster goes to the engine in the same step. Other nodes hear 
 founder's entries only once they are durable.
 """
 
-import structlog
 import trio
 
 from meshpacs import __version__
@@ -12,6 +11,7 @@ from meshpacs.common.addresses import parse_address, write_address
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.limits import MAX_ADDRESSES
+from meshpacs.common.logger import log
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import replace
@@ -29,8 +29,6 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.own_addresses import advertised, on_this_host, only_loopback, only_private
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.node.membership.views import AwayView, InviteView, MemberView
-
-log = structlog.get_logger()
 
 SHORTEST_ID = 4
 """Fewest hexadecimal digits that select a member by its id; fewer are probably a typing error."""

@@ -12,14 +12,12 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-import structlog
 import trio
 
 from meshpacs.common.addresses import is_private, parse_address, write_address
 from meshpacs.common.errors import Unavailable
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
-
-log = structlog.get_logger()
 
 LEASE_S = 3600
 """The lease that is asked for. It is renewed after half of the granted one, as RFC 6886 says."""

@@ -7,13 +7,13 @@ import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import structlog
 import trio
 
 from meshpacs.common.addresses import is_address
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_ADDRESS_CHARACTERS
+from meshpacs.common.logger import log
 from meshpacs.common.members import Member, Role
 from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.common.workers import Worker
@@ -34,8 +34,6 @@ from meshpacs.node.core.own_addresses import local_port_worker, only_loopback, o
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.port_mapping import PortMapping
 from meshpacs.node.membership.views import ReachView
-
-log = structlog.get_logger()
 
 RELAYS = 2
 """Relays of a node, so that one can fail."""

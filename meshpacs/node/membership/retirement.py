@@ -6,10 +6,10 @@ Its copies no longer count, and the others replace them (PROTOCOL 10.2). Then it
 from collections.abc import Iterator, Sized
 from typing import Protocol
 
-import structlog
 import trio
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.membership.founder_chains import Retire
 from meshpacs.mesh.protocol.messages import AskUnreleased, Unreleased
@@ -17,8 +17,6 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.views import DepartureView
-
-log = structlog.get_logger()
 
 LOOK_S = 25.0
 """Time limit in seconds for comparing a member's studies with those of the others."""

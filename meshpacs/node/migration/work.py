@@ -7,11 +7,11 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TypeVar
 
-import structlog
 import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.common.errors import MeshError, Unavailable, ungrouped
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.transport.pacer import TokenBucket
@@ -22,8 +22,6 @@ from meshpacs.node.migration.source import Answer, Keys, Source
 from meshpacs.node.migration.store import MigrationStore, State
 from meshpacs.node.migration.studies import Arrivals, StudyCopier
 from meshpacs.node.migration.views import Completeness, Phase
-
-log = structlog.get_logger()
 
 T = TypeVar("T")
 

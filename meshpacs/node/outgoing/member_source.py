@@ -12,7 +12,6 @@ from itertools import takewhile
 from traceback import extract_tb
 from typing import TypeVar
 
-import structlog
 import trio
 
 from meshpacs.archive.archive import Archive
@@ -21,6 +20,7 @@ from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.bulk_server import (
     MAX_PACKED_ROWS_BYTES,
@@ -38,8 +38,6 @@ from meshpacs.mesh.transport.encrypted_stream import BufferPool
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import CopyHolder, Gate, OpenStudy, OtherMember, Withheld
 from meshpacs.query.query import Query, Row
-
-log = structlog.get_logger()
 
 T = TypeVar("T")
 

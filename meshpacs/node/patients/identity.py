@@ -7,21 +7,16 @@ from functools import partial
 from itertools import product
 from typing import Protocol
 
-import structlog
 import trio
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_KNOWN_PATIENTS
+from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import (
-    Component,
-    Mutable,
-    field,
-    replace,
-)
+from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     PATIENT_NAME,
@@ -54,8 +49,6 @@ from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME
 from meshpacs.query.query import Query, Status
-
-log = structlog.get_logger()
 
 KNOWN_S = 60.0
 """Seconds for which a study's patient is cached. A correction can change it."""

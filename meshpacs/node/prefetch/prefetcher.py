@@ -11,7 +11,6 @@ from copy import deepcopy
 from datetime import UTC, datetime
 from math import inf
 
-import structlog
 import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
@@ -20,6 +19,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import GIB, MAX_PREFETCH_ARRIVALS
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.common.workers import Bug, Worker, logged
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
@@ -38,8 +38,6 @@ from meshpacs.node.prefetch.views import PriorsView
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.query.merge import Match
 from meshpacs.query.order import moment_of
-
-log = structlog.get_logger()
 
 LOOK_S = 15.0
 """Poll interval in seconds for the worklist."""

@@ -7,7 +7,6 @@ file `rejections.json` has the notes and what was decided about them.
 
 from collections.abc import Callable, Collection
 
-import structlog
 import trio
 
 from meshpacs.archive.key_objects import KeyObject
@@ -16,6 +15,7 @@ from meshpacs.common.errors import Damaged, LocalFault, MeshError, Refused
 from meshpacs.common.ids import Micros
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_REJECTION_NOTE_BYTES
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, replace
@@ -29,8 +29,6 @@ from meshpacs.node.outgoing.gate import Gate, LocalUser
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.rejections.rejection_note import RejectionNote, read_rejection_note
 from meshpacs.node.rejections.views import RejectionState, RejectionView
-
-log = structlog.get_logger()
 
 RETRY_S = 60.0
 """Seconds until waiting notes are judged again although their studies have not changed."""

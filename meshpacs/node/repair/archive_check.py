@@ -2,15 +2,11 @@
 
 from functools import partial
 
-import structlog
-
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.disk import IndexDamaged
+from meshpacs.common.logger import log
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.core.context import NodeContext
-
-log = structlog.get_logger()
-
 
 BUSY_S = 10.0
 """Maximum seconds that a step of `_fill_index` waits for the archive to be idle."""

@@ -10,10 +10,10 @@ from contextlib import aclosing
 from functools import partial
 from math import inf
 
-import structlog
 import trio
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.logger import log
 from meshpacs.common.workers import RETRY, UNTIL_WOKEN, Worker
 from meshpacs.mesh.fetching.bulk_client import BulkClient
 from meshpacs.mesh.fetching.fetch_services import FetchServices
@@ -23,8 +23,6 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members
 from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.signed_notes.exchange import NoteExchange
-
-log = structlog.get_logger()
 
 BATCH = 32
 """Studies in one request."""

@@ -6,12 +6,12 @@ downtime it catches up, with at most a quarter of the disk's time.
 
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.archive.scrub_cursor import RereadProgress
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import Damaged, MeshError
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
@@ -20,8 +20,6 @@ from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.core.context import NodeContext
-
-log = structlog.get_logger()
 
 SPREAD = 0.9
 """Share of the time over which the images are spread. The rest is for days without the node."""

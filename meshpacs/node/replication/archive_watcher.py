@@ -5,12 +5,12 @@ The archive numbers its transactions, so no change is missed, even across restar
 
 from collections.abc import Callable, Iterable, Sequence
 
-import structlog
 import trio
 
 from meshpacs.archive.index.reader import ChangePosition, Loss
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import study_root
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen, Mutable, replace
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
@@ -18,8 +18,6 @@ from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.study_rules import StudyRules
-
-log = structlog.get_logger()
 
 CHANGING = 4_096
 """Maximum changed studies that wait until they stop changing; about 1 MB."""

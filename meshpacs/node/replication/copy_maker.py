@@ -9,7 +9,6 @@ study again.
 from collections.abc import Sequence
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
@@ -20,6 +19,7 @@ from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import study_root
 from meshpacs.common.limits import GIB, MIB
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.mesh.fetching.bulk_client import Bulk
@@ -34,8 +34,6 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.link_pool import CopyLinks
 from meshpacs.node.replication.pending_writes import PendingNotes
-
-log = structlog.get_logger()
 
 COPIES_AT_ONCE = 4
 """Studies that are copied at the same time, so that small ones do not wait for round trips."""

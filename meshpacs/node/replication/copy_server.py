@@ -5,12 +5,12 @@ The first message decides whether a link carries contents, as a bulk link does, 
 
 from collections.abc import Callable, Mapping
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_COPY_BYTES
+from meshpacs.common.logger import log
 from meshpacs.common.members import Role
 from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.fetching.bulk_server import BulkServer
@@ -39,8 +39,6 @@ from meshpacs.node.replication.storage_proofs import CopyProofs
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.replication.takeover import StudyTakeover
 from meshpacs.node.replication.usage_reports import CopyDemand
-
-log = structlog.get_logger()
 
 IDLE_S = 120.0
 """Seconds without a request after which a link is closed."""

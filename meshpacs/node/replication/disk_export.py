@@ -8,7 +8,6 @@ import shutil
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-import structlog
 import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
@@ -17,6 +16,7 @@ from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry, leaf_count, study_root
 from meshpacs.common.limits import MIB
+from meshpacs.common.logger import log
 from meshpacs.common.members import CURRENT_SINCE, version_number
 from meshpacs.common.structs import Component, Mutable
 from meshpacs.mesh.membership.authentication import RosterCrypto
@@ -38,9 +38,6 @@ from meshpacs.node.replication.disk_folder import (
 from meshpacs.node.replication.disk_format import StoredContent, StudyHead, write_study
 from meshpacs.node.replication.hourly_contacts import ANY_BYTES, CopyContacts
 from meshpacs.node.replication.views import DiskExportView, DiskProgress
-
-log = structlog.get_logger()
-
 
 SPARE_BYTES = 2 * MIB
 """Free space left beside each study, because files and folders take whole clusters."""

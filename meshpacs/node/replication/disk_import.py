@@ -9,13 +9,13 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import structlog
 import trio
 
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, PeerFault
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import study_root
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
@@ -45,9 +45,6 @@ from meshpacs.node.replication.disk_folder import (
 from meshpacs.node.replication.disk_format import StudyReader
 from meshpacs.node.replication.hourly_contacts import CopyContacts
 from meshpacs.node.replication.views import DiskImportView, DiskProgress
-
-log = structlog.get_logger()
-
 
 AT_ONCE = 2
 """Studies imported at once: one is read while one is synced, and network copies still run."""

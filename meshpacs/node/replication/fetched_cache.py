@@ -8,13 +8,13 @@ import sqlite3
 from collections.abc import Callable, Collection, Mapping, Sequence
 from math import ceil, inf
 
-import structlog
 import trio
 
 from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import Content, InstanceEntry, study_root
 from meshpacs.common.limits import GIB
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.manifest_store import contents_of
@@ -29,8 +29,6 @@ from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.link_pool import CopyLinks
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.replication.views import CacheView
-
-log = structlog.get_logger()
 
 BATCH = 1_000
 """Studies that are compared with the archive at once."""

@@ -10,11 +10,11 @@ work, which finds such copies, runs before each round of contacts.
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from math import inf
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
+from meshpacs.common.logger import log
 from meshpacs.common.members import Member
 from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
@@ -35,8 +35,6 @@ from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.link_pool import CopyLinks, Requests
 from meshpacs.node.study_state.allowed_holders import allowed_holders
-
-log = structlog.get_logger()
 
 CONTACTS = 20
 """Maximum mesh size in which all members are contacted; beyond it, only partners and candidates."""

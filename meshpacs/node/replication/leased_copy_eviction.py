@@ -3,12 +3,11 @@
 A copy is deleted only after its lease has expired and the study's coordinator has agreed.
 """
 
-import structlog
-
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import GIB
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.replication.exchange import ask_release
@@ -16,8 +15,6 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.link_pool import Requests
 from meshpacs.node.replication.study_rules import StudyRules
-
-log = structlog.get_logger()
 
 
 class CopySpace(Component):

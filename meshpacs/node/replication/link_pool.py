@@ -8,11 +8,7 @@ import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId
-from meshpacs.common.structs import (
-    Mutable,
-    field,
-    replace,
-)
+from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import (
     Chunk,

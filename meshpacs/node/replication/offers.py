@@ -3,11 +3,11 @@
 from collections import deque
 from collections.abc import Sequence
 
-import structlog
 import trio
 
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
+from meshpacs.common.logger import log
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import OfferAnswer, OfferAnswers, OfferCopies
 from meshpacs.mesh.replication.lease_table import StudyHolders
@@ -17,8 +17,6 @@ from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.hourly_contacts import CopyContacts
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.link_pool import CopyLinks
-
-log = structlog.get_logger()
 
 SPEED_S = 3 * 3600.0
 """Seconds in which the speed of copies is measured."""

@@ -9,12 +9,12 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-import structlog
 import trio
 
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable, ungrouped
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import study_root
+from meshpacs.common.logger import log
 from meshpacs.common.problems import Problem
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import Worker, logged
@@ -56,8 +56,6 @@ from meshpacs.node.replication.views import (
     DiskProgress,
 )
 from meshpacs.node.study_state.views import Leases
-
-log = structlog.get_logger()
 
 CLOSE_S = 0.4
 """Seconds to close the store when the node stops; includes `CLOSE_S` of `sqlite_store.py`."""

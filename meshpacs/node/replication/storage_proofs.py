@@ -10,7 +10,6 @@ import random
 import sqlite3
 from collections.abc import Mapping
 
-import structlog
 import trio
 
 from meshpacs.archive.archive import Archive
@@ -20,13 +19,12 @@ from meshpacs.common.errors import MeshError, PeerFault
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import leaf_count, study_root
 from meshpacs.common.limits import MAX_PROOFS
+from meshpacs.common.logger import log
 from meshpacs.mesh.protocol.messages import Proofs, ProveCopies
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.link_pool import Requests
-
-log = structlog.get_logger()
 
 AT_ONCE = 1_024
 """Copies that one member proves in one contact: with 40 contacts a week, 40,000."""

@@ -6,18 +6,15 @@ here, without a lease: so each clinic that has fetched it grants one, and coordi
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
-import structlog
-
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import study_root
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.study_state.allowed_holders import allowed_holders
-
-log = structlog.get_logger()
 
 BATCH = 1_000
 """Studies that are examined in one transaction."""

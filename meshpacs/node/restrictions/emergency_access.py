@@ -8,11 +8,10 @@ import time
 from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 
-import structlog
-
 from meshpacs.common.acting_user import ActingUser, acting_user
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
+from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, replace
@@ -41,8 +40,6 @@ from meshpacs.query.delivery import is_uid
 from meshpacs.query.matching import universal
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.query import Query
-
-log = structlog.get_logger()
 
 OPEN_S = 24 * 3600
 """Seconds for which emergency access lasts. Then a user must state a reason again."""

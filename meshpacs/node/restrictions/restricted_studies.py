@@ -16,13 +16,7 @@ import msgspec
 from meshpacs.archive.index.patient_studies import PatientStudy
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import (
-    Component,
-    Frozen,
-    Mutable,
-    field,
-    replace,
-)
+from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import is_default_issuer

@@ -8,12 +8,12 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from math import inf
 
 import msgspec
-import structlog
 import trio
 
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.problems import Problem
 from meshpacs.common.structs import replace
@@ -42,8 +42,6 @@ from meshpacs.node.restrictions.table import (
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.restrictions.views import RestrictionView
 from meshpacs.node.signed_notes.exchange import NoteExchange
-
-log = structlog.get_logger()
 
 LOOK_S = 10.0
 """Seconds between two checks for studies that need a note. They are withheld even before."""

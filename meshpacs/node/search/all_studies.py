@@ -6,15 +6,12 @@ If an answer is truncated, the query is repeated for shorter date ranges.
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, date, datetime, timedelta
 
-import structlog
-
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId
+from meshpacs.common.logger import log
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.query.matching import EMPTY
 from meshpacs.query.query import CompletenessReport, Query, Row, Rules, Status
-
-log = structlog.get_logger()
 
 STUDY_DATE = 0x0008_0020
 FIRST_DAY = date(1900, 1, 1)

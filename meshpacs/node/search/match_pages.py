@@ -9,12 +9,11 @@ from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from functools import partial
 
-import structlog
-
 from meshpacs.archive.index.search import START, Position
 from meshpacs.common.errors import MeshError, PeerFault
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_LISTED_ROWS
+from meshpacs.common.logger import log
 from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.row_pages import RowPages
 from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers, no_holdings
@@ -23,8 +22,6 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.query.merge import QueryResult
 from meshpacs.query.merge_pages import PagedRows
 from meshpacs.query.query import CompletenessReport, Query, Row, Status
-
-log = structlog.get_logger()
 
 
 class MatchPages:

@@ -8,20 +8,18 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Protocol
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ice_server import IceServer
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_ADDRESS_CHARACTERS
+from meshpacs.common.logger import log
 from meshpacs.common.members import Role
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.protocol.messages import ConnectViewer, LinkPurpose, ViewerData
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.node.core.context import NodeContext
-
-log = structlog.get_logger()
 
 FIRST_MESSAGE_S = 10.0
 

@@ -11,11 +11,11 @@ import math
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 
-import structlog
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
+from meshpacs.common.logger import log
 from meshpacs.common.members import Role
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import (
@@ -32,8 +32,6 @@ from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, WITHDRAWALS, Act, 
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.signed_notes.store import NoteStore
-
-log = structlog.get_logger()
 
 HOUR_S = 3600.0
 

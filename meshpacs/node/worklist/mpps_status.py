@@ -14,13 +14,11 @@ from hashlib import sha256
 from pathlib import Path
 
 import msgspec
-import structlog
 
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
 from meshpacs.node.patients.person import are_same_at_one_issuer
 from meshpacs.node.patients.views import StudyPatient
-
-log = structlog.get_logger()
 
 SCHEMA = """
 PRAGMA secure_delete = ON;

@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-import structlog
 import trio
 from pydicom.uid import UID, GrayscaleSoftcopyPresentationStateStorage
 from starlette.requests import Request
@@ -13,6 +12,7 @@ from starlette.types import ASGIApp
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
+from meshpacs.common.logger import log
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
     PATIENT_NAME,
@@ -38,8 +38,6 @@ from meshpacs.web.page.stacks import Kind, Stack, arrange, main_stack, text
 from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import PageWriter, Views, get, texts_of
-
-log = structlog.get_logger()
 
 RETURNED = tuple(
     sorted(

@@ -3,13 +3,13 @@
 from functools import partial
 from urllib.parse import urlsplit
 
-import structlog
 import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.acting_user import ActingUser
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.logger import log
 from meshpacs.node.audit.messages import Event
 from meshpacs.web.page.texts import languages
 from meshpacs.web.page.view_base import (
@@ -26,8 +26,6 @@ from meshpacs.web.page.view_base import (
 )
 from meshpacs.web.sessions import SignInDelays
 from meshpacs.web.users import User, change_user, password_is_right
-
-log = structlog.get_logger()
 
 START = "/studies"
 """The first view after signing in."""

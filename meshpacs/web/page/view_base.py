@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import TypeVar
 from urllib.parse import parse_qsl, quote
 
-import structlog
 import trio
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.datastructures import ImmutableMultiDict
@@ -18,6 +17,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshpacs.common.errors import LocalFault, MeshError, only_fault
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import person_name
 from meshpacs.dicom.association_driver import SILENCE_S
@@ -37,8 +37,6 @@ from meshpacs.web.page.texts import Texts, languages, preferred_language, texts_
 from meshpacs.web.sessions import Session
 from meshpacs.web.users import UserRole
 from meshpacs.web.viewer_package import ViewerFiles
-
-log = structlog.get_logger()
 
 STATIC = Path(__file__).parent / "static"
 

@@ -12,16 +12,15 @@ from contextlib import suppress
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-import structlog
 import trio
 
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ice_server import IceServer
+from meshpacs.common.logger import log
 
 if TYPE_CHECKING:
     from webrtc import Event, RTCDataChannel, RTCPeerConnection, RTCPeerConnectionIceEvent
 
-log = structlog.get_logger()
 
 GATHERING_S = 2.0
 """Time limit for gathering the clinic's ICE candidates. A silent server costs only this."""

@@ -12,14 +12,12 @@ from enum import IntEnum
 from typing import Any
 
 import msgspec
-import structlog
 import trio
 from starlette.types import ASGIApp, Message, Scope
 
 from meshpacs.common.errors import PeerFault
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen, field
-
-log = structlog.get_logger()
 
 HEAD = struct.Struct(">IB")
 

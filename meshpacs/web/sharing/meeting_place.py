@@ -12,7 +12,6 @@ from contextlib import suppress
 from hashlib import sha1
 
 import msgspec
-import structlog
 import trio
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -23,6 +22,7 @@ from starlette.websockets import WebSocket, WebSocketDisconnect
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ice_server import IceServer
 from meshpacs.common.ids import NodeId, short
+from meshpacs.common.logger import log
 from meshpacs.node.core.config import Config
 from meshpacs.node.service import NodeService
 from meshpacs.node.sharing.browser_relay import ViewerConnection
@@ -30,8 +30,6 @@ from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.page.view_base import STATIC, KeptFiles, PageWriter
 from meshpacs.web.page.viewer_tools import NAMES, attribute_names
 from meshpacs.web.sharing.sealed_channel import NODE_BYTES
-
-log = structlog.get_logger()
 
 ROOT = "/s"
 

@@ -15,11 +15,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest
-from meshpacs.common.structs import (
-    Mutable,
-    field,
-    replace,
-)
+from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.dataset.attributes import SERIES_INSTANCE_UID, first_text
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.routes import SendEvents

@@ -6,13 +6,13 @@ A browser comes over a channel that somebody else passes on (`meeting_place.py`)
 from contextlib import suppress
 from functools import partial
 
-import structlog
 import trio
 from starlette.types import ASGIApp
 
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ice_server import IceServer
+from meshpacs.common.logger import log
 from meshpacs.node.outgoing.gate import LinkVisitor, retrieve_for
 from meshpacs.node.service import NodeService
 from meshpacs.node.sharing.browser_relay import ViewerConnection
@@ -25,8 +25,6 @@ from meshpacs.web.sharing.shared_study import VIEWING, Viewing
 from meshpacs.web.sharing.shares import Share, Shares
 from meshpacs.web.sharing.synchronized_viewing import Together
 from meshpacs.web.users import UserRole
-
-log = structlog.get_logger()
 
 HANDSHAKE_S = 10.0
 

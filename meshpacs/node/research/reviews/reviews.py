@@ -14,13 +14,13 @@ from sqlite3 import Connection
 from typing import get_args
 
 import msgspec
-import structlog
 import trio
 
 from meshpacs.common.disk import disk_faults, remove_folder
 from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
+from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase, to_stored
 from meshpacs.common.structs import Frozen, replace
@@ -33,8 +33,6 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.outgoing.gate import Gate, OpenStudy, Recipient, Withheld, noted_as
-
-log = structlog.get_logger()
 
 INTERRUPTED = "The preparation was interrupted. Prepare it again."
 

@@ -2,10 +2,10 @@
 
 from urllib.parse import quote
 
-import structlog
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable, field
 from meshpacs.node.incoming.views import InstanceStored
 from meshpacs.web.dicomweb.http.data_sets import XmlParts, data_set_writer
@@ -17,8 +17,6 @@ from meshpacs.web.dicomweb.http.responses import (
     warning_header,
 )
 from meshpacs.web.dicomweb.operations import DICOM_JSON, DICOM_XML
-
-log = structlog.get_logger()
 
 Json = dict[str, object]
 

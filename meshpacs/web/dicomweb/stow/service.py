@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterable
 
-import structlog
 import trio
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
@@ -10,6 +9,7 @@ from starlette.types import Message
 
 from meshpacs.common.errors import LocalFault, Refused
 from meshpacs.common.limits import MAX_STORED_PARTS
+from meshpacs.common.logger import log
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dicom.association_driver import SILENCE_S
 from meshpacs.dicom.protocol.statuses import STORE_CANNOT_UNDERSTAND, STORE_STATUSES
@@ -31,8 +31,6 @@ from meshpacs.web.dicomweb.stow.metadata_parts import JSON_TYPES, XML_TYPES, Met
 from meshpacs.web.dicomweb.stow.response import StoreReport
 from meshpacs.web.error_responses import error_json
 from meshpacs.web.users import UserRole
-
-log = structlog.get_logger()
 
 HEAD_BYTES = 4096
 """Bytes kept of the start of each file, to name the file if it is refused."""

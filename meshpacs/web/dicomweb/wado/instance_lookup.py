@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 
-import structlog
 import trio
 from starlette.requests import Request
 from starlette.types import ASGIApp, Receive, Scope, Send
@@ -10,6 +9,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable, only_fault
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.logger import log
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.query.delivery import is_uid
 from meshpacs.web.admin_json import cancel_on_disconnect
@@ -17,8 +17,6 @@ from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http.responses import NO_STORE, no_holder
 from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.error_responses import error_response
-
-log = structlog.get_logger()
 
 
 class Reply:

@@ -3,13 +3,13 @@
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
 
-import structlog
 import trio
 from starlette.requests import Request
 
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.logger import log
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.node.outgoing.data_set import Piece, piece_size
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
@@ -17,8 +17,6 @@ from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from meshpacs.web.dicomweb.http.responses import instance_path, root_address, warning_header
 from meshpacs.web.dicomweb.operations import DICOM
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances
-
-log = structlog.get_logger()
 
 BATCH_BYTES = 4 * LEAF_BYTES
 """Bytes that are read and sent together. Each step of the event loop takes as long as sending 1 MB,
