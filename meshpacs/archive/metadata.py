@@ -33,7 +33,7 @@ from meshpacs.common.limits import (
     MAX_METADATA_BYTES,
     MAX_SERIES_METADATA_BYTES,
 )
-from meshpacs.common.structs import Frozen, field
+from meshpacs.common.structs import Component, Frozen, field
 from meshpacs.dataset.byte_stream import InflatedWindow, Read, memory_reader
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
 from meshpacs.json_xml.json_writer import Document, RepeatedElements, write_json
@@ -98,13 +98,12 @@ def read_lines(compressed: bytes) -> Iterator[tuple[str, bytes]]:
         raise Refused(Reason.MALFORMED, "The metadata cannot be read.") from error
 
 
-class Metadata:
+class Metadata(Component):
     """Writes and keeps the metadata of series. Call it in worker threads."""
 
-    def __init__(self, storage: Storage, reader: Callable[[Content], Read]) -> None:
-        """`reader` returns a function that reads a content, verified."""
-        self._storage = storage
-        self._reader = reader
+    _storage: Storage
+    _reader: Callable[[Content], Read]
+    """Returns a function that reads a content, verified."""
 
     def of_series(
         self, study_uid: str, series_uid: str, *, slowly: bool = False, keep: bool = True

@@ -16,7 +16,7 @@ import trio
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ids import Micros, NodeId, QueryId, short
 from meshpacs.common.logger import log
-from meshpacs.common.structs import Mutable, replace
+from meshpacs.common.structs import Component, Mutable, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
 from meshpacs.mesh.pending_query import PendingQuery, no_holdings
 from meshpacs.mesh.protocol.effects import (
@@ -147,29 +147,21 @@ async def _withhold_nothing(_asker: NodeId) -> Collection[str]:
     return ()
 
 
-class EngineDriver:
-    """The one task that calls the engine."""
+class EngineDriver(Component):
+    """The one task that calls the engine. Use it only once `run` was started.
 
-    def __init__(
-        self,
-        engine: Engine,
-        clock: Clock,
-        connections: MemberLinks,
-        archive: ArchiveSearch,
-        roster_store: RosterStore,
-        before_answer: Callable[[NodeId], Awaitable[Collection[str]]] = _withhold_nothing,
-    ) -> None:
-        """Call the engine only once `run` was started.
+    `_before_answer` is awaited before the archive is searched for another member, and returns the
+    studies that are withheld from it.
+    """
 
-        `before_answer` is awaited before the archive is searched for another member, and returns
-        the studies that are withheld from it.
-        """
-        self._engine = engine
-        self._clock = clock
-        self._connections = connections
-        self._archive = archive
-        self._roster_store = roster_store
-        self._before_answer = before_answer
+    _engine: Engine
+    _clock: Clock
+    _connections: MemberLinks
+    _archive: ArchiveSearch
+    _roster_store: RosterStore
+    _before_answer: Callable[[NodeId], Awaitable[Collection[str]]] = _withhold_nothing
+
+    def __post_init__(self) -> None:
         self.count_lost: Callable[[Query, NodeId | None], Awaitable[int]] | None = None
         """Counts the lost studies that may match a member's query, or this node's."""
         self._send, self._events = trio.open_memory_channel[EngineCall | _AwaitedCall](EVENTS)

@@ -8,7 +8,7 @@ import trio
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.query.matching import recent_keys_matcher
 from meshpacs.query.merge import Match, Progress, QueryResult, merge, needs_holdings
 from meshpacs.query.query import CompletenessReport, Query, Row, Status
@@ -29,37 +29,31 @@ class AskHolders(Protocol):
         """Return the entries by holder and study, without holders that did not answer."""
 
 
-class PendingQuery:
+class PendingQuery(Component):
     """A query of this node, from the first answer to the merged result.
 
     The engine driver adds answers, and the caller iterates over the progress and awaits `result`.
     Progress is a state and not a queue, so a slow caller delays nobody.
+
+    `_asked`: number of members that are expected to answer; `_names`: of all members.
+
+    `_outdated` returns the members with a release before 0.3.0.
     """
 
-    def __init__(
-        self,
-        query: Query,
-        asked: int,
-        holdings: AskHolders,
-        names: Callable[[], Mapping[NodeId, str]],
-        outdated: Callable[[], Collection[NodeId]] = tuple,
-    ) -> None:
-        """`asked`: number of members that are expected to answer; `names`: of all members.
+    query: Query
+    _asked: int
+    holdings: AskHolders
+    """Fetches what `merge_answers` needs."""
+    _names: Callable[[], Mapping[NodeId, str]]
+    _outdated: Callable[[], Collection[NodeId]] = tuple
 
-        `outdated` returns the members with a release before 0.3.0.
-        """
-        self._outdated = outdated
-        self._has_recent_keys = recent_keys_matcher(query)
+    def __post_init__(self) -> None:
+        self._has_recent_keys = recent_keys_matcher(self.query)
         self._ignoring: set[NodeId] = set()
         """Members that have ignored a key, so that their rows are no matches."""
-        self.query = query
         self.query_id: QueryId | None = None
         self.abandoned = False
         """Whether the caller does not need the answer any more."""
-        self._asked = asked
-        self.holdings = holdings
-        """Fetches what `merge_answers` needs."""
-        self._names = names
         self._rows: dict[NodeId, tuple[Row, ...]] = {}
         self._report: CompletenessReport | None = None
         self._stopped = False

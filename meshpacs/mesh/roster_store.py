@@ -18,7 +18,7 @@ from meshpacs.common.disk import remove_file, sync_file, sync_folder, write_dura
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
-from meshpacs.common.structs import Mutable
+from meshpacs.common.structs import Component, Mutable
 from meshpacs.mesh.protocol.messages import RosterItems
 
 MAGIC = b"meshpacs/roster/1\n"
@@ -188,19 +188,17 @@ def _with_kinds(
     ]
 
 
-class RosterStore:
-    """Collects changes without waiting; its task writes them to the disk."""
+class RosterStore(Component):
+    """Collects changes without waiting; its task writes them to the disk.
 
-    def __init__(
-        self,
-        roster_log: RosterLog,
-        keep_boots: Callable[[Mapping[NodeId, int]], None],
-        everything: Callable[[], RosterItems],
-    ) -> None:
-        """`keep_boots` is called in a worker thread; `everything` returns the current roster."""
-        self._log = roster_log
-        self._keep_boots = keep_boots
-        self._everything = everything
+    `_keep_boots` is called in a worker thread; `_everything` returns the current roster.
+    """
+
+    _log: RosterLog
+    _keep_boots: Callable[[Mapping[NodeId, int]], None]
+    _everything: Callable[[], RosterItems]
+
+    def __post_init__(self) -> None:
         # How much of the log is obsolete is known only after it was rewritten once.
         self._rewrite_at = SLACK_BYTES
         self._records: list[tuple[Kind, bytes]] = []

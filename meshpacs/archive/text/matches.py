@@ -16,7 +16,7 @@ import msgspec
 
 from meshpacs.archive.text.documents import unpack_document
 from meshpacs.archive.text.tokens import phrases_of, ranges_of, snippets_of
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Component, Frozen
 from meshpacs.query.query import Snippet
 from meshpacs.query.text import AnyOf, Not, Term, TextQuery, terms_of
 
@@ -48,33 +48,29 @@ class TextMatch(Frozen):
         return self.place.before + self.place.match + self.place.after if self.place else ""
 
 
-class Matches:
-    """The matches of one query, in the state of the text index that the connection sees."""
+class Matches(Component):
+    """The matches of one query, in the state of the text index that the connection sees.
 
-    def __init__(
-        self,
-        con: Connection,
-        query: TextQuery,
-        outdated: Collection[int],
-        faults: Callable[[], AbstractContextManager[None]],
-        without: Collection[str] = (),
-    ) -> None:
-        """`outdated` are studies whose documents may have values that the archive has no more.
+    `_outdated` are studies whose documents may have values that the archive has no more.
 
-        `faults` translates errors, lest a caller takes them for damage of the archive's index.
-        """
-        self._con = con
-        self._faults = faults
-        self._query = query
-        self._without = without
-        self._documents: dict[Term, list[int]] = {term: [] for term in terms_of(query)}
+    `_faults` translates errors, lest a caller takes them for damage of the archive's index.
+    """
+
+    _con: Connection
+    _query: TextQuery
+    _outdated: Collection[int]
+    _faults: Callable[[], AbstractContextManager[None]]
+    _without: Collection[str] = ()
+
+    def __post_init__(self) -> None:
+        self._documents: dict[Term, list[int]] = {term: [] for term in terms_of(self._query)}
         """The documents found for each term. Sets would be slow, as the low bits are alike."""
         self._sorted = cache(lambda term: sorted(self._documents[term]))
-        wanted = terms_of(query, negated=False)
+        wanted = terms_of(self._query, negated=False)
         self._shown = sorted(wanted, key=lambda term: (term.tag is not None, not term.words))
         """The terms for a snippet, the least obvious first."""
-        found = _evaluate(query, self._find, partial(self._numbers, "study FROM studies"))
-        self.studies = {*found}.difference(outdated)
+        found = _evaluate(self._query, self._find, partial(self._numbers, "study FROM studies"))
+        self.studies = {*found}.difference(self._outdated)
         """The matching studies, by their rows in the archive's index."""
 
     def _numbers(self, source: str, *values: object) -> list[int]:

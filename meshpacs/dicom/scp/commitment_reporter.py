@@ -16,7 +16,7 @@ from meshpacs.common.errors import LocalFault, MeshError, PeerFault, Unavailable
 from meshpacs.common.instances import InstanceReference
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Mutable, field
+from meshpacs.common.structs import Component, Mutable, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.dataset.uids import STORAGE_COMMITMENT, Service, service_of
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
@@ -96,27 +96,22 @@ class _OpenTransaction(Mutable):
     requested_again: trio.Event = field(default_factory=trio.Event)
 
 
-class CommitmentReporter:
-    """Reports on all transactions of one node."""
+class CommitmentReporter(Component):
+    """Reports on all transactions of one node.
 
-    def __init__(
-        self,
-        node_service: NodeService,
-        ae_registry: AeRegistry,
-        private_classes: Callable[[], tuple[str, ...]],
-        credentials: Callable[[], TlsCredentials | None] = lambda: None,
-        commit_copies: Callable[[], int] = lambda: 1,
-    ) -> None:
-        """`private_classes` are stored in addition to the standard's.
+    `_private_classes` are stored in addition to the standard's.
 
-        `credentials` are this node's current TLS key and certificates, if it has any. At least
-        `commit_copies` clinics must hold an instance before it is committed.
-        """
-        self._commit_copies = commit_copies
-        self._node_service = node_service
-        self._ae_registry = ae_registry
-        self._private_classes = private_classes
-        self._credentials = credentials
+    `_credentials` are this node's current TLS key and certificates, if it has any. At least
+    `_commit_copies` clinics must hold an instance before it is committed.
+    """
+
+    _node_service: NodeService
+    _ae_registry: AeRegistry
+    _private_classes: Callable[[], tuple[str, ...]]
+    _credentials: Callable[[], TlsCredentials | None] = lambda: None
+    _commit_copies: Callable[[], int] = lambda: 1
+
+    def __post_init__(self) -> None:
         self.worker = Worker("storage_commitment", self._resume, UNTIL_WOKEN)
         self._open: dict[int, _OpenTransaction] = {}
         self._checks = trio.CapacityLimiter(CHECKED_AT_ONCE)

@@ -18,7 +18,7 @@ from meshpacs.common.fetch_results import NoHolderFound, StudyLost
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_DELIVERY_INSTANCES
 from meshpacs.common.logger import log
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Component, Frozen
 from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
 from meshpacs.dicom.protocol.statuses import (
@@ -210,24 +210,17 @@ def connect_to(
     return open_destination
 
 
-class DeliverySender:
+class DeliverySender(Component):
     """Sends instances to this node's own destinations on behalf of other members.
 
     `NodeService.delivery` calls it for each order.
     """
 
-    def __init__(
-        self,
-        node_service: NodeService,
-        ae_registry: AeRegistry,
-        own_titles: Callable[[], tuple[str, ...]],
-        credentials: Callable[[], TlsCredentials | None],
-    ) -> None:
-        """`own_titles` are this node's current AE titles. The first one is the calling title."""
-        self._node_service = node_service
-        self._ae_registry = ae_registry
-        self._own_titles = own_titles
-        self._credentials = credentials
+    _node_service: NodeService
+    _ae_registry: AeRegistry
+    _own_titles: Callable[[], tuple[str, ...]]
+    """This node's current AE titles. The first one is the calling title."""
+    _credentials: Callable[[], TlsCredentials | None]
 
     async def __call__(
         self, order: DeliveryOrder, tally: SubOperationCounts, stop: trio.Event

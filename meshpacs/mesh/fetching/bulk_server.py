@@ -25,7 +25,7 @@ from meshpacs.common.limits import (
 )
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member, Role
-from meshpacs.common.structs import Frozen, Mutable, field
+from meshpacs.common.structs import Component, Frozen, Mutable, field
 from meshpacs.compression.codecs import Codec
 from meshpacs.compression.compressor import Codecs, Compressor
 from meshpacs.mesh.fetching.manifest import StudyManifests
@@ -132,23 +132,19 @@ Handlers = Mapping[type, Callable[[NodeId, Any], Awaitable[Message]]]
 """The handlers of a member's other requests, by type."""
 
 
-class BulkServer:
-    """Answers members on bulk links, and limits their number."""
+class BulkServer(Component):
+    """Answers members on bulk links, and limits their number.
 
-    def __init__(
-        self,
-        members: Callable[[], Mapping[NodeId, Member]],
-        report_fault: Callable[[NodeId, str], None],
-        source_for: Callable[[BulkLink], AbstractContextManager[LeafSource]],
-        handlers: Handlers,
-        codecs: Codecs | None = None,
-    ) -> None:
-        """`members` returns the present members, `source_for` what may be read over a link."""
-        self._members = members
-        self._blame = report_fault
-        self._source_for = source_for
-        self._handlers = handlers
-        self._codecs = codecs
+    `_members` returns the present members, `_source_for` what may be read over a link.
+    """
+
+    _members: Callable[[], Mapping[NodeId, Member]]
+    _blame: Callable[[NodeId, str], None]
+    _source_for: Callable[[BulkLink], AbstractContextManager[LeafSource]]
+    _handlers: Handlers
+    _codecs: Codecs | None = None
+
+    def __post_init__(self) -> None:
         self._served: defaultdict[LinkPurpose, Counter[NodeId]] = defaultdict(Counter)
         """Open links by purpose and member, so that copies never keep a user's fetch out."""
 

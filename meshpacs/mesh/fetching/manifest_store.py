@@ -22,7 +22,7 @@ from typing import Generic, Protocol, TypeVar
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import SECOND, Digest, NodeId, short
 from meshpacs.common.instances import Content, InstanceEntry
-from meshpacs.common.structs import Frozen, Mutable, replace
+from meshpacs.common.structs import Component, Frozen, Mutable, replace
 from meshpacs.mesh.fetching.manifest import (
     MANIFEST_CONTEXT,
     Forked,
@@ -81,26 +81,21 @@ class VerifiedManifests(Frozen):
     """Number of ignored manifests, whose origins are not in the roster."""
 
 
-class ManifestStore:
-    """This node's manifests and the received ones. Call all methods in worker threads."""
+class ManifestStore(Component):
+    """This node's manifests and the received ones. Call all methods in worker threads.
 
-    def __init__(
-        self,
-        node: NodeId,
-        archive: ManifestArchive,
-        crypto: RosterCrypto,
-        roster_head: Callable[[], Digest],
-        erased: Callable[[str, NodeId], Erasure | None] = lambda _study, _origin: None,
-    ) -> None:
-        """New versions are signed by `crypto` and contain the present `roster_head`.
+    New versions are signed by `_crypto` and contain the present `_roster_head`.
 
-        `erased` returns what an origin has erased of a study.
-        """
-        self._node = node
-        self._archive = archive
-        self._crypto = crypto
-        self._roster_head = roster_head
-        self._erased = erased
+    `_erased` returns what an origin has erased of a study.
+    """
+
+    _node: NodeId
+    _archive: ManifestArchive
+    _crypto: RosterCrypto
+    _roster_head: Callable[[], Digest]
+    _erased: Callable[[str, NodeId], Erasure | None] = lambda _study, _origin: None
+
+    def __post_init__(self) -> None:
         self._lock = Lock()
         """Held while a version is created, so that no two have one number."""
         self._cache = Cache[Manifest](CACHED_ENTRIES, CACHED_S)

@@ -6,7 +6,7 @@ import trio
 
 from meshpacs.archive.index.search import START
 from meshpacs.common.errors import PeerFault, Unavailable
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Component, Frozen
 from meshpacs.mesh.fetching.bulk_server import STALL_S
 from meshpacs.mesh.protocol.answers import Rows
 from meshpacs.mesh.protocol.codec import unpack
@@ -24,16 +24,15 @@ class ReceivedPage(Frozen):
     """Whether the holder has left rows out."""
 
 
-class RowPages:
+class RowPages(Component):
     """The rows of one holder, page by page."""
 
-    def __init__(
-        self, dial: Callable[[], Awaitable[MessageChannel]], query: Query, stall_s: float = STALL_S
-    ) -> None:
-        """`dial` opens a link for this object's exclusive use."""
-        self._dial = dial
-        self._query = query
-        self._stall_s = stall_s
+    _dial: Callable[[], Awaitable[MessageChannel]]
+    """Opens a link for this object's exclusive use."""
+    _query: Query
+    _stall_s: float = STALL_S
+
+    def __post_init__(self) -> None:
         self._link: MessageChannel | None = None
         self._after = START
         self._request = 0

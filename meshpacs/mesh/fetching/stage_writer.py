@@ -17,6 +17,7 @@ from meshpacs.archive.writers.staging import WRITERS, ReceivedLeaf, Stage, Wrong
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import Component
 
 WAITING_BYTES = 16 * 1024 * 1024
 """Maximum bytes received but not written: what three threads write, and the next batch. More would
@@ -41,32 +42,23 @@ CLOSE_S = 3.0
 """Seconds that closing files may take when a fetch is stopped. The whole node stops within 5."""
 
 
-class StageWriter:
-    """Writes what one fetch receives into its stages."""
+class StageWriter(Component):
+    """Writes what one fetch receives into its stages.
 
-    def __init__(
-        self,
-        stages: Collection[Stage],
-        stage_of: Callable[[InstanceEntry], Stage],
-        nursery: trio.Nursery,
-        on_leaf: Callable[[NodeId, ReceivedLeaf, Refused | WrongLeaf | None], bool],
-        on_instance: Callable[[InstanceEntry, NodeId, Refused | None], None],
-        name_of: Callable[[NodeId], str],
-        expecting: Callable[[], bool],
-    ) -> None:
-        """Start with an empty queue.
+    `_on_leaf` gets each leaf and its error, and returns whether the instance is complete.
+    `_on_instance` gets each instance that is durable or was refused. `_expecting` returns whether
+    more leaves are requested.
+    """
 
-        `on_leaf` gets each leaf and its error, and returns whether the instance is complete.
-        `on_instance` gets each instance that is durable or was refused. `expecting` returns whether
-        more leaves are requested.
-        """
-        self._stages = stages
-        self._stage_of = stage_of
-        self._nursery = nursery
-        self._on_leaf = on_leaf
-        self._on_instance = on_instance
-        self._name_of = name_of
-        self._expecting = expecting
+    _stages: Collection[Stage]
+    _stage_of: Callable[[InstanceEntry], Stage]
+    _nursery: trio.Nursery
+    _on_leaf: Callable[[NodeId, ReceivedLeaf, Refused | WrongLeaf | None], bool]
+    _on_instance: Callable[[InstanceEntry, NodeId, Refused | None], None]
+    _name_of: Callable[[NodeId], str]
+    _expecting: Callable[[], bool]
+
+    def __post_init__(self) -> None:
         self._begin_limiter = trio.CapacityLimiter(BEGIN_THREADS)
         self._limiter = trio.CapacityLimiter(WRITERS + 1)
         """Limits the threads that write, and the one that commits."""

@@ -22,7 +22,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member
-from meshpacs.common.structs import Mutable, replace
+from meshpacs.common.structs import Component, Mutable, replace
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.protocol.messages import AcceptCall, Call, CallAnswer, CallResult, LinkPurpose
 from meshpacs.mesh.transport.dialer import Dialer, RelayBusy, Ways, first_link
@@ -80,23 +80,17 @@ class _Wait(Mutable):
     until_s: float
 
 
-class Connector:
+class Connector(Component):
     """Connects to members: dials them, or calls them through their relays."""
 
-    def __init__(
-        self,
-        authenticator: Authenticator,
-        members: Callable[[], Mapping[NodeId, Member]],
-        dialer: Dialer,
-        relay: Relay,
-        holders: Callable[[], Holders],
-    ) -> None:
-        """`relay` is this node's own, which accepts the answers to its calls."""
-        self._authenticator = authenticator
-        self._members = members
-        self._dialer = dialer
-        self._relay = relay
-        self._holders = holders
+    _authenticator: Authenticator
+    _members: Callable[[], Mapping[NodeId, Member]]
+    _dialer: Dialer
+    _relay: Relay
+    """This node's own relay, which accepts the answers to its calls."""
+    _holders: Callable[[], Holders]
+
+    def __post_init__(self) -> None:
         self._waits: dict[NodeId, _Wait] = {}
 
     async def __call__(self, member: Member, purpose: LinkPurpose) -> Link:
@@ -269,21 +263,18 @@ async def _until_connected(link: Link, relay: Member, member: Member) -> None:
         raise kind(f"{relay.name}, through which {member.name} is reached, {reason}.")
 
 
-class CallAcceptor:
-    """Accepts the calls that a relay passes on to this node."""
+class CallAcceptor(Component):
+    """Accepts the calls that a relay passes on to this node.
 
-    def __init__(
-        self,
-        authenticator: Authenticator,
-        members: Callable[[], Mapping[NodeId, Member]],
-        connect: Callable[[NodeId], AbstractAsyncContextManager[Link]],
-        serve: Callable[[Link], Awaitable[bool]],
-    ) -> None:
-        """`connect` opens a link of purpose RELAY. `serve` serves the caller's link."""
-        self._authenticator = authenticator
-        self._members = members
-        self._connect = connect
-        self._serve = serve
+    `_connect` opens a link of purpose RELAY. `_serve` serves the caller's link.
+    """
+
+    _authenticator: Authenticator
+    _members: Callable[[], Mapping[NodeId, Member]]
+    _connect: Callable[[NodeId], AbstractAsyncContextManager[Link]]
+    _serve: Callable[[Link], Awaitable[bool]]
+
+    def __post_init__(self) -> None:
         self._limiter = trio.CapacityLimiter(MAX_CALLS)
 
     async def accept(self, relay: NodeId, caller: NodeId, token: bytes) -> None:

@@ -16,6 +16,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
 from meshpacs.common.members import Member
 from meshpacs.common.phrases import joined, phrase
+from meshpacs.common.structs import Component
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.membership.invite import Invite
 from meshpacs.mesh.membership.keys import Identity
@@ -33,23 +34,16 @@ Ways = Sequence[Callable[[], Awaitable[Link]]]
 """Alternative functions that each connect to the same member, best first."""
 
 
-class Dialer:
-    """Dials the addresses of members."""
+class Dialer(Component):
+    """Dials the addresses of members, as the authenticator's node.
 
-    def __init__(
-        self,
-        authenticator: Authenticator,
-        further: Callable[[NodeId], Sequence[str]] = lambda _: (),
-        own: Callable[[], Sequence[str]] = tuple,
-    ) -> None:
-        """Connect as the authenticator's node.
+    `_further` returns addresses of a node that its record does not have, `_own` those at which this
+    node itself answers.
+    """
 
-        `further` returns addresses of a node that its record does not have, `own` those at which
-        this node itself answers.
-        """
-        self._authenticator = authenticator
-        self._further = further
-        self._own = own
+    _authenticator: Authenticator
+    _further: Callable[[NodeId], Sequence[str]] = lambda _: ()
+    _own: Callable[[], Sequence[str]] = tuple
 
     async def __call__(self, member: Member, purpose: LinkPurpose) -> Link:
         """Connect to this member, handshake and `Hello` included.

@@ -15,7 +15,7 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member
-from meshpacs.common.structs import Frozen, Mutable, field, replace
+from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
 from meshpacs.mesh.protocol.messages import (
     AcceptCall,
     AwaitCalls,
@@ -88,21 +88,17 @@ class RelayLimits(Frozen):
     """Maximum bytes relayed per day. Beyond it connections are closed and new ones refused."""
 
 
-class Relay:
+class Relay(Component):
     """Serves the links of other members that call, wait for calls or accept one."""
 
-    def __init__(
-        self,
-        members: Callable[[], Mapping[NodeId, Member]],
-        dialer: Dialer,
-        limits: Callable[[], RelayLimits],
-        speed: Callable[[], float],
-    ) -> None:
-        """`speed` returns the bytes per second that all relayed connections may use now."""
-        self._members = members
-        self._dialer = dialer
-        self._limits = limits
-        self._bucket = TokenBucket(speed)
+    _members: Callable[[], Mapping[NodeId, Member]]
+    _dialer: Dialer
+    _limits: Callable[[], RelayLimits]
+    _speed: Callable[[], float]
+    """Returns the bytes per second that all relayed connections may use now."""
+
+    def __post_init__(self) -> None:
+        self._bucket = TokenBucket(self._speed)
         self._waiting: dict[NodeId, Link] = {}
         """Links of the members that wait for calls."""
         self._waiting_changed = trio.Event()

@@ -10,6 +10,7 @@ import trio
 
 from meshpacs.common.disk import disk_faults
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Component
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, Gate, OtherMember, Recipient
@@ -38,23 +39,21 @@ def missing_decisions(context: NodeContext) -> Iterator[Problem]:
         )
 
 
-class RestoredHome:
+class RestoredHome(Component):
     """The gate's rule for a home that `meshpacs restore` has marked."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        exchange: NoteExchange,
-        gate: Gate,
-        apply: Callable[[], Awaitable[None]],
-    ) -> None:
-        """`apply` restricts the patients whom the notes name."""
-        self._context = context
-        self._exchange = exchange
-        self._apply = apply
+    _context: NodeContext
+    _exchange: NoteExchange
+    _gate: Gate
+    _apply: Callable[[], Awaitable[None]]
+    """Restricts the patients whom the notes name."""
+
+    def __post_init__(self) -> None:
         self._current = trio.Event()
-        if context.home.restored.exists():
-            gate.rules.insert(0, self._withheld)  # first, so that the other rules see the notes
+        if self._context.home.restored.exists():
+            self._gate.rules.insert(
+                0, self._withheld
+            )  # first, so that the other rules see the notes
         else:
             self._current.set()
         self.worker = Worker("restored_home", self._catch_up, UNTIL_WOKEN)

@@ -17,6 +17,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import counted
+from meshpacs.common.structs import Component
 from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
@@ -60,27 +61,20 @@ POSTPONED_S = 5.0
 """Seconds until hiding is retried for a study that is being fetched."""
 
 
-class ErasedCopies:
+class ErasedCopies(Component):
     """Hides, restores and deletes the instances of erased and restricted studies."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        exchange: NoteExchange,
-        services: FetchServices,
-        fetcher: FetchManager,
-        ownership: Ownership,
-        hidden_copies: RestrictedCopies,
-        gate: Gate,
-    ) -> None:
-        self._context = context
-        self._ownership = ownership
-        self._hidden_copies = hidden_copies
-        self._exchange = exchange
-        self._store = exchange.store
-        self._services = services
-        self._fetcher = fetcher
-        self._changes = StudyChanges(context.executor, self._hide_arrived)
+    _context: NodeContext
+    _exchange: NoteExchange
+    _services: FetchServices
+    _fetcher: FetchManager
+    _ownership: Ownership
+    _hidden_copies: RestrictedCopies
+    _gate: Gate
+
+    def __post_init__(self) -> None:
+        self._store = self._exchange.store
+        self._changes = StudyChanges(self._context.executor, self._hide_arrived)
         self._applying = trio.Lock()
         self._applier = Worker("erasures", self._apply_soon, UNTIL_WOKEN, delay_s=UNTIL_WOKEN)
         self._arrivals = Worker("erased_arrivals", self._changes.poll, LOOK_S)
@@ -90,8 +84,10 @@ class ErasedCopies:
             Worker("erasure_hours", self._count_hour, HOUR_S, delay_s=HOUR_S),
             Worker("erasure_clock", self._correct_times, CLOCK_S),
         )
-        exchange.on_new({*Act} - {*AUTOMATIC, Act.CORRECT, Act.PATIENT, Act.REMOVE}, self.apply)
-        gate.pending.append(self._wait_hidden)
+        self._exchange.on_new(
+            {*Act} - {*AUTOMATIC, Act.CORRECT, Act.PATIENT, Act.REMOVE}, self.apply
+        )
+        self._gate.pending.append(self._wait_hidden)
 
     async def _apply_soon(self) -> None:
         await trio.sleep(POSTPONED_S)

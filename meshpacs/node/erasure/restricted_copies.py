@@ -17,6 +17,7 @@ from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_FILE_META_BYTES, MIB
 from meshpacs.common.logger import log
+from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
@@ -48,29 +49,24 @@ AGAIN_S = 3600.0
 """Seconds until a holder is asked again for a study that is still not whole here."""
 
 
-class RestrictedCopies:
+class RestrictedCopies(Component):
     """Both sides: this node may own some restricted studies, and have hidden copies of others."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        exchange: NoteExchange,
-        manifests: ManifestStore,
-        ownership: Ownership,
-        gate: Gate,
-    ) -> None:
-        self._context = context
-        self._store = exchange.store
-        self._manifests = manifests
-        self._ownership = ownership
-        self._gate = gate
+    _context: NodeContext
+    _exchange: NoteExchange
+    _manifests: ManifestStore
+    _ownership: Ownership
+    _gate: Gate
+
+    def __post_init__(self) -> None:
+        self._store = self._exchange.store
         self._asked: dict[tuple[Digest, NodeId], tuple[float, int]] = {}
         """By study and holder: when it was asked in vain, and when notes were last compared."""
         self._whole: dict[tuple[Digest, NodeId], tuple[int, int, int]] = {}
         """By complete study and holder: instance counts here and there, and the last comparison."""
-        context.requests.serve(ConfirmHeld, self._confirm)
-        context.requests.serve(ReadHidden, self._read)
-        context.events.used.add(self._get_from_owners)
+        self._context.requests.serve(ConfirmHeld, self._confirm)
+        self._context.requests.serve(ReadHidden, self._read)
+        self._context.events.used.add(self._get_from_owners)
         self.worker = Worker("restricted_copies", self.get_back, LOOK_S)
 
     # ------------------------------------------------------------ as a holder

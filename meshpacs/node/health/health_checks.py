@@ -18,6 +18,7 @@ from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.members import Role, version_number
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Component
 from meshpacs.mesh.replication.presence import GONE_HOURS
 from meshpacs.node.core.checks import CHECK_S, day_of
 from meshpacs.node.core.context import NodeContext
@@ -47,20 +48,15 @@ FULL_DAYS = 30
 """A disk is reported this many days before it is expected to be full."""
 
 
-class HealthReporter:
+class HealthReporter(Component):
     """Collects the input of `assess`."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        status: StatusReporter,
-        copies: CopyService,
-        erasures: Erasures,
-    ) -> None:
-        self._context = context
-        self._status = status
-        self._copies = copies
-        self._erasures = erasures
+    _context: NodeContext
+    _status: StatusReporter
+    _copies: CopyService
+    _erasures: Erasures
+
+    def __post_init__(self) -> None:
         self._arrived_by_week: Sequence[int] = (0,) * GROWTH_WEEKS
         self._growth_read_s = -math.inf
 

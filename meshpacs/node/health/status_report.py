@@ -14,7 +14,7 @@ from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.members import Member, Role
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.query_traces import Trail
@@ -60,22 +60,14 @@ class PeerTimes(Frozen):
     outbound: bool = False
 
 
-class StatusReporter:
+class StatusReporter(Component):
     """Collects the state of this node, of its peers and links, and query traces."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        membership: Membership,
-        disk_monitor: DiskMonitor,
-        relay_links: RelayLinks,
-        commitments: CommitmentStore,
-    ) -> None:
-        self._context = context
-        self._membership = membership
-        self._disk_monitor = disk_monitor
-        self._relay_links = relay_links
-        self._commitment_store = commitments
+    _context: NodeContext
+    _membership: Membership
+    _disk_monitor: DiskMonitor
+    _relay_links: RelayLinks
+    _commitment_store: CommitmentStore
 
     async def trails(self, start: str = "") -> tuple[QueryTraceView, ...]:
         """The last queries that passed this node, the oldest first.

@@ -159,17 +159,16 @@ class _Sink(Mutable):
         return receiver
 
 
-class StudyCopier:
+class StudyCopier(Component):
     """Copies and compares studies. Raises `MeshError` for faults beyond one study."""
 
-    def __init__(
-        self, context: NodeContext, source: Source, arrivals: Arrivals, bucket: TokenBucket
-    ) -> None:
-        self._context = context
-        self._source = source
-        self._arrivals = arrivals
-        self._bucket = bucket
-        self._methods = source.methods
+    _context: NodeContext
+    _source: Source
+    _arrivals: Arrivals
+    _bucket: TokenBucket
+
+    def __post_init__(self) -> None:
+        self._methods = self._source.methods
         """The retrieve methods to try; only one, once it has worked."""
 
     async def _local(self, study_uid: str) -> Local:

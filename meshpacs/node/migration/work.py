@@ -12,7 +12,7 @@ import trio
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.common.errors import MeshError, Unavailable, ungrouped
 from meshpacs.common.logger import log
-from meshpacs.common.structs import Mutable
+from meshpacs.common.structs import Component, Mutable
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.transport.pacer import TokenBucket
 from meshpacs.node.core.context import NodeContext
@@ -62,27 +62,23 @@ class Progress(Mutable):
     verification_ended_us: int = 0
 
 
-class Work:
-    """Lists, copies and verifies. It waits as long as the source or the disk is unavailable."""
+class Work(Component):
+    """Lists, copies and verifies. It waits as long as the source or the disk is unavailable.
 
-    def __init__(
-        self,
-        context: NodeContext,
-        store: MigrationStore,
-        source: Source,
-        arrivals: Arrivals,
-        progress: Progress,
-        save: Callable[[], Awaitable[None]],
-    ) -> None:
-        """`save` makes `progress` durable."""
-        self._context = context
-        self._store = store
-        self._source = source
-        self._progress = progress
-        self._save = save
-        self._settings = settings = progress.settings
-        bucket = TokenBucket(lambda: settings.speed_at(context.clock.wall_s()))
-        self._copier = StudyCopier(context, source, arrivals, bucket)
+    `_save` makes `_progress` durable.
+    """
+
+    _context: NodeContext
+    _store: MigrationStore
+    _source: Source
+    _arrivals: Arrivals
+    _progress: Progress
+    _save: Callable[[], Awaitable[None]]
+
+    def __post_init__(self) -> None:
+        self._settings = settings = self._progress.settings
+        bucket = TokenBucket(lambda: settings.speed_at(self._context.clock.wall_s()))
+        self._copier = StudyCopier(self._context, self._source, self._arrivals, bucket)
         self.running: set[str] = set()
         """The studies that are being copied or compared."""
         self.failed = 0

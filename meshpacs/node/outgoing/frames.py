@@ -8,7 +8,7 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.byte_stream import Read, memory_reader
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
 from meshpacs.transcoding.frames import Frame, FrameIndex, Piece
@@ -16,29 +16,25 @@ from meshpacs.transcoding.jobs import Rendering
 from meshpacs.transcoding.worker_pool import Transcoder
 
 
-class InstanceFrames:
-    """The frames of one instance. Only one task may use it at a time."""
+class InstanceFrames(Component):
+    """The frames of one instance. Only one task may use it at a time.
 
-    def __init__(
-        self,
-        entry: InstanceEntry,
-        index: FrameIndex,
-        read: Read,
-        executor: ArchiveExecutor,
-        transcoder: Transcoder,
-    ) -> None:
-        """Use `open_frames`. `read` reads the data set and is called in threads."""
-        self._entry = entry
-        self._index = index
-        self._read = read
-        self._executor = executor
-        self._transcoder = transcoder
-        self.count = index.count
-        self.pixels = index.pixels
+    Use `open_frames`. `_read` reads the data set and is called in threads.
+    """
+
+    _entry: InstanceEntry
+    _index: FrameIndex
+    _read: Read
+    _executor: ArchiveExecutor
+    _transcoder: Transcoder
+
+    def __post_init__(self) -> None:
+        self.count = self._index.count
+        self.pixels = self._index.pixels
         """Number of pixels of one frame."""
-        self.representative = index.representative
+        self.representative = self._index.representative
         """The frame for a thumbnail."""
-        self.is_video = index.is_video
+        self.is_video = self._index.is_video
         """Whether all frames are one stream, which every frame number returns."""
 
     async def find(self, number: int) -> Frame:

@@ -11,7 +11,7 @@ from meshpacs.common.ids import SECOND, Digest, Micros, NodeId, short
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Component, Frozen
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, SignedNote
 from meshpacs.node.audit.audit_log import AuditLog
@@ -50,17 +50,16 @@ class HandoverView(Frozen):
     """Clinics whose version knows no handovers."""
 
 
-class Handovers:
+class Handovers(Component):
     """Offers, accepts, stops and lists handovers."""
 
-    def __init__(
-        self, context: NodeContext, membership: Membership, exchange: NoteExchange, audit: AuditLog
-    ) -> None:
-        self._context = context
-        self._membership = membership
-        self._exchange = exchange
-        self._store = exchange.store
-        self._audit = audit
+    _context: NodeContext
+    _membership: Membership
+    _exchange: NoteExchange
+    _audit: AuditLog
+
+    def __post_init__(self) -> None:
+        self._store = self._exchange.store
         self._inherited: Collection[NodeId] = frozenset()
         """The predecessors whose studies here were last marked as changed."""
         self.worker = Worker("handovers", self._follow, LOOK_S)

@@ -8,6 +8,7 @@ import trio
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.logger import log
+from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import OfferAnswer, OfferAnswers, OfferCopies
 from meshpacs.mesh.replication.lease_table import StudyHolders
@@ -31,27 +32,22 @@ PAUSE_S = 0.5
 """Shortest time in seconds between two rounds, as leases arrive one after another."""
 
 
-class CopyOffers:
+class CopyOffers(Component):
     """Chooses who shall hold a study, and offers it."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        store: CopyStore,
-        links: CopyLinks,
-        maker: CopyMaker,
-        times: CopyTimes,
-    ) -> None:
-        self._context = context
-        self._clock = context.clock
-        self._store = store
-        self._links = links
-        self._maker = maker
+    _context: NodeContext
+    _store: CopyStore
+    _links: CopyLinks
+    _maker: CopyMaker
+    _times: CopyTimes
+
+    def __post_init__(self) -> None:
+        self._clock = self._context.clock
         self._copied: deque[tuple[float, int]] = deque(maxlen=REPORTS_KEPT)
         """Time and size of the copies that other members have made."""
         self.contacts: CopyContacts
         """Set before the worker runs; the contacts wake it."""
-        self.worker = Worker("offers", self._offer_owed, times.offer_s, prepare=self._prepare)
+        self.worker = Worker("offers", self._offer_owed, self._times.offer_s, prepare=self._prepare)
 
     def note_copied(self, size: int) -> None:
         """Record that another member has copied `size` bytes."""

@@ -11,7 +11,7 @@ import trio
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import Mutable, field
+from meshpacs.common.structs import Component, Mutable, field
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, stripped_text
 from meshpacs.mesh.fetching.bulk_client import BulkClient
 from meshpacs.mesh.fetching.manifest import StudyManifests
@@ -41,15 +41,12 @@ class FoundCopies(Mutable):
     unheard: set[NodeId] = field(default_factory=set)
 
 
-class CopySearch:
+class CopySearch(Component):
     """Finds copies, and stores the manifests of their other owners."""
 
-    def __init__(
-        self, context: NodeContext, manifests: ManifestStore, ownership: Ownership
-    ) -> None:
-        self._context = context
-        self._manifests = manifests
-        self._ownership = ownership
+    _context: NodeContext
+    _manifests: ManifestStore
+    _ownership: Ownership
 
     async def find(self, numbers: Sequence[str], study_uids: Sequence[str] = ()) -> FoundCopies:
         """Find this clinic's studies with these Patient IDs or UIDs at other members.

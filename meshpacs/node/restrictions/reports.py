@@ -7,7 +7,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.mesh_erasure import Erasures
@@ -19,16 +19,13 @@ from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.study_state.views import ReceiptState
 
 
-class RestrictionReports:
+class RestrictionReports(Component):
     """Reads manifests and receipts. It asks nobody, as that would name restricted studies."""
 
-    def __init__(
-        self, context: NodeContext, store: NoteStore, ownership: Ownership, erasures: Erasures
-    ) -> None:
-        self._context = context
-        self._store = store
-        self._ownership = ownership
-        self._erasures = erasures
+    _context: NodeContext
+    _store: NoteStore
+    _ownership: Ownership
+    _erasures: Erasures
 
     async def views(
         self,

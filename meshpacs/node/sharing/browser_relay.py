@@ -16,6 +16,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_ADDRESS_CHARACTERS
 from meshpacs.common.logger import log
 from meshpacs.common.members import Role
+from meshpacs.common.structs import Component
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.protocol.messages import ConnectViewer, LinkPurpose, ViewerData
 from meshpacs.mesh.transport.link import Link, unexpected_message
@@ -65,13 +66,11 @@ class _LinkSide:
         return message.data
 
 
-class _LocalSide:
+class _LocalSide(Component):
     """One side within this process, for a clinic that is its own meeting place."""
 
-    def __init__(
-        self, sending: trio.MemorySendChannel[bytes], receiving: trio.MemoryReceiveChannel[bytes]
-    ) -> None:
-        self._sending, self._receiving = sending, receiving
+    _sending: trio.MemorySendChannel[bytes]
+    _receiving: trio.MemoryReceiveChannel[bytes]
 
     async def send(self, message: bytes) -> None:
         try:

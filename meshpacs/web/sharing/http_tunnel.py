@@ -17,7 +17,7 @@ from starlette.types import ASGIApp, Message, Scope
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.logger import log
-from meshpacs.common.structs import Frozen, field
+from meshpacs.common.structs import Component, Frozen, field
 
 HEAD = struct.Struct(">IB")
 
@@ -80,21 +80,18 @@ def unpack(message: bytes) -> tuple[int, int, bytes]:
     return kind, number, message[HEAD.size :]
 
 
-class MessageRequests:
-    """Answers the requests of one channel."""
+class MessageRequests(Component):
+    """Answers the requests of one channel.
 
-    def __init__(
-        self,
-        app: ASGIApp,
-        send: SendMessage,
-        scope: Scope,
-        on_event: Callable[[Json], Awaitable[None]],
-    ) -> None:
-        """`scope` is merged into each request's. `on_event` gets the other side's events."""
-        self._app = app
-        self._send = send
-        self._scope = scope
-        self._on_event = on_event
+    `_scope` is merged into each request's. `_on_event` gets the other side's events.
+    """
+
+    _app: ASGIApp
+    _send: SendMessage
+    _scope: Scope
+    _on_event: Callable[[Json], Awaitable[None]]
+
+    def __post_init__(self) -> None:
         self._running: dict[int, trio.CancelScope] = {}
         self._outgoing, self._ready = trio.open_memory_channel[bytes](0)
 

@@ -23,7 +23,7 @@ from meshpacs.common.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
 from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase, to_stored
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.deidentification import store
 from meshpacs.deidentification.review import FILE, Review, Workers, batches, check_ready
@@ -56,23 +56,22 @@ class Subject(Frozen):
     """The selected series; empty for all."""
 
 
-class Reviews:
+class Reviews(Component):
     """The reviews of a node, by their names."""
 
-    def __init__(
-        self, context: NodeContext, gate: Gate, audit: AuditLog, nursery: Callable[[], trio.Nursery]
-    ) -> None:
-        self._nursery = nursery
-        self._context = context
-        self._gate = gate
-        self._audit = audit
-        self._folder = context.home.folder / "reviews"
-        self._workers = Workers(default_codec(context.config.config.default_charset))
+    _context: NodeContext
+    _gate: Gate
+    _audit: AuditLog
+    _nursery: Callable[[], trio.Nursery]
+
+    def __post_init__(self) -> None:
+        self._folder = self._context.home.folder / "reviews"
+        self._workers = Workers(default_codec(self._context.config.config.default_charset))
         self._open: dict[str, Review] = {}
         self._preparing: dict[str, set[trio.CancelScope]] = defaultdict(set)
         self._locks: dict[str, trio.Lock] = defaultdict(trio.Lock)
-        context.events.deleted.add(self._forget)
-        context.events.erased.add(self._forget)
+        self._context.events.deleted.add(self._forget)
+        self._context.events.erased.add(self._forget)
 
     async def prepare(
         self,
