@@ -27,16 +27,7 @@ from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.reader import is_uploaded
 from meshpacs.archive.index.writer import add_row, now_us
 from meshpacs.archive.writers.instance_writer import InstanceWriter
-from meshpacs.common.disk import (
-    disk_fault,
-    disk_faults,
-    open_private,
-    remove_file,
-    remove_folder,
-    replace_file,
-    sync_file,
-    write_durably,
-)
+from meshpacs.common import disk
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content
@@ -98,7 +89,7 @@ class HiddenStudies:
         if not path.stat().st_size and (blob := _blob_of(path)):
             with suppress(FileNotFoundError):  # it is lost, or has just been downloaded
                 return self._storage.blobs.open(blob)
-        return open_private(path, "rb")
+        return disk.open_private(path, "rb")
 
     def paths_of(self, root: Digest, transfer_syntax: str) -> list[Path]:
         """The hidden files and placeholders of a content. For any thread."""
@@ -114,9 +105,9 @@ class HiddenStudies:
         """Replace a placeholder or cached file by its object, unless it is gone. For any thread."""
         with self._removing:
             if placeholder.exists():
-                replace_file(file, placeholder)
+                disk.replace_file(file, placeholder)
                 self._storage.blobs.sync_folder(placeholder.parent)
-        remove_file(file, missing_ok=True)
+        disk.remove_file(file, missing_ok=True)
 
     def manifests(self, name: str) -> list[bytes]:
         """The signed manifests that a study had when it was hidden under a name, unverified."""
@@ -184,10 +175,10 @@ class HiddenStudies:
             return 0
         folder = self.folder / name
         self._storage.blobs.check_folder()
-        with disk_faults(folder):
+        with disk.disk_faults(folder):
             folder.mkdir(parents=True, exist_ok=True)
             with suppress(OSError):  # a full disk must not keep erased instances visible
-                write_durably(folder / MANIFESTS, msgpack.packb(manifests))
+                disk.write_durably(folder / MANIFESTS, msgpack.packb(manifests))
             for row in rows:
                 prefix = OWN if row.own else FETCHED
                 self._keep(row.name, folder / f"{prefix}{row.name.file}")
@@ -222,7 +213,7 @@ class HiddenStudies:
         with self._storage.index.reader() as con:
             has_object = is_uploaded(con, name)
         if has_object:
-            with open_private(target, "ab") as file:  # a cached file is not durable
+            with disk.open_private(target, "ab") as file:  # a cached file is not durable
                 self._storage.blobs.make_durable(file)
         else:
             _link(self._storage.blobs.path(name), target)  # it may just have been moved back
@@ -284,12 +275,12 @@ class HiddenStudies:
                     while piece := file.read(COPY_BYTES):
                         writer.write(piece)
                     writer.commit()
-                remove_file(path)
+                disk.remove_file(path)
                 restored += 1
             except Refused:  # the file is damaged
                 self._storage.blobs.move_to_damaged(path)
             except OSError as error:
-                raise disk_fault(error, path.parent) from error
+                raise disk.disk_fault(error, path.parent) from error
         if not self.count(name):
             self.delete(name)
         return restored
@@ -308,9 +299,9 @@ class HiddenStudies:
             for path in _listed(self._storage.blobs.damaged)
             if not names.isdisjoint(path.name.split("-"))
         ]
-        with disk_faults(self.folder), self._removing:
+        with disk.disk_faults(self.folder), self._removing:
             for path in (*damaged, *hidden):
-                remove_file(path, missing_ok=True)
+                disk.remove_file(path, missing_ok=True)
         return len(hidden)
 
     def damaged_index(self) -> list[Path]:
@@ -328,8 +319,8 @@ class HiddenStudies:
         folder = self.folder / name
         self._storage.blobs.check_folder()
         count = self.count(name)
-        with disk_faults(folder), suppress(FileNotFoundError), self._removing:
-            remove_folder(folder)
+        with disk.disk_faults(folder), suppress(FileNotFoundError), self._removing:
+            disk.remove_folder(folder)
         return count
 
 
@@ -350,7 +341,7 @@ def _listed(folder: Path) -> list[Path]:
     except FileNotFoundError:
         return []
     except OSError as error:
-        raise disk_fault(error, folder) from error
+        raise disk.disk_fault(error, folder) from error
 
 
 def _show_conflict(tx: IndexTransaction, sop_uid: str) -> None:
@@ -374,5 +365,5 @@ def _link(blob: Path, target: Path) -> None:
         return  # left by a crash; or the disk has lost the blob
     except OSError:  # pragma: no cover  # FAT and some network drives
         shutil.copyfile(blob, target)
-        with open_private(target, "r+b") as file:
-            sync_file(file.fileno())
+        with disk.open_private(target, "r+b") as file:
+            disk.sync_file(file.fileno())

@@ -10,14 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from meshpacs.common.disk import (
-    disk_faults,
-    open_private,
-    sync_file,
-    sync_folder,
-    write_all,
-    write_durably,
-)
+from meshpacs.common import disk
 
 UNRELEASED_FILE = "unreleased.txt"
 
@@ -33,7 +26,7 @@ class UnreleasedList:
         self._check_folder = check_folder
 
     def __iter__(self) -> Iterator[str]:
-        with disk_faults(self.path), suppress(*ABSENT), self.path.open("rb") as file:
+        with disk.disk_faults(self.path), suppress(*ABSENT), self.path.open("rb") as file:
             for line in file:
                 with suppress(ValueError):  # a crash has cut it off, before any image was stored
                     if line.startswith(b'"'):
@@ -41,24 +34,24 @@ class UnreleasedList:
 
     def digest(self) -> bytes:
         """A digest of the file's bytes; empty if there is no file."""
-        with disk_faults(self.path), suppress(*ABSENT), self.path.open("rb") as file:
+        with disk.disk_faults(self.path), suppress(*ABSENT), self.path.open("rb") as file:
             return hashlib.file_digest(file, "sha256").digest()
         return b""
 
     def add(self, study_uid: str) -> None:
         self._check_folder()
-        with disk_faults(self.path), open_private(self.path, "ab") as file:
-            write_all(file, _line(study_uid))
-            sync_file(file.fileno())
-            sync_folder(self.path.parent)
+        with disk.disk_faults(self.path), disk.open_private(self.path, "ab") as file:
+            disk.write_all(file, _line(study_uid))
+            disk.sync_file(file.fileno())
+            disk.sync_folder(self.path.parent)
 
     def replace(self, study_uids: Iterable[str]) -> None:
         self._check_folder()
         lines = bytearray()
         for uid in study_uids:
             lines += _line(uid)
-        with disk_faults(self.path):
-            write_durably(self.path, bytes(lines))
+        with disk.disk_faults(self.path):
+            disk.write_durably(self.path, bytes(lines))
 
 
 def _line(study_uid: str) -> bytes:

@@ -11,14 +11,8 @@ import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import accumulate, takewhile
 
+from meshpacs.common import limits
 from meshpacs.common.errors import PeerFault
-from meshpacs.common.limits import (
-    MAX_IDENTIFIER_BYTES,
-    MAX_IDENTIFIER_DEPTH,
-    MAX_QUERY_KEYS,
-    MAX_VALUE_CHARACTERS,
-    MAX_VALUES_PER_KEY,
-)
 from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.dataset.attributes import CHARACTER_SET, Record, Value, element
 from meshpacs.dataset.character_sets import ESCAPE, Charset, charset, encode_text, is_defined_term
@@ -97,8 +91,8 @@ def texts(
     order: str,
     charset: Charset,
     *,
-    most: int = MAX_VALUES_PER_KEY,
-    longest: int = MAX_VALUE_CHARACTERS,
+    most: int = limits.MAX_VALUES_PER_KEY,
+    longest: int = limits.MAX_VALUE_CHARACTERS,
 ) -> Value:
     """Decode the value of one element. `order` is the byte order, `<` or `>` as in `struct`.
 
@@ -145,17 +139,17 @@ def _numbers(letter: str, raw: bytes, order: str, most: int) -> Value:
 MAX_SHORT_VALUE_BYTES = 0xFFFE
 """Longest value of even length with a 16-bit length field."""
 
-MAX_IDENTIFIER_ELEMENTS = 8 * MAX_QUERY_KEYS
+MAX_IDENTIFIER_ELEMENTS = 8 * limits.MAX_QUERY_KEYS
 """Elements of one identifier, including those in sequences and unknown ones."""
 
 
 class DataSetLimits(Frozen):
     """Limits of a small data set."""
 
-    size_bytes: int = MAX_IDENTIFIER_BYTES
+    size_bytes: int = limits.MAX_IDENTIFIER_BYTES
     elements: int = MAX_IDENTIFIER_ELEMENTS
     """Including those in sequences."""
-    items: int = MAX_VALUES_PER_KEY
+    items: int = limits.MAX_VALUES_PER_KEY
     """Items of one sequence."""
 
 
@@ -308,8 +302,10 @@ class _Reader:
     def _sequence(
         self, head: _Header, end: int, decoder: Charset, depth: int
     ) -> tuple[tuple[Record, ...], int]:
-        if depth >= MAX_IDENTIFIER_DEPTH:
-            raise MalformedIdentifier(f"The identifier nests deeper than {MAX_IDENTIFIER_DEPTH}.")
+        if depth >= limits.MAX_IDENTIFIER_DEPTH:
+            raise MalformedIdentifier(
+                f"The identifier nests deeper than {limits.MAX_IDENTIFIER_DEPTH}."
+            )
         items: list[Record] = []
         defined = head.length != UNDEFINED
         at, stop = head.start, head.start + head.length if defined else end

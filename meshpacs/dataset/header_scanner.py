@@ -27,20 +27,10 @@ from meshpacs.common.limits import (
 )
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Mutable, field
+from meshpacs.dataset import encoding
 from meshpacs.dataset.attributes import CHARACTER_SET, Record
 from meshpacs.dataset.byte_stream import FileWindow, Truncated
 from meshpacs.dataset.character_sets import Charset, charset
-from meshpacs.dataset.encoding import (
-    ITEM,
-    ITEM_END,
-    KNOWN,
-    LONG_VRS,
-    SEQUENCE_END,
-    SHORT_VRS,
-    UNDEFINED,
-    character_set_terms,
-    texts,
-)
 from meshpacs.dataset.uids import EXPLICIT_BIG, IMPLICIT_LITTLE
 
 GE_PRIVATE_IMPLICIT = "1.2.840.113619.5.2"
@@ -61,7 +51,7 @@ FALSE_ENDS = 64
 ELEMENTS_AFTER_FRAMES = 1_024
 """Limits of the search for the end of the frames, which would otherwise be quadratic."""
 
-PLAIN_LONG_VRS = LONG_VRS - {b"SQ"}
+PLAIN_LONG_VRS = encoding.LONG_VRS - {b"SQ"}
 SPECIAL_GROUPS = frozenset({0x0000, 0x7FE0, 0xFFFE})
 """Groups of padding, pixels and delimiters, which the fast path does not handle."""
 
@@ -177,7 +167,7 @@ class Scanner(Mutable):
                 if vr in PLAIN_LONG_VRS:
                     (length,) = _LENGTH[order].unpack_from(chunk, value)
                     value += 4
-                elif vr not in SHORT_VRS:
+                elif vr not in encoding.SHORT_VRS:
                     break
             tag = group << 16 | element
             end = value + length
@@ -193,12 +183,12 @@ class Scanner(Mutable):
                 if not isinstance(want, str) or length > MAX_ATTRIBUTE_BYTES:
                     break
                 actual, value_order = vr.decode("ascii"), order
-                if actual not in KNOWN:
+                if actual not in encoding.KNOWN:
                     actual = want
                     value_order = "<" if explicit and vr == b"UN" else order
                 kept += length
                 raw = chunk[value:end]
-                position.record[tag] = texts(actual, raw, value_order, position.charset)
+                position.record[tag] = encoding.texts(actual, raw, value_order, position.charset)
             at = end
             count += 1
         self._count(kept)
@@ -221,17 +211,17 @@ class Scanner(Mutable):
         """Read one element. True after the pixels, which end the scan."""
         tag, vr, length = self._header(position)
         self._spend(length if length <= MAX_ATTRIBUTE_BYTES and vr != b"SQ" else 0, 1)
-        if tag == ITEM_END and position.end is None and not top:
+        if tag == encoding.ITEM_END and position.end is None and not top:
             self.stack.pop()
             return False
         if tag >> 16 == 0xFFFE:
-            if tag != ITEM and length == 0:
+            if tag != encoding.ITEM and length == 0:
                 return False  # after a known length, where it is superfluous
             raise self._malformed(
                 phrase("a delimiter ({tag:08X}) where an element should be", tag=tag)
             )
         if tag in PIXELS:
-            if length == UNDEFINED:
+            if length == encoding.UNDEFINED:
                 self._skip_fragments(position.order)
             else:
                 self._skip(position, length)
@@ -239,7 +229,7 @@ class Scanner(Mutable):
         want = position.wanted.get(tag)
         if top and tag == FRAMES and self._skip_frames(position, length):
             return False
-        if length == UNDEFINED:
+        if length == encoding.UNDEFINED:
             if vr in {None, b"SQ", b"UN"}:
                 self._begin_sequence(position, tag, want, None)
             else:
@@ -263,7 +253,7 @@ class Scanner(Mutable):
 
     def _skip_frames(self, position: _Elements, length: int) -> bool:
         """Skip the attributes of single frames without parsing them, if their end is certain."""
-        if length != UNDEFINED:
+        if length != encoding.UNDEFINED:
             self._skip(position, length)
             return True
         if position.order == ">" or self.window.size is None:
@@ -288,7 +278,7 @@ class Scanner(Mutable):
                 if self._at_end():
                     return True
                 tag, _, length = self._header(position)
-                if length == UNDEFINED:
+                if length == encoding.UNDEFINED:
                     return tag in PIXELS and self.window.peek(4) == ITEM_HEAD
                 self._skip(position, length)
                 if tag in PIXELS:
@@ -309,7 +299,7 @@ class Scanner(Mutable):
             if has_short_length(head, left, position.order, self.window.peek):
                 return tag, b"UN", length
             return tag, None, _IMPLICIT[position.order].unpack(head)[2]
-        if vr in LONG_VRS:
+        if vr in encoding.LONG_VRS:
             (length,) = _LENGTH[position.order].unpack(self.window.take(4))
         return tag, vr, length
 
@@ -356,7 +346,7 @@ class Scanner(Mutable):
 
     def _set_charset(self, position: _Elements, raw: bytes) -> None:
         # An empty value means the default repertoire, not that of the parent (PS3.3 C.12.1.1.2).
-        position.charset = charset(character_set_terms(raw), self.default)
+        position.charset = charset(encoding.character_set_terms(raw), self.default)
 
     def _keep(
         self, position: _Elements, tag: int, want: str, vr: bytes | None, length: int
@@ -364,11 +354,11 @@ class Scanner(Mutable):
         raw = self.window.take(self._check_length(tag, length))
         self._count(length)
         actual = vr.decode("ascii") if vr is not None else want
-        if actual not in KNOWN:
+        if actual not in encoding.KNOWN:
             actual, order = want, "<" if actual == "UN" else position.order
         else:
             order = position.order
-        position.record[tag] = texts(actual, raw, order, position.charset)
+        position.record[tag] = encoding.texts(actual, raw, order, position.charset)
 
     def _begin_sequence(
         self, position: _Elements, tag: int, want: "str | Wanted | None", end: int | None
@@ -397,16 +387,16 @@ class Scanner(Mutable):
         self._spend(ITEM_BYTES)
         group, element, length = _IMPLICIT[position.order].unpack(self.window.take(8))
         tag = group << 16 | element
-        if tag == SEQUENCE_END and position.end is None:
+        if tag == encoding.SEQUENCE_END and position.end is None:
             self.stack.pop()
             return
-        if tag in {ITEM_END, SEQUENCE_END} and length == 0:
+        if tag in {encoding.ITEM_END, encoding.SEQUENCE_END} and length == 0:
             return  # after a known length, where it is superfluous
-        if tag != ITEM:
+        if tag != encoding.ITEM:
             raise self._malformed(
                 phrase("({tag:08X}) where an item of a sequence should be", tag=tag)
             )
-        end = None if length == UNDEFINED else self.window.at + length
+        end = None if length == encoding.UNDEFINED else self.window.at + length
         outer = position.end
         if end is not None and outer is not None and end > outer:
             raise self._malformed(phrase("an item is longer than its sequence"))
@@ -427,9 +417,9 @@ class Scanner(Mutable):
             self._spend(ITEM_BYTES)
             group, element, length = _IMPLICIT[order].unpack(self.window.take(8))
             tag = group << 16 | element
-            if tag == SEQUENCE_END:
+            if tag == encoding.SEQUENCE_END:
                 return
-            if tag != ITEM or length == UNDEFINED:
+            if tag != encoding.ITEM or length == encoding.UNDEFINED:
                 raise self._malformed(
                     phrase("({tag:08X}) where a fragment of pixels should be", tag=tag)
                 )
@@ -489,7 +479,7 @@ def is_explicit(head: bytes, transfer_syntax: str) -> bool:
     """
     vr = head[4:6]
     if transfer_syntax in {IMPLICIT_LITTLE, GE_PRIVATE_IMPLICIT}:
-        return vr in LONG_VRS or vr in SHORT_VRS
+        return vr in encoding.LONG_VRS or vr in encoding.SHORT_VRS
     return len(vr) < 2 or has_letters(vr)
 
 

@@ -12,13 +12,8 @@ from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_UID_CHARACTERS
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, replace
+from meshpacs.dataset import uids
 from meshpacs.dataset.encoding import LONG_VRS, SHORT_VRS, UNDEFINED, write_element
-from meshpacs.dataset.uids import (
-    EXPLICIT_BIG,
-    EXPLICIT_LITTLE,
-    IMPLEMENTATION_CLASS,
-    IMPLICIT_LITTLE,
-)
 
 MEDIA_DIRECTORY = "1.2.840.10008.1.3.10"
 """SOP class of a DICOMDIR."""
@@ -166,13 +161,13 @@ def _apparent_syntax(first: Head) -> str:
     """The transfer syntax that the first element shows; implicit little endian if in doubt."""
     vr = bytes(first[4:6])
     if vr not in LONG_VRS and vr not in SHORT_VRS:
-        return IMPLICIT_LITTLE
-    return EXPLICIT_BIG if first[:1] == b"\0" else EXPLICIT_LITTLE
+        return uids.IMPLICIT_LITTLE
+    return uids.EXPLICIT_BIG if first[:1] == b"\0" else uids.EXPLICIT_LITTLE
 
 
 def _syntax_of_first_elements(head: Head) -> str | None:
     """The transfer syntax in which a file begins with elements; None if it does in none."""
-    for syntax in (EXPLICIT_LITTLE, EXPLICIT_BIG, IMPLICIT_LITTLE):
+    for syntax in (uids.EXPLICIT_LITTLE, uids.EXPLICIT_BIG, uids.IMPLICIT_LITTLE):
         if _begins_with_elements(head, syntax):
             return syntax
     return None
@@ -180,7 +175,7 @@ def _syntax_of_first_elements(head: Head) -> str | None:
 
 def _begins_with_elements(head: Head, syntax: str) -> bool:
     """Whether the first elements are those of group 0008 or 0002, short, and in ascending order."""
-    order = ">" if syntax == EXPLICIT_BIG else "<"
+    order = ">" if syntax == uids.EXPLICIT_BIG else "<"
     at = last = 0
     for number in range(FIRST_ELEMENTS):
         if len(head) < at + 12:
@@ -190,7 +185,7 @@ def _begins_with_elements(head: Head, syntax: str) -> bool:
         if tag <= last or (not number and group not in {0x0002, 0x0008}):
             return False
         last, at = tag, at + 8
-        if syntax == IMPLICIT_LITTLE:
+        if syntax == uids.IMPLICIT_LITTLE:
             (length,) = struct.unpack_from("<L", head, at - 4)
         elif vr in LONG_VRS:
             (length,) = struct.unpack_from(f"{order}L", head, at)
@@ -212,14 +207,14 @@ def make_file_meta(
         _element(0x0002_0002, "UI", sop_class.encode("ascii")),
         _element(0x0002_0003, "UI", sop_uid.encode("ascii")),
         _element(0x0002_0010, "UI", transfer_syntax.encode("ascii")),
-        _element(0x0002_0012, "UI", IMPLEMENTATION_CLASS.encode("ascii")),
+        _element(0x0002_0012, "UI", uids.IMPLEMENTATION_CLASS.encode("ascii")),
         _element(0x0002_0013, "SH", f"MESHPACS_{__version__}".encode("ascii")[:16]),
     ]
     if calling_ae:
         elements.append(_element(0x0002_0016, "AE", calling_ae.encode("ascii", "replace")[:16]))
     if private:
         elements += [
-            _element(0x0002_0100, "UI", IMPLEMENTATION_CLASS.encode("ascii")),
+            _element(0x0002_0100, "UI", uids.IMPLEMENTATION_CLASS.encode("ascii")),
             _element(0x0002_0102, "OB", private),
         ]
     group = b"".join(elements)

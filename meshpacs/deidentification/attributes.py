@@ -14,19 +14,8 @@ from pydicom.datadict import dictionary_has_tag, keyword_dict, keyword_for_tag
 from pydicom.uid import UID
 
 from meshpacs.common.patient_id import PatientId
+from meshpacs.dataset import encoding
 from meshpacs.dataset.character_sets import Charset, charset
-from meshpacs.dataset.encoding import (
-    CHARACTER_SET_VRS,
-    DIVIDED,
-    ITEM,
-    LONG_VRS,
-    MAX_SHORT_VALUE_BYTES,
-    PADDING,
-    UNDIVIDED,
-    character_set_terms,
-    element_header,
-    write_element,
-)
 from meshpacs.dataset.header_scanner import ITEM_HEAD
 from meshpacs.deidentification import rules
 from meshpacs.deidentification.free_text import WordFilter
@@ -42,7 +31,7 @@ STANDARD_ROOT = "1.2.840.10008."
 OLDEST = 90
 """Maximum age in years; greater ones are given as this (45 CFR 164.514(b)(2))."""
 
-TEXTS = DIVIDED | UNDIVIDED
+TEXTS = encoding.DIVIDED | encoding.UNDIVIDED
 NUMBERS = frozenset({"AT", "FD", "FL", "SL", "SS", "SV", "UL", "US", "UV", "OD", "OF", "OL", "OV"})
 
 FORMS = {
@@ -80,7 +69,7 @@ class Attributes(dict[int, Value]):
         value = self.get(TAG[key] if isinstance(key, str) else key)
         if value is None:
             return ""
-        return self.charset.text(bytes(value.raw), name=value.vr == "PN").strip(PADDING)
+        return self.charset.text(bytes(value.raw), name=value.vr == "PN").strip(encoding.PADDING)
 
     def number(self, keyword: str, default: int = 0) -> int:
         """The value of an attribute with the VR US or IS."""
@@ -129,7 +118,7 @@ def read_attributes(data: bytes | bytearray, syntax: str, default_codec: str) ->
                 unit = b"OL" if is_wide else element.vr
                 found[tag] = Value(vr, in_byte_order(unit, raw, element.order, "<"))
                 if tag == TAG["SpecificCharacterSet"]:
-                    found.charset = charset(character_set_terms(bytes(raw)), default_codec)
+                    found.charset = charset(encoding.character_set_terms(bytes(raw)), default_codec)
         return found
 
     return read(reader.elements(), charset((), default_codec))
@@ -181,8 +170,10 @@ class Cleaner:
             elif vr == "UR" and tag != TAG["URNCodeValue"]:
                 return b""
             elif text:
-                parts = [text] if vr in UNDIVIDED else text.split("\\")
-                text = "\\".join(self._text(source, tag, vr, part.strip(PADDING)) for part in parts)
+                parts = [text] if vr in encoding.UNDIVIDED else text.split("\\")
+                text = "\\".join(
+                    self._text(source, tag, vr, part.strip(encoding.PADDING)) for part in parts
+                )
             self.is_ascii &= text.isascii()
             return element(tag, vr, text.encode(errors="replace"))
         if action is Action.DUMMY:
@@ -218,7 +209,11 @@ class Cleaner:
         if is_code and source.text("CodingSchemeDesignator") in rules.PUBLIC_SCHEMES:
             return text if tag in _CODE else self.words.clean(text, "", None)
         cleaned = self.words.clean(text, keyword_for_tag(tag))
-        return cleaned if vr in CHARACTER_SET_VRS else cleaned.encode("ascii", "replace").decode()
+        return (
+            cleaned
+            if vr in encoding.CHARACTER_SET_VRS
+            else cleaned.encode("ascii", "replace").decode()
+        )
 
     def _shifted(self, text: str) -> str:
         """Shift a date, or a date and time, and keep its precision. Empty if it is invalid."""
@@ -269,9 +264,9 @@ def _safe_private(source: Attributes, tag: int, value: Value) -> dict[int, bytes
 
 def element(tag: int, vr: str, raw: bytes | memoryview) -> bytes:
     """An encoded element. A value that is too long for its VR becomes UN (PS3.5 6.2.2)."""
-    if len(raw) > MAX_SHORT_VALUE_BYTES and vr.encode() not in LONG_VRS:
-        return write_element(tag, "UN", bytes(raw) + b" " * (len(raw) % 2), explicit=True)
-    return write_element(tag, vr, bytes(raw), explicit=True)
+    if len(raw) > encoding.MAX_SHORT_VALUE_BYTES and vr.encode() not in encoding.LONG_VRS:
+        return encoding.write_element(tag, "UN", bytes(raw) + b" " * (len(raw) % 2), explicit=True)
+    return encoding.write_element(tag, vr, bytes(raw), explicit=True)
 
 
 def texts(**values: str) -> dict[int, bytes]:
@@ -290,5 +285,5 @@ def code(value: str, scheme: str, meaning: str) -> dict[int, bytes]:
 def sequence(tag: int, items: list[dict[int, bytes]]) -> bytes:
     """An encoded sequence."""
     encoded = (b"".join(item[each] for each in sorted(item)) for item in items)
-    body = b"".join(element_header(ITEM, len(each)) + each for each in encoded)
-    return element_header(tag, len(body), b"SQ") + body
+    body = b"".join(encoding.element_header(encoding.ITEM, len(each)) + each for each in encoded)
+    return encoding.element_header(tag, len(body), b"SQ") + body

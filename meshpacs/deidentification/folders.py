@@ -12,13 +12,7 @@ import msgspec
 import trio
 
 from meshpacs import __version__
-from meshpacs.common.disk import (
-    disk_faults,
-    remove_file,
-    replace_file,
-    unreadable_source,
-    write_secret,
-)
+from meshpacs.common import disk
 from meshpacs.common.errors import LocalFault, Reason, Refused
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.common.patient_id import PatientId
@@ -64,7 +58,7 @@ class Folders:
             if private and private.resolve().is_relative_to(target):
                 what = f"{private} identifies patients, and must not be in {target}."
                 raise LocalFault(what, "Choose another place for it.")
-        with disk_faults(target):
+        with disk.disk_faults(target):
             has_files = target.exists() and any(target.iterdir())
             is_new = not self.review.file.exists()
             if is_new and folder.exists() and any(folder.iterdir()):
@@ -131,7 +125,7 @@ class Folders:
                     raise Refused(Reason.TOO_LARGE, f"{path} is too large.")
                 content = path.read_bytes()
             except OSError as error:
-                raise unreadable_source(error) from error
+                raise disk.unreadable_source(error) from error
             meta = file_meta_of(content)
             return meta.transfer_syntax, [content[meta.offset :]]
 
@@ -147,8 +141,8 @@ class Folders:
                 for each in plan.instances:
                     result.left_out.append((str(self._base / os.fsdecode(each.name)), why))
                     if store.can_be_taken(plan.series):
-                        with disk_faults(self._target):
-                            remove_file(self._path(plan, each), missing_ok=True)
+                        with disk.disk_faults(self._target):
+                            disk.remove_file(self._path(plan, each), missing_ok=True)
         jobs = [(plan, each) for plan in plans if not plan.series.why for each in plan.instances]
         for batch in batches(jobs):
             rows = await self._workers.map(partial(self._write, result), batch)
@@ -173,9 +167,9 @@ class Folders:
         def write(file: bytearray) -> None:
             path.parent.mkdir(parents=True, exist_ok=True)
             (part := path.with_suffix(".part")).write_bytes(file)
-            replace_file(part, path)
+            disk.replace_file(part, path)
 
-        with disk_faults(self._target):
+        with disk.disk_faults(self._target):
             if instance.written == note():
                 result.unchanged += 1
             else:
@@ -206,9 +200,9 @@ def _execute(statement: str, rows: Sequence[Sequence[object]], con: Connection) 
 
 def _key_in(file: Path, new: bytes) -> bytes:
     """The key in a file, which gets `new` if it does not exist."""
-    with disk_faults(file):
+    with disk.disk_faults(file):
         if not file.exists():
-            write_secret(file, new.hex().encode() + b"\n")
+            disk.write_secret(file, new.hex().encode() + b"\n")
         with file.open("rb") as opened:
             text = opened.read(1024).decode("latin_1").strip()
     if len(text) != 2 * KEY_BYTES or text.lower().strip("0123456789abcdef"):

@@ -13,19 +13,8 @@ from typing import Any
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
 from meshpacs.common.structs import Frozen
+from meshpacs.dataset import encoding
 from meshpacs.dataset.attributes import CHARACTER_SET
-from meshpacs.dataset.encoding import (
-    ITEM,
-    ITEM_END,
-    KNOWN,
-    LONG_VRS,
-    MAX_SHORT_VALUE_BYTES,
-    NUMBERS,
-    SEQUENCE_END,
-    UNDEFINED,
-    element_header,
-    write_element,
-)
 from meshpacs.json_xml.bounds import too_deep
 
 OF_ANSWERS = frozenset({0x0008_0054, 0x0008_0056, 0x0008_1190, 0x0008_3002})
@@ -60,7 +49,7 @@ def read_json(document: Json) -> list[Piece]:
     reader = _Reader()
     elements = reader.elements(document, 0)
     if reader.beyond_ascii:
-        utf_8 = write_element(CHARACTER_SET, "CS", b"ISO_IR 192", explicit=True)
+        utf_8 = encoding.write_element(CHARACTER_SET, "CS", b"ISO_IR 192", explicit=True)
         elements[CHARACTER_SET] = [utf_8]
     return [piece for _, pieces in sorted(elements.items()) for piece in pieces]
 
@@ -93,7 +82,9 @@ class _Reader:
 
     def _element(self, tag: int, attribute: Json, depth: int) -> Iterator[Piece]:
         vr = attribute.get("vr")
-        if not isinstance(vr, str) or not (vr in KNOWN or vr.encode() in LONG_VRS):
+        if not isinstance(vr, str) or not (
+            vr in encoding.KNOWN or vr.encode() in encoding.LONG_VRS
+        ):
             raise _malformed(f"no VR for {tag:08X}")
         values = attribute.get("Value", [])
         if not isinstance(values, list):
@@ -103,24 +94,24 @@ class _Reader:
         elif vr == "SQ":
             yield _head(tag, vr)
             for item in values:
-                yield _head(ITEM)
+                yield _head(encoding.ITEM)
                 inner = self.elements(item or {}, depth + 1)
                 yield from (piece for _, pieces in sorted(inner.items()) for piece in pieces)
-                yield _head(ITEM_END, length=0)
-            yield _head(SEQUENCE_END, length=0)
+                yield _head(encoding.ITEM_END, length=0)
+            yield _head(encoding.SEQUENCE_END, length=0)
         else:
             raw = self._value(tag, vr, attribute, values)
-            if len(raw) > MAX_SHORT_VALUE_BYTES and vr.encode() not in LONG_VRS:
+            if len(raw) > encoding.MAX_SHORT_VALUE_BYTES and vr.encode() not in encoding.LONG_VRS:
                 vr = "UN"  # PS3.5 6.2.2, note 5
-            yield write_element(tag, vr, raw, explicit=True)
+            yield encoding.write_element(tag, vr, raw, explicit=True)
 
     def _value(self, tag: int, vr: str, attribute: Json, values: list[Any]) -> bytes:
         try:
             if "InlineBinary" in attribute:
                 return base64.b64decode(attribute["InlineBinary"])
-            if vr in NUMBERS:
-                number = float if NUMBERS[vr] in "df" else int
-                return struct.pack(f"<{len(values)}{NUMBERS[vr]}", *map(number, values))
+            if vr in encoding.NUMBERS:
+                number = float if encoding.NUMBERS[vr] in "df" else int
+                return struct.pack(f"<{len(values)}{encoding.NUMBERS[vr]}", *map(number, values))
             if vr == "AT":
                 halves = (half for value in values for half in divmod(int(value, 16), 0x1_0000))
                 return struct.pack(f"<{2 * len(values)}H", *halves)
@@ -147,9 +138,9 @@ def _text(vr: str, value: object) -> str:
     return text
 
 
-def _head(tag: int, vr: str = "", length: int = UNDEFINED) -> bytes:
+def _head(tag: int, vr: str = "", length: int = encoding.UNDEFINED) -> bytes:
     """The beginning of a sequence or item, or what ends it."""
-    return element_header(tag, length, vr.encode())
+    return encoding.element_header(tag, length, vr.encode())
 
 
 def _malformed(what: str) -> Refused:

@@ -32,23 +32,11 @@ from meshpacs.common.limits import (
     MIB,
 )
 from meshpacs.common.structs import Frozen
+from meshpacs.dataset import encoding
 from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read
 from meshpacs.dataset.character_sets import Charset, charset
 from meshpacs.dataset.dicom_json import json_value
-from meshpacs.dataset.encoding import (
-    ITEM,
-    ITEM_END,
-    KNOWN,
-    LONG_VRS,
-    NUMBERS,
-    PADDING,
-    SEQUENCE_END,
-    SHORT_VRS,
-    UNDEFINED,
-    character_set_terms,
-    texts,
-)
 from meshpacs.dataset.header_scanner import (
     ITEM_HEAD,
     PIXELS,
@@ -76,7 +64,7 @@ TEXT_BYTES = MIB
 SHORT_BYTES = 256
 """Size above which any value gets an address, if the metadata is too large otherwise."""
 
-BULK_TEXT_VRS = frozenset({*NUMBERS, "DS", "IS", "LT", "ST", "UC", "UT"})
+BULK_TEXT_VRS = frozenset({*encoding.NUMBERS, "DS", "IS", "LT", "ST", "UC", "UT"})
 """VRs of text and numbers that can have an address (PS3.18 F.2.2). Others become UN for it."""
 
 ELEMENT_VALUES, TOP_VALUES = 6, 50
@@ -195,11 +183,11 @@ class _State:
     def note(self, tag: int, value: bytes, default: str) -> bool:
         """Remember what an element says about later ones. Returns whether it says anything."""
         if tag == CHARACTER_SET:
-            self.charset = charset(character_set_terms(value), default)
+            self.charset = charset(encoding.character_set_terms(value), default)
         elif tag == PIXEL_REPRESENTATION:
             self.signed = any(value)
         elif tag >> 16 & 1 and 0x10 <= tag & 0xFFFF <= 0xFF:  # Private Creator (PS3.5 7.8.1)
-            self._creators[tag] = value[:64].decode("latin_1").strip(PADDING)
+            self._creators[tag] = value[:64].decode("latin_1").strip(encoding.PADDING)
         else:
             return False
         return True
@@ -320,7 +308,7 @@ class _Writer:
     def _skip_pixels(self, length: int) -> bool:
         """Move past the pixels, and read few of them. False if nothing follows them."""
         window = self._window
-        if length != UNDEFINED:
+        if length != encoding.UNDEFINED:
             window.skip(length)
             return not window.ended()
         if self._size > window.at + LEAF_BYTES:
@@ -343,7 +331,7 @@ class _Writer:
         window, vr = self._window, state.vr(tag, stated)
         start = window.at
         order = "<" if stated == b"UN" else state.order  # PS3.5 6.2.2
-        if length == UNDEFINED:
+        if length == encoding.UNDEFINED:
             if stated in (b"", b"SQ", b"UN") and tag not in PIXELS:
                 self._sequence(state, name, None, limit)
             else:
@@ -360,15 +348,17 @@ class _Writer:
         is_large = length > SHORT_BYTES and length > self._longest(tag, vr)
         if is_large or (tag == ENCAPSULATED_DOCUMENT and self._wanted):
             window.skip(length)
-            is_text = vr in KNOWN and vr not in BULK_TEXT_VRS
+            is_text = vr in encoding.KNOWN and vr not in BULK_TEXT_VRS
             self._write_address(name, "UN" if is_text else vr, order, start, length)
             return None
         value = window.take(length)
         is_noted = state.note(tag, value, self._default)
         attribute: dict[str, object] = {"vr": vr}
         values: Sequence[object] = ()
-        if vr in KNOWN and not self._left_out:
-            found = texts(vr, value, order, state.charset, most=UNLIMITED, longest=UNLIMITED)
+        if vr in encoding.KNOWN and not self._left_out:
+            found = encoding.texts(
+                vr, value, order, state.charset, most=UNLIMITED, longest=UNLIMITED
+            )
             if found:
                 values = attribute["Value"] = [json_value(vr, v) if v else None for v in found]
         elif value:
@@ -381,14 +371,14 @@ class _Writer:
 
     def _longest(self, tag: int, vr: str) -> int:
         """The size above which a value gets an address."""
-        if vr in KNOWN:
+        if vr in encoding.KNOWN:
             return SHORT_BYTES if self._short and vr in BULK_TEXT_VRS else TEXT_BYTES
         if self._short:
             return SHORT_BYTES
         return TABLE_BYTES if self._depth and tag >> 16 in TABLE_GROUPS else BULK_BYTES
 
     def _write_address(self, name: str, vr: str, order: str, start: int, length: int) -> None:
-        if name == self._wanted and length != UNDEFINED:
+        if name == self._wanted and length != encoding.UNDEFINED:
             raise _Found(BulkValue(start, length, vr.encode("ascii") if order == ">" else b""))
         self._out += msgspec.json.encode({"vr": vr, "BulkDataURI": self._address + name})
         self._addresses += 1
@@ -444,12 +434,12 @@ class _Writer:
         self._count(12, 0)
         while end is None or window.at < end:
             tag, length = self._item_header(order, limit)
-            if tag == SEQUENCE_END and end is None:
+            if tag == encoding.SEQUENCE_END and end is None:
                 break
-            if tag != ITEM:
+            if tag != encoding.ITEM:
                 self._check_delimiter(tag, length)
                 continue
-            after = None if length == UNDEFINED else window.at + length
+            after = None if length == encoding.UNDEFINED else window.at + length
             if after and limit and after > limit:
                 raise self._malformed("an item is longer than its sequence")
             explicit = outer.explicit and has_explicit_items(window.peek(6))
@@ -466,7 +456,7 @@ class _Writer:
         self._count(0, 0)
         while end is None or window.at < end:
             tag, vr, length = self._header(state, limit)
-            if tag == ITEM_END and end is None:
+            if tag == encoding.ITEM_END and end is None:
                 return
             if tag >> 16 == 0xFFFE:
                 self._check_delimiter(tag, length)
@@ -488,9 +478,9 @@ class _Writer:
         group, number, vr, length = _EXPLICIT[order].unpack(head)
         tag = group << 16 | number
         if state.explicit and group != 0xFFFE:
-            if vr in SHORT_VRS:
+            if vr in encoding.SHORT_VRS:
                 return tag, vr, length
-            if vr in LONG_VRS:
+            if vr in encoding.LONG_VRS:
                 return tag, vr, _LENGTH[order].unpack(self._take(4, limit))[0]
             end = limit or window.size
             left = None if end is None else end - window.at
@@ -508,15 +498,19 @@ class _Writer:
         return self._window.take(count)
 
     def _skip_fragments(self, order: str, limit: int | None) -> None:
-        while (found := self._item_header(order, limit))[0] != SEQUENCE_END:
+        while (found := self._item_header(order, limit))[0] != encoding.SEQUENCE_END:
             tag, length = found
-            if tag != ITEM or length == UNDEFINED or (limit and self._window.at + length > limit):
+            if (
+                tag != encoding.ITEM
+                or length == encoding.UNDEFINED
+                or (limit and self._window.at + length > limit)
+            ):
                 raise self._malformed(f"({tag:08X}) where a fragment of pixels should be")
             self._window.skip(length)
 
     def _check_delimiter(self, tag: int, length: int) -> bool:
         """Accept a delimiter after a known length, where it is superfluous."""
-        if tag not in (ITEM_END, SEQUENCE_END) or length:
+        if tag not in (encoding.ITEM_END, encoding.SEQUENCE_END) or length:
             raise self._malformed(f"({tag:08X}) is out of place")
         self._count(0, 0)
         return True

@@ -11,28 +11,15 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from meshpacs.common import quoting
+from meshpacs.common import limits, quoting
 from meshpacs.common.errors import LocalFault, PeerFault, Unavailable, ungrouped
 from meshpacs.common.ids import NodeId, short
-from meshpacs.common.limits import (
-    MAX_DELIVERIES,
-    MAX_DELIVERIES_PER_MEMBER,
-    MAX_DELIVERY_INSTANCES,
-    MAX_FAILED_PER_MESSAGE,
-)
 from meshpacs.common.logger import log
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
-from meshpacs.mesh.protocol.messages import (
-    Deliver,
-    Delivered,
-    Delivering,
-    LinkPurpose,
-    Message,
-    StopDelivering,
-    Unsupported,
-)
+from meshpacs.mesh.protocol import messages
+from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.transport.link import Link, MessageChannel
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
@@ -92,7 +79,7 @@ class DeliveryService:
         """Orders of other members are refused until `share` is called."""
         self._context = context
         self._gate = gate
-        context.requests.serve_links(LinkPurpose.DELIVERY, self.serve)
+        context.requests.serve_links(messages.LinkPurpose.DELIVERY, self.serve)
         self._membership = membership
         self._running: Counter[NodeId] = Counter()
         """Orders that are carried out now, by ordering member."""
@@ -271,8 +258,8 @@ class DeliveryService:
             )
             return "THIS MEMBER MAY NOT USE ITS DESTINATIONS"
         if (
-            self._running.total() >= MAX_DELIVERIES
-            or self._running[peer] >= MAX_DELIVERIES_PER_MEMBER
+            self._running.total() >= limits.MAX_DELIVERIES
+            or self._running[peer] >= limits.MAX_DELIVERIES_PER_MEMBER
         ):
             return "TOO MANY ORDERS AT ONCE"
         return ""
@@ -293,7 +280,9 @@ async def send_order(
     with ungrouped():
         async with trio.open_nursery() as nursery:
             await _send(
-                pipe, Deliver(order), f"The member has not read the order for {SILENT_S:.0f} s."
+                pipe,
+                messages.Deliver(order),
+                f"The member has not read the order for {SILENT_S:.0f} s.",
             )
             nursery.start_soon(_forward_stop, pipe, stop)
             result = await _receive_result(pipe, tally)
@@ -310,7 +299,7 @@ async def _send(pipe: MessageChannel, message: Message, if_not_read: str) -> Non
 
 async def _forward_stop(pipe: MessageChannel, stop: trio.Event) -> None:
     await stop.wait()
-    await pipe.send(StopDelivering())
+    await pipe.send(messages.StopDelivering())
 
 
 async def _receive_result(pipe: MessageChannel, tally: SubOperationCounts) -> DeliveryResult:
@@ -324,13 +313,13 @@ async def _receive_result(pipe: MessageChannel, tally: SubOperationCounts) -> De
                     "The member has sent nothing for {seconds:.0f} s.",
                     "Check whether that node is running.",
                 ).format(seconds=SILENT_S)
-            case Delivering():
+            case messages.Delivering():
                 _update_tally(tally, message)
-            case Delivered(result):
+            case messages.Delivered(result):
                 if result.status > STATUS_MOST or len(result.comment) > COMMENT_CHARACTERS:
                     raise PeerFault("A delivery's result has an invalid status or a long comment.")
                 return result
-            case Unsupported():
+            case messages.Unsupported():
                 raise Unavailable(
                     "The member's version has no delivery orders.", "Update meshpacs there."
                 )
@@ -338,16 +327,18 @@ async def _receive_result(pipe: MessageChannel, tally: SubOperationCounts) -> De
                 raise PeerFault(f"A {type(message).__name__} came on a link for a delivery.")
 
 
-def _update_tally(tally: SubOperationCounts, progress: Delivering) -> None:
+def _update_tally(tally: SubOperationCounts, progress: messages.Delivering) -> None:
     """Add a progress report. Counts must be possible and never decrease (PROTOCOL 12.4)."""
     done = progress.completed + progress.warning + len(tally.failed) + len(progress.failed)
-    if progress.total > MAX_DELIVERY_INSTANCES or done > progress.total:
+    if progress.total > limits.MAX_DELIVERY_INSTANCES or done > progress.total:
         raise PeerFault(f"A delivery counts {done} of {progress.total} instances.")
     if tally.total not in (0, progress.total):
         raise PeerFault(f"A delivery's total changed from {tally.total} to {progress.total}.")
     if progress.completed < tally.completed or progress.warning < tally.warning:
         raise PeerFault("A delivery's counts decrease.")
-    if len(progress.failed) > MAX_FAILED_PER_MESSAGE or not all(map(is_uid, progress.failed)):
+    if len(progress.failed) > limits.MAX_FAILED_PER_MESSAGE or not all(
+        map(is_uid, progress.failed)
+    ):
         raise PeerFault("A delivery reports too many failed instances at once, or invalid UIDs.")
     tally.total, tally.completed = progress.total, progress.completed
     tally.warning = progress.warning
@@ -367,7 +358,7 @@ async def receive_order(pipe: MessageChannel) -> DeliveryOrder:
     """
     with trio.move_on_after(ORDER_S):
         message = await pipe.receive()
-        if not isinstance(message, Deliver):
+        if not isinstance(message, messages.Deliver):
             raise PeerFault(f"A {type(message).__name__} came instead of a delivery order.")
         fault = message.order.fault()
         if fault:
@@ -419,7 +410,7 @@ class _ProgressReporter:
                 if self._work_done.is_set():
                     return
                 raise
-            if not isinstance(message, StopDelivering):
+            if not isinstance(message, messages.StopDelivering):
                 raise PeerFault(f"A {type(message).__name__} came while an order is carried out.")
             self.stop.set()
 
@@ -439,7 +430,7 @@ class _ProgressReporter:
         self._work_done.set()
         await self._progress_ended.wait()
         await self._send_progress()
-        await self._send(Delivered(result))
+        await self._send(messages.Delivered(result))
         with trio.move_on_after(RESULT_READ_S):
             await self._link_closed.wait()
 
@@ -453,11 +444,13 @@ class _ProgressReporter:
         tally = self.tally
         while True:
             start = self._reported_failures
-            failed = tuple(tally.failed[start : start + MAX_FAILED_PER_MESSAGE])
+            failed = tuple(tally.failed[start : start + limits.MAX_FAILED_PER_MESSAGE])
             self._reported_failures += len(failed)
             self._reported_counts = (tally.total, tally.completed, tally.warning)
             # Each message counts only the failures that it names; the receiver adds them up.
-            await self._send(Delivering(tally.total, tally.completed, tally.warning, failed))
+            await self._send(
+                messages.Delivering(tally.total, tally.completed, tally.warning, failed)
+            )
             if self._reported_failures >= len(tally.failed):
                 return
 

@@ -6,15 +6,8 @@ All members must compute the same sort keys, so a changed key needs a new name f
 import re
 
 from meshpacs.common.structs import replace
-from meshpacs.dataset.attributes import (
-    PATIENT_ID,
-    PATIENT_NAME,
-    STUDY_INSTANCE_UID,
-    Record,
-    Value,
-    stripped_text,
-    tag_of,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Record, Value, stripped_text, tag_of
 from meshpacs.dataset.dates import parse_da, parse_tm
 from meshpacs.dataset.person_names import fold_name, fold_text
 from meshpacs.query.matching import Matcher, Predicate
@@ -53,8 +46,8 @@ def sort_key(record: Record, column: str) -> str:
     if column == "date":
         return moment
     if column == "patient":
-        name = fold_name(stripped_text(record, PATIENT_NAME))
-        text = name and f"{name}\1{stripped_text(record, PATIENT_ID)}"
+        name = fold_name(stripped_text(record, attributes.PATIENT_NAME))
+        text = name and f"{name}\1{stripped_text(record, attributes.PATIENT_ID)}"
     elif column == "referrer":
         text = fold_name(stripped_text(record, REFERRER))
     elif column == "description":
@@ -68,7 +61,7 @@ def sort_key(record: Record, column: str) -> str:
 
 def position_of(record: Record, order: Order) -> Position:
     """The place of a study in a list."""
-    return sort_key(record, order.column), stripped_text(record, STUDY_INSTANCE_UID)
+    return sort_key(record, order.column), stripped_text(record, attributes.STUDY_INSTANCE_UID)
 
 
 def comes_after(position: Position, other: Position | None, order: Order) -> bool:

@@ -12,19 +12,8 @@ from difflib import get_close_matches
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_ROWS_PER_HOLDER, MAX_UID_CHARACTERS
-from meshpacs.dataset.attributes import (
-    ATTRIBUTES,
-    LEVELS,
-    NEVER_MATCHED,
-    NUMBER,
-    NUMBER_VRS,
-    Attribute,
-    Element,
-    Level,
-    Record,
-    Value,
-    element,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Attribute, Element, Level, Record, Value, element
 from meshpacs.dataset.dates import PARSERS, parse_range
 from meshpacs.dataset.encoding import UNDIVIDED
 from meshpacs.query.matching import EMPTY
@@ -73,9 +62,9 @@ def parse_keys(
         first = elements[0]
         if (
             isinstance(first, Attribute)
-            and LEVELS.index(first.level) > LEVELS.index(level)
+            and attributes.LEVELS.index(first.level) > attributes.LEVELS.index(level)
             and not relational
-            and first.tag not in NEVER_MATCHED
+            and first.tag not in attributes.NEVER_MATCHED
         ):
             raise LocalFault(
                 f"{first.keyword} belongs to the level {first.level}; "
@@ -147,7 +136,9 @@ def _path(text: str, word: str) -> list[Attribute | Element]:
 def _named(name: str, inside: Attribute | Element | None) -> Attribute | Element:
     """The element with this keyword or tag, at the top level or in items of a sequence."""
     known: list[Attribute | Element] = (
-        list(ATTRIBUTES) if inside is None else [e for tag in inside.items if (e := element(tag))]
+        list(attributes.ATTRIBUTES)
+        if inside is None
+        else [e for tag in inside.items if (e := element(tag))]
     )
     tagged = _TAG.fullmatch(name)
     if tagged:
@@ -207,8 +198,8 @@ def allowed(vr: str, value: str) -> bool:
         return True
     if vr in PARSERS:
         return parse_range(vr, value) is not None
-    if vr in NUMBER_VRS:
-        return NUMBER.fullmatch(value) is not None
+    if vr in attributes.NUMBER_VRS:
+        return attributes.NUMBER.fullmatch(value) is not None
     form = {"UI": _UID, "AS": _AGE}.get(vr)
     return form is None or form.fullmatch(value) is not None
 

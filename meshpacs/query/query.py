@@ -5,15 +5,10 @@ Section numbers are those of docs/protocol.md.
 
 from enum import StrEnum
 
+from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Micros, NodeId, QueryId
 from meshpacs.common.instances import StudyState
-from meshpacs.common.limits import (
-    MAX_QUERY_KEYS,
-    MAX_ROWS_PER_HOLDER,
-    MAX_VALUE_CHARACTERS,
-    MAX_VALUES_PER_KEY,
-)
 from meshpacs.common.structs import Frozen, OmittedIfNone, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, Value
 
@@ -59,7 +54,7 @@ class Query(Frozen):
     """Tags to return besides the matching keys, sorted; empty for all of the level."""
     rules: Rules = Rules()
     purpose: QueryPurpose = QueryPurpose.TREATMENT
-    limit: int = MAX_ROWS_PER_HOLDER
+    limit: int = limits.MAX_ROWS_PER_HOLDER
     """Maximum number of rows from one holder."""
     order: OmittedIfNone[Order] = None
     """The sort order. Releases before 0.3.0 ignore it, and return any `limit` rows."""
@@ -112,14 +107,14 @@ def beyond_limits(query: Query) -> str:
     while values:
         value = values.pop()
         keys += 1
-        if len(value) > MAX_VALUES_PER_KEY:
-            return f"more than {MAX_VALUES_PER_KEY} values in one key"
+        if len(value) > limits.MAX_VALUES_PER_KEY:
+            return f"more than {limits.MAX_VALUES_PER_KEY} values in one key"
         for item in value:
             if not isinstance(item, str):
                 values.extend(item.values())
-            elif len(item) > MAX_VALUE_CHARACTERS:
-                return f"a value of more than {MAX_VALUE_CHARACTERS} characters"
-    return f"more than {MAX_QUERY_KEYS} keys" if keys > MAX_QUERY_KEYS else ""
+            elif len(item) > limits.MAX_VALUE_CHARACTERS:
+                return f"a value of more than {limits.MAX_VALUE_CHARACTERS} characters"
+    return f"more than {limits.MAX_QUERY_KEYS} keys" if keys > limits.MAX_QUERY_KEYS else ""
 
 
 # ---------------------------------------------------------------- answers

@@ -12,15 +12,9 @@ Receivers find the replaced values in the Original Attributes Sequence (PS3.3 C.
 from collections.abc import Collection, Iterator, Mapping
 from datetime import UTC, datetime
 
+from meshpacs.dataset import encoding
 from meshpacs.dataset.attributes import ATTRIBUTES, CHARACTER_SET, Level
 from meshpacs.dataset.character_sets import Charset, charset, encode_text
-from meshpacs.dataset.encoding import (
-    CHARACTER_SET_VRS,
-    ITEM,
-    UTF_8,
-    character_set_terms,
-    element_header,
-)
 from meshpacs.dataset.header_scanner import PIXELS
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_BIG, EXPLICIT_LITTLE, IMPLICIT_LITTLE
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
@@ -111,7 +105,7 @@ def texts_beyond_ascii(
     decoder, found = charset((), default), dict[int, str]()
     for element in reader.elements():
         if element.tag == CHARACTER_SET:
-            decoder = charset(character_set_terms(bytes(element.value)), default)
+            decoder = charset(encoding.character_set_terms(bytes(element.value)), default)
             continue
         text = "\\".join(
             used.text(bytes(inner.value), name=inner.vr == b"PN").rstrip(" \0")
@@ -131,7 +125,7 @@ def merged(correction: bytes, newer: bytes | bytearray) -> bytes:
 def text_values(values: Mapping[int, str]) -> bytes:
     """A correction with these values of text elements."""
     elements = {tag: (vr_of(tag).encode("ascii"), text.encode()) for tag, text in values.items()}
-    return _data_set({CHARACTER_SET: (b"CS", UTF_8[0].encode("ascii")), **elements})
+    return _data_set({CHARACTER_SET: (b"CS", encoding.UTF_8[0].encode("ascii")), **elements})
 
 
 def with_original_attributes(
@@ -177,7 +171,7 @@ def _data_set(elements: Mapping[int, NewElement]) -> bytes:
 def _item(elements: Mapping[int, NewElement]) -> bytes:
     """Encode elements as one item of a sequence."""
     content = _data_set(elements)
-    return element_header(ITEM, len(content)) + content
+    return encoding.element_header(encoding.ITEM, len(content)) + content
 
 
 def corrected(
@@ -235,7 +229,7 @@ def _terms(data: bytes | bytearray, transfer_syntax: str) -> tuple[str, ...]:
     reader = ElementReader(data, transfer_syntax)
     for element in reader.elements():
         if element.tag == CHARACTER_SET:
-            return character_set_terms(bytes(element.value))
+            return encoding.character_set_terms(bytes(element.value))
         if element.tag > CHARACTER_SET:
             break
         reader.skip(element)
@@ -243,7 +237,7 @@ def _terms(data: bytes | bytearray, transfer_syntax: str) -> tuple[str, ...]:
 
 
 def _in_utf_8(data: bytes | bytearray, transfer_syntax: str, default: str) -> bytearray:
-    encoded = _encoded(data, transfer_syntax, UTF_8, default)
+    encoded = _encoded(data, transfer_syntax, encoding.UTF_8, default)
     assert encoded is not None, "UTF-8 has all characters"
     return encoded
 
@@ -263,7 +257,11 @@ def _encoded(
             continue
         vr = element.vr or vr_of(element.tag).encode("ascii")
         text = used.text(bytes(element.value), name=vr == b"PN")
-        raw = text.encode("utf_8") if terms == UTF_8 else encode_text(text, terms, name=vr == b"PN")
+        raw = (
+            text.encode("utf_8")
+            if terms == encoding.UTF_8
+            else encode_text(text, terms, name=vr == b"PN")
+        )
         if raw is None:
             return None
         new[element.tag] = vr, raw
@@ -279,12 +277,12 @@ def _texts(
     """
     for element in elements:
         if element.tag == CHARACTER_SET:
-            decoder = charset(character_set_terms(bytes(element.value)), default)
+            decoder = charset(encoding.character_set_terms(bytes(element.value)), default)
             yield start, element, decoder
         elif element.kind is Kind.ITEMS:
             for item in reader.items(element):
                 yield from _texts(reader, item.elements, item.start, decoder, default)
         elif element.kind is Kind.FRAGMENTS:
             reader.skip(element)
-        elif (element.vr.decode("latin_1") or vr_of(element.tag)) in CHARACTER_SET_VRS:
+        elif (element.vr.decode("latin_1") or vr_of(element.tag)) in encoding.CHARACTER_SET_VRS:
             yield start, element, decoder

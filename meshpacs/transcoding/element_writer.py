@@ -13,15 +13,7 @@ from array import array
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 
-from meshpacs.dataset.encoding import (
-    ITEM,
-    ITEM_END,
-    LONG_VRS,
-    MAX_SHORT_VALUE_BYTES,
-    PADDING,
-    SEQUENCE_END,
-    UNDEFINED,
-)
+from meshpacs.dataset import encoding
 from meshpacs.dataset.header_scanner import GE_PRIVATE_IMPLICIT, ITEM_HEAD
 from meshpacs.dataset.uids import EXPLICIT_BIG, IMPLICIT_LITTLE
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
@@ -91,7 +83,7 @@ class _Writer:
                 self._reader.skip(element)
                 continue
             if tag >> 16 & 1 and 0x10 <= tag & 0xFFFF <= 0xFF:  # Private Creator (PS3.5 7.8.1)
-                creators[tag] = bytes(element.value[:64]).decode("latin_1").strip(PADDING)
+                creators[tag] = bytes(element.value[:64]).decode("latin_1").strip(encoding.PADDING)
             elif tag == PIXEL_REPRESENTATION:
                 signed = b"SS" if any(element.value) else b"US"
             vr = element.vr
@@ -126,7 +118,7 @@ class _Writer:
         return []
 
     def _write_value(self, tag: int, vr: bytes, value: memoryview, order: str) -> None:
-        if vr not in LONG_VRS and len(value) > MAX_SHORT_VALUE_BYTES:
+        if vr not in encoding.LONG_VRS and len(value) > encoding.MAX_SHORT_VALUE_BYTES:
             # Explicit VR has no room for the length (PS3.5 6.2.2), and UN is always little endian.
             vr, order = b"UN", self._order
         odd = len(value) % 2
@@ -139,7 +131,7 @@ class _Writer:
         group, number = tag >> 16, tag & 0xFFFF
         if not self._explicit or group == 0xFFFE:
             self.out += struct.pack(f"{self._order}HHL", group, number, length)
-        elif vr in LONG_VRS:
+        elif vr in encoding.LONG_VRS:
             self.out += struct.pack(f"{self._order}HH2sHL", group, number, vr, 0, length)
         else:
             self.out += struct.pack(f"{self._order}HH2sH", group, number, vr, length)
@@ -148,18 +140,18 @@ class _Writer:
         """Write a sequence, with lengths or delimiters as its source has them."""
         open_vrs: list[int] = []
         undefined = sequence.end is None
-        self._write_head(sequence.tag, b"SQ", UNDEFINED)
+        self._write_head(sequence.tag, b"SQ", encoding.UNDEFINED)
         start = len(self.out)
         for item in self._reader.items(sequence):
-            self._write_head(ITEM, b"", UNDEFINED)
+            self._write_head(encoding.ITEM, b"", encoding.UNDEFINED)
             first = len(self.out)
             open_vrs += self.write_elements(item.elements, item.start)
             if item.undefined:
-                self._write_head(ITEM_END, b"", 0)
+                self._write_head(encoding.ITEM_END, b"", 0)
             else:
                 self._set_length(first)
         if undefined:
-            self._write_head(SEQUENCE_END, b"", 0)
+            self._write_head(encoding.SEQUENCE_END, b"", 0)
         else:
             self._set_length(start)
         return open_vrs
@@ -169,12 +161,12 @@ class _Writer:
         struct.pack_into(f"{self._order}L", self.out, start - 4, len(self.out) - start)
 
     def _write_fragments(self, pixels: Element) -> None:
-        self._write_head(pixels.tag, b"OB", UNDEFINED)
+        self._write_head(pixels.tag, b"OB", encoding.UNDEFINED)
         for fragment in self._reader.fragments(pixels):
-            self._write_head(ITEM, b"", len(fragment) + len(fragment) % 2)
+            self._write_head(encoding.ITEM, b"", len(fragment) + len(fragment) % 2)
             self.out += fragment
             self.out += bytes(len(fragment) % 2)
-        self._write_head(SEQUENCE_END, b"", 0)
+        self._write_head(encoding.SEQUENCE_END, b"", 0)
 
 
 def in_byte_order(vr: bytes, value: memoryview, order: str, wanted: str) -> bytes | memoryview:

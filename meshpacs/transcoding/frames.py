@@ -13,17 +13,11 @@ from collections.abc import Iterator, Sequence
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_CONVERTED_BYTES, MAX_HEADER_BYTES, MIB
 from meshpacs.common.structs import Frozen, field
+from meshpacs.dataset import uids
 from meshpacs.dataset.attributes import first_text
 from meshpacs.dataset.byte_stream import FileWindow, Read
 from meshpacs.dataset.encoding import ITEM, SEQUENCE_END, UNDEFINED, element_header, write_element
 from meshpacs.dataset.header_scanner import PIXELS, Scanner, Wanted
-from meshpacs.dataset.uids import (
-    ENCAPSULATED_UNCOMPRESSED,
-    EXPLICIT_LITTLE,
-    JPEGS,
-    VIDEOS,
-    WAVELETS,
-)
 from meshpacs.transcoding.element_writer import WORDS, in_byte_order, rewrite
 
 EXTENDED_TABLE = 0x7FE00001
@@ -54,8 +48,8 @@ DESCRIPTION: Wanted = {
 }
 
 FIRST_BYTES = {
-    **dict.fromkeys(JPEGS, (b"\xff\xd8",)),
-    **dict.fromkeys(WAVELETS, (b"\xff\x4f", b"\0\0\0\x0cjP")),
+    **dict.fromkeys(uids.JPEGS, (b"\xff\xd8",)),
+    **dict.fromkeys(uids.WAVELETS, (b"\xff\x4f", b"\0\0\0\x0cjP")),
 }
 """How a compressed frame begins: with SOI of JPEG, with SOC of JPEG 2000 or its file format."""
 
@@ -128,12 +122,12 @@ class FrameIndex:
     @property
     def is_compressed(self) -> bool:
         """Whether the frames have to be decoded."""
-        return self._encapsulated and self._syntax != ENCAPSULATED_UNCOMPRESSED
+        return self._encapsulated and self._syntax != uids.ENCAPSULATED_UNCOMPRESSED
 
     @property
     def is_video(self) -> bool:
         """Whether all frames are one stream."""
-        return self._syntax in VIDEOS
+        return self._syntax in uids.VIDEOS
 
     def _number(self, tag: int, default: int) -> int:
         values = self._record.get(tag)
@@ -287,7 +281,7 @@ class FrameIndex:
         stored = [
             frame.convert(b"".join(read(*piece) for piece in frame.pieces)) for frame in frames
         ]
-        header = bytes(rewrite(self._header(read), self._syntax, EXPLICIT_LITTLE))
+        header = bytes(rewrite(self._header(read), self._syntax, uids.EXPLICIT_LITTLE))
         if self.is_compressed:
             return [header, *_encapsulated(stored)]
         if bits := max(frame.bits for frame in frames):  # they do not end at a byte

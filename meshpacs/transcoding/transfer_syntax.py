@@ -27,15 +27,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_CONVERTED_BYTES
 from meshpacs.common.structs import Frozen
+from meshpacs.dataset import uids
 from meshpacs.dataset.encoding import UNDEFINED, element_header, write_element
-from meshpacs.dataset.uids import (
-    DECODABLE_SYNTAXES,
-    DEFLATED_SYNTAXES,
-    JPEGS,
-    SYNTAX_KEYWORDS,
-    UNCOMPRESSED_SYNTAXES,
-    syntax_keyword,
-)
+from meshpacs.dataset.uids import syntax_keyword
 from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
 from meshpacs.transcoding.element_writer import NewElement, rewrite, vr_of
 from meshpacs.transcoding.frames import samples_of
@@ -56,13 +50,13 @@ def convert(data: bytes, source: str, target: str) -> bytes | bytearray:
     Raises:
         Refused: the data set is damaged or too large, or a transfer syntax is not supported.
     """
-    if source != target and not {source, target} <= set(UNCOMPRESSED_SYNTAXES):
+    if source != target and not {source, target} <= set(uids.UNCOMPRESSED_SYNTAXES):
         raise Refused(Reason.MALFORMED, f"{source} is not converted to {target}.")
     data = inflate(data, source)
     if len(data) > MAX_CONVERTED_BYTES:
         raise Refused(Reason.TOO_LARGE, f"More than {MAX_CONVERTED_BYTES} bytes are not converted.")
     written = rewrite(data, source, target)
-    return deflate(written) if target in DEFLATED_SYNTAXES else written
+    return deflate(written) if target in uids.DEFLATED_SYNTAXES else written
 
 
 def inflate(data: Data, transfer_syntax: str) -> Data | bytes:
@@ -71,7 +65,7 @@ def inflate(data: Data, transfer_syntax: str) -> Data | bytes:
     Raises:
         Refused: it cannot be inflated, or is cut short.
     """
-    if transfer_syntax not in DEFLATED_SYNTAXES:
+    if transfer_syntax not in uids.DEFLATED_SYNTAXES:
         return data
     decompressor = zlib.decompressobj(-zlib.MAX_WBITS)
     try:
@@ -99,7 +93,8 @@ GDCM = "meshpacs"
 """Name under which pydicom gets the plugin in `gdcm_plugin.py`."""
 
 PLUGINS = {
-    syntax: GDCM if syntax in JPEGS else "pylibjpeg" for syntax in sorted(DECODABLE_SYNTAXES)
+    syntax: GDCM if syntax in uids.JPEGS else "pylibjpeg"
+    for syntax in sorted(uids.DECODABLE_SYNTAXES)
 }
 """The decoder of each transfer syntax. Of pylibjpeg's plugins the GPL one is not used."""
 
@@ -142,7 +137,7 @@ def decode(
         Refused: the data set cannot be read or decoded. The message names no patient.
         MemoryError: there is not enough memory.
     """
-    if source not in DECODABLE_SYNTAXES or target not in UNCOMPRESSED_SYNTAXES:
+    if source not in uids.DECODABLE_SYNTAXES or target not in uids.UNCOMPRESSED_SYNTAXES:
         raise Refused(Reason.MALFORMED, f"{source} is not decoded as {target}.")
     with _decoder_errors(source):
         changes: dict[int, dict[int, NewElement | None]] = {}
@@ -154,7 +149,7 @@ def decode(
             if lossy:
                 changes[0][LOSSY_IMAGE_COMPRESSION] = b"CS", b"01"
         written = rewrite(data, source, target, changes)
-    return deflate(written) if target in DEFLATED_SYNTAXES else written
+    return deflate(written) if target in uids.DEFLATED_SYNTAXES else written
 
 
 def decode_frame(data: bytes, source: str, check: CheckSize = check_size) -> bytes:
@@ -355,13 +350,15 @@ def frame_decoder(source: str) -> tuple["Decoder", dict[str, Any]]:
 
 # ---------------------------------------------------------------- lossy codecs
 
-LOSSY_JPEG = frozenset({SYNTAX_KEYWORDS["JPEGBaseline8Bit"], SYNTAX_KEYWORDS["JPEGExtended12Bit"]})
+LOSSY_JPEG = frozenset(
+    {uids.SYNTAX_KEYWORDS["JPEGBaseline8Bit"], uids.SYNTAX_KEYWORDS["JPEGExtended12Bit"]}
+)
 """Codecs that are always lossy."""
 
-EITHER_WAVELET = frozenset(SYNTAX_KEYWORDS[keyword] for keyword in ("JPEG2000", "HTJ2K"))
+EITHER_WAVELET = frozenset(uids.SYNTAX_KEYWORDS[keyword] for keyword in ("JPEG2000", "HTJ2K"))
 """JPEG 2000 with the reversible or the irreversible wavelet. The other kinds are reversible."""
 
-NEAR_LOSSLESS = SYNTAX_KEYWORDS["JPEGLSNearLossless"]
+NEAR_LOSSLESS = uids.SYNTAX_KEYWORDS["JPEGLSNearLossless"]
 
 CODING_STYLE, SCAN = 0x52, 0xDA
 """Marker segments: COD of JPEG 2000, SOS of JPEG-LS."""

@@ -31,12 +31,8 @@ from meshpacs.common.limits import (
     MAX_DECODERS,
     UNCOUNTED_CONVERSION_BYTES,
 )
-from meshpacs.dataset.uids import (
-    DECODABLE_SYNTAXES,
-    EXPLICIT_LITTLE,
-    UNCOMPRESSED_SYNTAXES,
-    syntax_keyword,
-)
+from meshpacs.dataset import uids
+from meshpacs.dataset.uids import syntax_keyword
 from meshpacs.transcoding.jobs import LENGTH, Decoding, FrameDecoding, Photo, Rendering
 from meshpacs.transcoding.transfer_syntax import can_render, convert, installed
 from meshpacs.transcoding.worker import ANSWER, job_header
@@ -191,10 +187,10 @@ class DecoderPool:
         self._idle: dict[trio.Process, float] = {}
         """Processes without a job, and since when, in trio's clock."""
         self._closed = False
-        self.decodable = DECODABLE_SYNTAXES if installed() else frozenset[str]()
+        self.decodable = uids.DECODABLE_SYNTAXES if installed() else frozenset[str]()
         """Compressed transfer syntaxes that can be decoded on this host."""
         self.renderable = (
-            self.decodable.union(UNCOMPRESSED_SYNTAXES) if can_render() else frozenset[str]()
+            self.decodable.union(uids.UNCOMPRESSED_SYNTAXES) if can_render() else frozenset[str]()
         )
         """Transfer syntaxes of images that can be rendered on this host."""
 
@@ -258,7 +254,7 @@ class DecoderPool:
                 return None
             with suppress(MeshError, trio.Cancelled, RuntimeError):  # or the node has stopped
                 return trio.from_thread.run(
-                    self.decode, data, source, EXPLICIT_LITTLE, trio_token=token
+                    self.decode, data, source, uids.EXPLICIT_LITTLE, trio_token=token
                 )
             return None
 

@@ -15,14 +15,7 @@ from pathlib import Path, PurePosixPath
 
 import msgspec
 
-from meshpacs.common.disk import (
-    disk_fault,
-    disk_faults,
-    make_folder,
-    remove_folder,
-    replace_file,
-    write_durably,
-)
+from meshpacs.common import disk
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.json_file import WatchedFile
 from meshpacs.common.limits import MAX_VIEWER_BYTES, MAX_VIEWER_FILES
@@ -66,15 +59,15 @@ def add_viewer(folder: Path, package: Path, *, untried: bool = False) -> ViewerP
     new = folder.with_name(f"{folder.name}.new")
     try:
         shutil.rmtree(new, ignore_errors=True)
-        make_folder(new)
+        disk.make_folder(new)
         added = _unpack(package, new)
-        write_durably(new / "viewer.json", msgspec.json.encode(added) + b"\n")
+        disk.write_durably(new / "viewer.json", msgspec.json.encode(added) + b"\n")
         remove_viewer(folder)
-        replace_file(new, folder)
+        disk.replace_file(new, folder)
     except (tarfile.TarError, EOFError, gzip.BadGzipFile) as error:
         raise _no_package(package) from error
     except OSError as error:
-        raise disk_fault(error, folder) from error
+        raise disk.disk_fault(error, folder) from error
     finally:
         shutil.rmtree(new, ignore_errors=True)
     return added
@@ -116,10 +109,10 @@ def remove_viewer(folder: Path) -> bool:
     if not folder.exists():
         return False
     old = folder.with_name(f"{folder.name}.old")
-    with disk_faults(folder):
+    with disk.disk_faults(folder):
         shutil.rmtree(old, ignore_errors=True)
-        replace_file(folder, old)
-        remove_folder(old)
+        disk.replace_file(folder, old)
+        disk.remove_folder(old)
     return True
 
 

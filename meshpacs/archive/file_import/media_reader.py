@@ -20,15 +20,9 @@ from threading import Lock
 from typing import BinaryIO, Self
 
 from meshpacs.archive.file_import.orthanc_storage import content_size, read_compressed
+from meshpacs.common import limits
 from meshpacs.common.disk import unreadable_source
 from meshpacs.common.errors import Reason, Refused
-from meshpacs.common.limits import (
-    MAX_COMPRESSION_RATIO,
-    MAX_FILE_META_BYTES,
-    MAX_HEADER_BYTES,
-    MAX_ZIP_DIRECTORY_BYTES,
-    MAX_ZIP_MEMBERS,
-)
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import FileWindow, file_reader
 from meshpacs.dataset.header_scanner import Scanner
@@ -209,13 +203,15 @@ def read_directory(file: BinaryIO) -> list[tuple[str, ...]]:
     Raises:
         Refused: it is a malformed DICOMDIR.
     """
-    head = file.read(MAX_FILE_META_BYTES)
+    head = file.read(limits.MAX_FILE_META_BYTES)
     preface = file_meta_of(head, directory=True)
     if preface.media_class != MEDIA_DIRECTORY:
         return []
     size = file.seek(0, os.SEEK_END) - preface.offset
     window = FileWindow(file_reader(file, preface.offset, size), size)
-    scanner = Scanner(window, "latin_1", items_limit=MAX_ZIP_MEMBERS, kept_limit=MAX_HEADER_BYTES)
+    scanner = Scanner(
+        window, "latin_1", items_limit=limits.MAX_ZIP_MEMBERS, kept_limit=limits.MAX_HEADER_BYTES
+    )
     record = scanner.run({RECORDS: {FILE_ID: "CS"}}, preface.transfer_syntax)
     found: dict[tuple[str, ...], None] = {}
     for item in record.get(RECORDS, ()):
@@ -290,7 +286,7 @@ class ZipSource:
         # Members may overlap: then each of thousands grows within the limit for one, and together
         # they fill any disk.
         unpacked = sum(member.file_size for member in self.members() if not _grows(member))
-        if unpacked > max(MAX_HEADER_BYTES, MAX_COMPRESSION_RATIO * size):
+        if unpacked > max(limits.MAX_HEADER_BYTES, limits.MAX_COMPRESSION_RATIO * size):
             raise _too_large()
 
     def members(self) -> list[zipfile.ZipInfo]:
@@ -345,7 +341,7 @@ class _LimitedReads(io.BufferedReader):
     def read(self, size: int | None = -1, /) -> bytes:
         if size is None or size < 0:
             size = self._size - self.tell()
-        if size > MAX_ZIP_DIRECTORY_BYTES:
+        if size > limits.MAX_ZIP_DIRECTORY_BYTES:
             raise Refused(Reason.TOO_LARGE, "Its list of files is too long.", "Unpack it first.")
         return super().read(size)
 
@@ -359,14 +355,14 @@ def _refusal_of(member: zipfile.ZipInfo) -> Refused | None:
 
 def _grows(member: zipfile.ZipInfo) -> bool:
     return member.file_size > max(
-        MAX_HEADER_BYTES, MAX_COMPRESSION_RATIO * max(member.compress_size, 1)
+        limits.MAX_HEADER_BYTES, limits.MAX_COMPRESSION_RATIO * max(member.compress_size, 1)
     )
 
 
 def _too_large() -> Refused:
     return Refused(
         Reason.TOO_LARGE, "It would grow more than {limit} times: a zip bomb, or damaged."
-    ).format(limit=MAX_COMPRESSION_RATIO)
+    ).format(limit=limits.MAX_COMPRESSION_RATIO)
 
 
 def _not_unpackable() -> Refused:

@@ -34,17 +34,7 @@ from meshpacs.archive.files.disk_space import DiskSpace, SyncTimes
 from meshpacs.archive.files.image_folders import ImageFolders
 from meshpacs.archive.files.prepared_files import PreparedFiles
 from meshpacs.archive.files.verified_chunks import VerifiedChunks
-from meshpacs.common.disk import (
-    disk_faults,
-    keep_private,
-    make_folder,
-    open_private,
-    remove_file,
-    replace_file,
-    sync_file,
-    sync_folder,
-    write_all,
-)
+from meshpacs.common import disk
 from meshpacs.common.ids import Digest
 from meshpacs.common.limits import MIB
 from meshpacs.common.mounts import network_type
@@ -107,7 +97,7 @@ class BlobStore:
     def __init__(
         self,
         folder: Path,
-        sync: Callable[[int], None] = sync_file,
+        sync: Callable[[int], None] = disk.sync_file,
         keep_free_bytes: int = 0,
         *,
         create: bool = True,
@@ -136,17 +126,17 @@ class BlobStore:
         """Raises `ArchiveMissing` if the folder is not this archive's any more."""
         if create:
             if root != folder:
-                with disk_faults(folder):
-                    make_folder(folder)
+                with disk.disk_faults(folder):
+                    disk.make_folder(folder)
             self._create_folders()
 
     def _create_folders(self) -> None:
         folder = self.folder
-        with disk_faults(folder):
+        with disk.disk_faults(folder):
             folders = self.arriving, self.prepared.folder, self.staging, self.damaged
             for each in (*folders, *self._blobs.values()):
                 each.mkdir(parents=True, exist_ok=True)
-                keep_private(each)
+                disk.keep_private(each)
             for blobs in self._blobs.values():
                 _create_subfolders(blobs)
             # Sync existing folders, too: the process that created them may have been killed before
@@ -174,7 +164,7 @@ class BlobStore:
         while True:
             path = self.arriving / f"{os.getpid()}-{next(self._numbers)}.part"
             try:
-                return path, open_private(path, "x+b")
+                return path, disk.open_private(path, "x+b")
             except FileExistsError:
                 continue  # left by a process that had the same id
 
@@ -210,10 +200,10 @@ class BlobStore:
         """
         target = self.path(name)
         if temporary in self.prepared:
-            remove_file(target, missing_ok=True)  # a file without a row
+            disk.remove_file(target, missing_ok=True)  # a file without a row
             target.hardlink_to(temporary)
         else:
-            replace_file(temporary, target)
+            disk.replace_file(temporary, target)
         self.verified.add_written(target, name.root)
         return target.parent
 
@@ -227,11 +217,11 @@ class BlobStore:
         if path in self.prepared:
             self.prepared.remove(path)
         else:
-            remove_file(path, missing_ok=True)
+            disk.remove_file(path, missing_ok=True)
 
     def sync_folder(self, folder: Path) -> None:
         """Make a folder's entries durable."""
-        sync_folder(folder, self.sync_times.sync)
+        disk.sync_folder(folder, self.sync_times.sync)
 
     def try_storing(self) -> None:
         """Store a small test file by the same steps as an instance, and remove it.
@@ -242,13 +232,13 @@ class BlobStore:
         path, file = self.new_file()
         try:
             with file:
-                write_all(file, bytes(4096))
+                disk.write_all(file, bytes(4096))
                 self.make_durable(file)
             for blobs in self._blobs.values():
-                replace_file(path, blobs / ".probe")
+                disk.replace_file(path, blobs / ".probe")
                 path = blobs / ".probe"
         finally:
-            remove_file(path, missing_ok=True)
+            disk.remove_file(path, missing_ok=True)
         subfolders = (f"{blobs}/{name}" for blobs in self._blobs.values() for name in SUBFOLDERS)
         for folder in (str(self.prepared.folder), str(self.staging), *subfolders):
             if not os.access(folder, os.W_OK | os.X_OK):
@@ -266,7 +256,7 @@ class BlobStore:
     def move_to_damaged(self, path: Path) -> None:
         """Move a file that is not what its name says into `damaged/`."""
         with suppress(FileNotFoundError):
-            replace_file(path, self.damaged / path.name)
+            disk.replace_file(path, self.damaged / path.name)
 
     def walk(self) -> Iterator[tuple[bool, Path, dict[str, int]]]:
         """Yield each subfolder of blobs: whether they were fetched, its path, and sizes by name."""

@@ -8,17 +8,8 @@ from collections.abc import Iterator, Mapping
 
 from meshpacs.archive.index.instance_header import SOP_CLASS_UID
 from meshpacs.archive.index.writer import NOT_COMPARABLE
-from meshpacs.dataset.attributes import (
-    ISSUER_OF_PATIENT_ID,
-    NEVER_MATCHED,
-    PATIENT_ID,
-    PATIENT_NAME,
-    UNIQUE_KEYS,
-    Level,
-    Value,
-    attributes_to,
-    tag_of,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, Value, attributes_to, tag_of
 from meshpacs.dataset.dates import DAY_US, parse_range
 from meshpacs.dataset.person_names import fold_groups, fold_text
 from meshpacs.query.matching import EMPTY, universal
@@ -29,14 +20,14 @@ MODALITIES = tag_of("ModalitiesInStudy")
 SOP_CLASSES = tag_of("SOPClassesInStudy")
 
 EXACT = {
-    UNIQUE_KEYS[Level.STUDY]: "t.study_uid",
-    UNIQUE_KEYS[Level.SERIES]: "s.series_uid",
-    UNIQUE_KEYS[Level.IMAGE]: "i.sop_uid",
+    attributes.UNIQUE_KEYS[Level.STUDY]: "t.study_uid",
+    attributes.UNIQUE_KEYS[Level.SERIES]: "s.series_uid",
+    attributes.UNIQUE_KEYS[Level.IMAGE]: "i.sop_uid",
     SOP_CLASS_UID: "i.sop_class",
 }
 """Columns of UIDs, which have no wild cards and only one value."""
 
-TEXTS = {PATIENT_ID: "{}.patient_id", tag_of("AccessionNumber"): "t.accession"}
+TEXTS = {attributes.PATIENT_ID: "{}.patient_id", tag_of("AccessionNumber"): "t.accession"}
 SETS = {MODALITIES: "upper(t.modalities)", SOP_CLASSES: "upper(t.sop_classes)"}
 STUDY_DATE = tag_of("StudyDate")
 DATES = {tag_of("PatientBirthDate"): "{}.birth_date", STUDY_DATE: "t.study_date"}
@@ -60,7 +51,7 @@ def conditions_of(query: Query, level: Level) -> list[Condition]:
     `level` is the one at which records are matched.
     """
     table = "p" if level is Level.PATIENT else "t"
-    matched = (each for each in attributes_to(level) if each.tag not in NEVER_MATCHED)
+    matched = (each for each in attributes_to(level) if each.tag not in attributes.NEVER_MATCHED)
     offered = {attribute.tag: attribute for attribute in matched}
     conditions = []
     for tag, value in query.keys:
@@ -78,9 +69,11 @@ def conditions_of(query: Query, level: Level) -> list[Condition]:
             conditions.append(_contains(SETS[tag], [text.upper() for text in texts]))
         elif tag in DATES:
             conditions.append(_dates(DATES[tag].format(table), texts))
-        elif tag == PATIENT_NAME:
+        elif tag == attributes.PATIENT_NAME:
             conditions.append(_name(f"{table}.names", texts))
-        elif offered[tag].vr in PLAIN_VRS and tag != ISSUER_OF_PATIENT_ID:  # see `_add_issuer`
+        elif (
+            offered[tag].vr in PLAIN_VRS and tag != attributes.ISSUER_OF_PATIENT_ID
+        ):  # see `_add_issuer`
             record = "p.record" if level is Level.PATIENT else RECORDS[offered[tag].level]
             conditions.append(_in_record(record, texts))
     return [condition for condition in conditions if condition[0]]

@@ -11,17 +11,8 @@ import msgpack
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_SCANNED_BYTES
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import (
-    ATTRIBUTES,
-    SERIES_INSTANCE_UID,
-    SOP_INSTANCE_UID,
-    STUDY_INSTANCE_UID,
-    TIMEZONE_OFFSET,
-    Level,
-    Record,
-    element,
-    first_text,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, Record, element, first_text
 from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read, file_reader
 from meshpacs.dataset.header_scanner import Scanner, Wanted
 from meshpacs.dataset.part10 import FileMeta, check_uid, file_meta_of
@@ -43,12 +34,12 @@ def _items(tags: Iterable[int]) -> Wanted:
 
 
 WANTED: Wanted = {
-    a.tag: _items(a.items) if a.vr == "SQ" else a.vr for a in ATTRIBUTES if not a.counted
+    a.tag: _items(a.items) if a.vr == "SQ" else a.vr for a in attributes.ATTRIBUTES if not a.counted
 }
 """All attributes that a query can have, except those that the index counts."""
 
 TAGS: dict[Level, frozenset[int]] = {
-    level: frozenset(a.tag for a in ATTRIBUTES if a.level is level) for level in Level
+    level: frozenset(a.tag for a in attributes.ATTRIBUTES if a.level is level) for level in Level
 }
 
 
@@ -71,7 +62,7 @@ class Header(Frozen):
 
 @cache
 def _tags_of(levels: tuple[Level, ...]) -> frozenset[int]:
-    return frozenset({TIMEZONE_OFFSET}).union(*(TAGS[level] for level in levels))
+    return frozenset({attributes.TIMEZONE_OFFSET}).union(*(TAGS[level] for level in levels))
 
 
 def scan_file(file: BinaryIO, default: str) -> tuple[FileMeta, int, Header]:
@@ -106,7 +97,7 @@ def scan(
     window = (InflatedWindow if transfer_syntax in DEFLATED_SYNTAXES else FileWindow)(read, size)
     limit = MAX_SCANNED_BYTES if is_new else math.inf
     record = Scanner(window, default, scanned_limit=limit).run(WANTED, transfer_syntax)
-    for tag, uid in ((SOP_CLASS_UID, sop_class), (SOP_INSTANCE_UID, sop_uid)):
+    for tag, uid in ((SOP_CLASS_UID, sop_class), (attributes.SOP_INSTANCE_UID, sop_uid)):
         if uid and not record.get(tag):
             record[tag] = (uid,)
     return header_of(record)
@@ -120,9 +111,9 @@ def header_of(record: Record) -> Header:
     """
     return Header(
         check_uid(_one(record, SOP_CLASS_UID), "SOP Class UID"),
-        check_uid(_one(record, SOP_INSTANCE_UID), "SOP Instance UID"),
-        check_uid(_one(record, STUDY_INSTANCE_UID), "Study Instance UID"),
-        check_uid(_one(record, SERIES_INSTANCE_UID), "Series Instance UID"),
+        check_uid(_one(record, attributes.SOP_INSTANCE_UID), "SOP Instance UID"),
+        check_uid(_one(record, attributes.STUDY_INSTANCE_UID), "Study Instance UID"),
+        check_uid(_one(record, attributes.SERIES_INSTANCE_UID), "Series Instance UID"),
         " ".join(first_text(record, MODALITY)[:TEXT_LIMIT].split()),
         record,
     )

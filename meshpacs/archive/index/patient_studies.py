@@ -14,13 +14,8 @@ from meshpacs.archive.index.writer import NOT_COMPARABLE
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import (
-    ISSUER_OF_PATIENT_ID,
-    PATIENT_ID,
-    PATIENT_NAME,
-    Record,
-    first_text,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.person_names import fold_name
 
 AT_ONCE = 500
@@ -120,7 +115,10 @@ def _former_ids(correction: bytes) -> frozenset[PatientId]:
 
 
 def _patient_id(record: Record) -> PatientId:
-    number, issuer = first_text(record, PATIENT_ID), first_text(record, ISSUER_OF_PATIENT_ID)
+    number, issuer = (
+        first_text(record, attributes.PATIENT_ID),
+        first_text(record, attributes.ISSUER_OF_PATIENT_ID),
+    )
     return PatientId(number.strip(" \0"), issuer.strip(" \0"))
 
 
@@ -135,7 +133,7 @@ def patient_names(con: sqlite3.Connection, study_uids: Iterable[str]) -> tuple[s
     names: dict[str, str] = {}
     for uid in study_uids:
         for (record,) in con.execute("SELECT record FROM studies WHERE study_uid = ?", (uid,)):
-            name = first_text(unpack(record), PATIENT_NAME).strip(" \0")
+            name = first_text(unpack(record), attributes.PATIENT_NAME).strip(" \0")
             names.setdefault(fold_name(name), name)
     return tuple(sorted(names.values()))
 

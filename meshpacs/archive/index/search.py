@@ -27,18 +27,8 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import StudyState
 from meshpacs.common.limits import MAX_ROWS_PER_HOLDER, MAX_VALUES_PER_KEY, ROWS_PER_PAGE
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.dataset.attributes import (
-    ISSUER_OF_PATIENT_ID,
-    PATIENT_ID,
-    TIMEZONE_OFFSET,
-    UNIQUE_KEYS,
-    Level,
-    Record,
-    Value,
-    attributes_to,
-    levels_to,
-    tag_of,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, Record, Value, attributes_to, levels_to, tag_of
 from meshpacs.query.matching import Matcher, search_level, universal
 from meshpacs.query.order import COLUMNS as SORT_COLUMNS
 from meshpacs.query.order import DESCRIPTION, REFERRER, folding_matcher
@@ -194,7 +184,9 @@ class Search:
         self._matcher = Matcher(query, query.rules)
         keys = {tag for tag, _ in query.keys}
         offered = {attribute.tag for attribute in attributes_to(query.level)}
-        always = {UNIQUE_KEYS[level] for level in levels_to(query.level)} | {ISSUER_OF_PATIENT_ID}
+        always = {attributes.UNIQUE_KEYS[level] for level in levels_to(query.level)} | {
+            attributes.ISSUER_OF_PATIENT_ID
+        }
         self._tags = (offered & (keys | {*query.returns}) | always) if query.returns else offered
         self._counts_patients = bool((self._tags | keys) & {*PATIENT_COUNTS})
         self._withheld = withheld
@@ -342,7 +334,7 @@ class Search:
             return last[1]
         record = unpack(packed)  # type: ignore[arg-type]  # a BLOB
         if self._match_level is not Level.STUDY:
-            record.pop(TIMEZONE_OFFSET, None)  # each level has its own
+            record.pop(attributes.TIMEZONE_OFFSET, None)  # each level has its own
         record[MODALITIES] = _values(modalities)
         record[SOP_CLASSES] = _values(classes)
         record[STUDY_SERIES] = (str(series),)
@@ -360,7 +352,7 @@ class Search:
             return last[1]
         record = unpack(packed)  # type: ignore[arg-type]  # a BLOB
         if self._match_level is Level.IMAGE:
-            record.pop(TIMEZONE_OFFSET, None)
+            record.pop(attributes.TIMEZONE_OFFSET, None)
         record[SERIES_INSTANCES] = (str(instances),)
         self._last["series"] = (series, record)  # type: ignore[assignment]  # an INTEGER
         return record
@@ -381,14 +373,14 @@ class Search:
         that clinic has no issuer, the row names the clinic.
         """
         self._origin = None
-        missing, issuers = universal(record.get(ISSUER_OF_PATIENT_ID, ())), self._issuers
+        missing, issuers = universal(record.get(attributes.ISSUER_OF_PATIENT_ID, ())), self._issuers
         if not (issuers.own or issuers.by_node or issuers.node):
             return
-        if not missing or universal(record.get(PATIENT_ID, ())):
+        if not missing or universal(record.get(attributes.PATIENT_ID, ())):
             return
         owners = self._first_owners(level, number)
         if issuer := issuers.of(owners):
-            record[ISSUER_OF_PATIENT_ID] = (issuer,)
+            record[attributes.ISSUER_OF_PATIENT_ID] = (issuer,)
         elif len(owners) == 1:
             self._origin = owners.pop() or None
 

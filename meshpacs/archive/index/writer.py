@@ -27,14 +27,8 @@ from meshpacs.common.disk import remove_file, replace_file
 from meshpacs.common.ids import Micros
 from meshpacs.common.instances import Content, InstanceEntry, leaf_count
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import (
-    ISSUER_OF_PATIENT_ID,
-    PATIENT_ID,
-    PATIENT_NAME,
-    Level,
-    Record,
-    first_text,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, Record, first_text
 from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.dataset.uids import KEY_OBJECT_SELECTION
@@ -279,8 +273,8 @@ def _find_study(tx: IndexTransaction, header: Header) -> tuple[int, int | None, 
     that store instances compete (measured: a third of the time of four associations).
     """
     key = (
-        header.series_uid, header.study_uid, _joined(header.record, PATIENT_ID),
-        _joined(header.record, ISSUER_OF_PATIENT_ID),
+        header.series_uid, header.study_uid, _joined(header.record, attributes.PATIENT_ID),
+        _joined(header.record, attributes.ISSUER_OF_PATIENT_ID),
     )  # fmt: skip
     found = tx.con.execute(f"{_STUDY} AND key_id = ?3 AND key_issuer = ?4", key).fetchone()
     if found is None:
@@ -355,9 +349,12 @@ def _add_study(tx: IndexTransaction, header: Header) -> int:
 
 def _find_patient(tx: IndexTransaction, study: Record, study_uid: str) -> int:
     """The row of a study's patient, who is added or completed if necessary."""
-    con, patient_id = tx.con, _joined(study, PATIENT_ID)
+    con, patient_id = tx.con, _joined(study, attributes.PATIENT_ID)
     record = {tag: value for tag, value in study.items() if tag in TAGS[Level.PATIENT]}
-    issuer, name = _joined(study, ISSUER_OF_PATIENT_ID), first_text(study, PATIENT_NAME)
+    issuer, name = (
+        _joined(study, attributes.ISSUER_OF_PATIENT_ID),
+        first_text(study, attributes.PATIENT_NAME),
+    )
     key = (patient_id, issuer, fold_name(name), "" if patient_id else study_uid)
     found = con.execute(
         "SELECT patient, record FROM patients"
@@ -393,7 +390,7 @@ def remove_unused_patient(tx: IndexTransaction, patient: int) -> None:
 
 
 def _search_columns(record: Record) -> tuple[str | None, str, int | str | None]:
-    return _single(record, PATIENT_ID), _names(record), _date(record, BIRTH_DATE)
+    return _single(record, attributes.PATIENT_ID), _names(record), _date(record, BIRTH_DATE)
 
 
 def _add_value(values: str, value: str) -> str:
@@ -413,7 +410,7 @@ def _single(record: Record, tag: int) -> str | None:
 
 
 def _names(record: Record) -> str:
-    values = record.get(PATIENT_NAME, ())
+    values = record.get(attributes.PATIENT_NAME, ())
     return SEPARATOR.join(fold_name(value) for value in values if isinstance(value, str))
 
 

@@ -13,12 +13,8 @@ from collections.abc import Iterable
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
+from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import (
-    CHARACTER_SET,
-    ISSUER_OF_PATIENT_ID,
-    NEVER_MATCHED,
-    PATIENT_ID,
-    UNIQUE_KEYS,
     AttributeLookup,
     Level,
     Record,
@@ -39,7 +35,9 @@ RETRIEVE_AE_TITLE = 0x0008_0054
 AVAILABILITY = 0x0008_0056
 FAILED_UIDS = 0x0008_0058
 
-NON_KEY_TAGS = frozenset({QUERY_LEVEL, 0x0008_0053, RETRIEVE_AE_TITLE, AVAILABILITY, CHARACTER_SET})
+NON_KEY_TAGS = frozenset(
+    {QUERY_LEVEL, 0x0008_0053, RETRIEVE_AE_TITLE, AVAILABILITY, attributes.CHARACTER_SET}
+)
 """Attributes of an identifier that are no keys (PS3.4 C.4.1.1.3)."""
 
 
@@ -88,14 +86,14 @@ def read_find_identifier(
         _check_value(tag, value, element)
     if not rules.relational:
         for above in levels[: levels.index(level)]:
-            if len(_unique_key(data_set, UNIQUE_KEYS[above])) > 1:
-                raise _not_single(UNIQUE_KEYS[above])
+            if len(_unique_key(data_set, attributes.UNIQUE_KEYS[above])) > 1:
+                raise _not_single(attributes.UNIQUE_KEYS[above])
     returns = tuple(tag for tag, _ in keys)
     query = Query(level, keys, returns=returns, rules=rules)
     _check_limits(query)
     offered = {attribute.tag for attribute in attributes_to(level)}
     returned = tuple(tag for tag in returns if tag in offered)
-    requested = {*data_set.unknown, *data_set.record} - NON_KEY_TAGS - NEVER_MATCHED
+    requested = {*data_set.unknown, *data_set.record} - NON_KEY_TAGS - attributes.NEVER_MATCHED
     unsupported = {*ignored(query, rules), *(requested - {*returned})}
     return FindIdentifier(
         query,
@@ -116,14 +114,14 @@ def read_retrieve_identifier(data_set: DataSet, levels: tuple[Level, ...]) -> Re
     keys = {
         above: (_single_key(data_set, above),)
         for above in levels[: levels.index(level)]
-        if above is not Level.PATIENT or _unique_key(data_set, PATIENT_ID)
+        if above is not Level.PATIENT or _unique_key(data_set, attributes.PATIENT_ID)
     }
-    selected = _unique_key(data_set, UNIQUE_KEYS[level])
+    selected = _unique_key(data_set, attributes.UNIQUE_KEYS[level])
     if not selected or (level is Level.PATIENT and len(selected) > 1):
-        raise _not_single(UNIQUE_KEYS[level])
-    issuers = _unique_key(data_set, ISSUER_OF_PATIENT_ID)
+        raise _not_single(attributes.UNIQUE_KEYS[level])
+    issuers = _unique_key(data_set, attributes.ISSUER_OF_PATIENT_ID)
     if len(issuers) > 1:
-        raise _not_single(ISSUER_OF_PATIENT_ID)
+        raise _not_single(attributes.ISSUER_OF_PATIENT_ID)
     return RetrieveIdentifier(level, keys | {level: selected}, issuers[0] if issuers else "")
 
 
@@ -138,9 +136,9 @@ def _level(data_set: DataSet, levels: tuple[Level, ...]) -> Level:
 
 def _single_key(data_set: DataSet, level: Level) -> str:
     """Return the unique key of a level above that of the request."""
-    values = _unique_key(data_set, UNIQUE_KEYS[level])
+    values = _unique_key(data_set, attributes.UNIQUE_KEYS[level])
     if len(values) != 1:
-        raise _not_single(UNIQUE_KEYS[level])
+        raise _not_single(attributes.UNIQUE_KEYS[level])
     return values[0]
 
 
@@ -222,12 +220,12 @@ def write_match(
     """
     match: Record = {tag: record.get(tag, ()) for tag in asked.returned}
     for level in asked.levels:
-        key = UNIQUE_KEYS[level]
+        key = attributes.UNIQUE_KEYS[level]
         if key in record:
             match[key] = record[key]
-    issuer = record.get(ISSUER_OF_PATIENT_ID)
-    if issuer and match.get(PATIENT_ID):
-        match[ISSUER_OF_PATIENT_ID] = issuer
+    issuer = record.get(attributes.ISSUER_OF_PATIENT_ID)
+    if issuer and match.get(attributes.PATIENT_ID):
+        match[attributes.ISSUER_OF_PATIENT_ID] = issuer
     for tag, wanted in asked.query.keys:
         if tag in match and not universal(wanted) and not isinstance(wanted[0], str):
             match[tag] = _matching_items(wanted, match[tag], asked.query.rules)

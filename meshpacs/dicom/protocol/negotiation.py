@@ -13,12 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from meshpacs.common.limits import MAX_PDU_BYTES
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.uids import (
-    EXPLICIT_LITTLE,
-    IMPLEMENTATION_CLASS,
-    IMPLICIT_LITTLE,
-    UNCOMPRESSED_SYNTAXES,
-)
+from meshpacs.dataset import uids
 from meshpacs.dicom.protocol.pdu import (
     AssociateAccept,
     AssociateRequest,
@@ -55,7 +50,7 @@ def preferred_for_sending(decodable: frozenset[str], prefer: str | None) -> tupl
     Uncompressed ones are preferred only if this node can decompress instances: `decodable` are the
     syntaxes for which it has a decoder.
     """
-    return ((prefer,) if prefer else ()) + (UNCOMPRESSED_SYNTAXES if decodable else ())
+    return ((prefer,) if prefer else ()) + (uids.UNCOMPRESSED_SYNTAXES if decodable else ())
 
 
 class Context(Frozen):
@@ -72,7 +67,7 @@ class Context(Frozen):
     @property
     def explicit(self) -> bool:
         """Whether identifiers and other data sets without pixels have explicit VRs."""
-        return self.transfer_syntax == EXPLICIT_LITTLE
+        return self.transfer_syntax == uids.EXPLICIT_LITTLE
 
 
 class Agreement(Frozen):
@@ -139,7 +134,7 @@ def negotiate(
     fuzzy = frozenset(one.sop_class for one in extended if one.information[2:3] == b"\1")
     user = UserInformation(
         max_length=MAX_PDU_BYTES,
-        implementation_class=IMPLEMENTATION_CLASS,
+        implementation_class=uids.IMPLEMENTATION_CLASS,
         implementation_version=IMPLEMENTATION_VERSION,
         # One operation at a time in each direction, the default of PS3.7 D.3.3.3.
         async_operations=None if request.user.async_operations is None else (1, 1),
@@ -178,7 +173,7 @@ def _is_standard(syntax: str) -> bool:
     """Whether a transfer syntax is in PS3.6 table A-1. Private ones may have encodings that cannot
     be read here, such as GE's, in which pixels have the other byte order.
     """
-    return syntax == IMPLICIT_LITTLE or syntax.startswith(f"{IMPLICIT_LITTLE}.")
+    return syntax == uids.IMPLICIT_LITTLE or syntax.startswith(f"{uids.IMPLICIT_LITTLE}.")
 
 
 # ---------------------------------------------------------------- requestor

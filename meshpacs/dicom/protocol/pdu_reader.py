@@ -9,14 +9,8 @@ import struct
 from collections.abc import Callable, Iterator, Sized
 from typing import TypeVar
 
+from meshpacs.common import limits
 from meshpacs.common.errors import PeerFault
-from meshpacs.common.limits import (
-    MAX_ASSOCIATE_BYTES,
-    MAX_NEGOTIATION_ITEMS,
-    MAX_PDU_BYTES,
-    MAX_PRESENTATION_CONTEXTS,
-    MAX_TRANSFER_SYNTAXES,
-)
 from meshpacs.dicom.protocol.pdu import (
     PDV_HEADER_BYTES,
     TITLE_BYTES,
@@ -45,8 +39,8 @@ SMALL_BYTES = 4
 """Length of A-ASSOCIATE-RJ, A-RELEASE-RQ, A-RELEASE-RP and A-ABORT."""
 
 LENGTH_LIMITS = {
-    PduType.ASSOCIATE_RQ: MAX_ASSOCIATE_BYTES,
-    PduType.ASSOCIATE_AC: MAX_ASSOCIATE_BYTES,
+    PduType.ASSOCIATE_RQ: limits.MAX_ASSOCIATE_BYTES,
+    PduType.ASSOCIATE_AC: limits.MAX_ASSOCIATE_BYTES,
     PduType.ASSOCIATE_RJ: SMALL_BYTES,
     PduType.RELEASE_RQ: SMALL_BYTES,
     PduType.RELEASE_RP: SMALL_BYTES,
@@ -71,7 +65,7 @@ T = TypeVar("T")
 class PduReader:
     """Decodes the bytes that one peer sends."""
 
-    def __init__(self, max_length: int = MAX_PDU_BYTES) -> None:
+    def __init__(self, max_length: int = limits.MAX_PDU_BYTES) -> None:
         """`max_length` is the maximum length of a P-DATA-TF that was sent to the peer."""
         self._max_length = max_length
         self._held = bytearray()
@@ -225,7 +219,7 @@ def _associate(
         if kind == ItemType.APPLICATION_CONTEXT:
             application = _once(application, _uid(item, "application context"), "application")
         elif kind == context_type:
-            _check_count(contexts, MAX_PRESENTATION_CONTEXTS, "presentation contexts")
+            _check_count(contexts, limits.MAX_PRESENTATION_CONTEXTS, "presentation contexts")
             contexts.append(read_context(item))
         elif kind == ItemType.USER_INFORMATION:
             user = _once(user, _user_information(item), "user information")
@@ -252,7 +246,7 @@ def _proposed_context(item: memoryview) -> ProposedContext:
         if kind == ItemType.ABSTRACT_SYNTAX:
             abstract = _once(abstract, _uid(inner, "abstract syntax"), "abstract syntax")
         elif kind == ItemType.TRANSFER_SYNTAX:
-            _check_count(transfer, MAX_TRANSFER_SYNTAXES, "transfer syntaxes in one context")
+            _check_count(transfer, limits.MAX_TRANSFER_SYNTAXES, "transfer syntaxes in one context")
             transfer.append(_uid(inner, "transfer syntax"))
     if abstract is None or not transfer:
         raise MalformedPdu(f"The presentation context {context_id} lacks a syntax.")
@@ -300,10 +294,10 @@ def _user_information(body: memoryview) -> UserInformation:
             invoked, performed = _unpack(">HH", item, "asynchronous operations window")
             window = _once(window, (invoked, performed), "asynchronous operations window")
         elif kind == ItemType.ROLE_SELECTION:
-            _check_count(roles, MAX_NEGOTIATION_ITEMS, "role selections")
+            _check_count(roles, limits.MAX_NEGOTIATION_ITEMS, "role selections")
             roles.append(_role_selection(item))
         elif kind == ItemType.EXTENDED:
-            _check_count(extended, MAX_NEGOTIATION_ITEMS, "extended negotiations")
+            _check_count(extended, limits.MAX_NEGOTIATION_ITEMS, "extended negotiations")
             sop_class, information = _sized(item, "extended negotiation")
             extended.append(ExtendedNegotiation(_uid(sop_class, "SOP class"), bytes(information)))
     return UserInformation(

@@ -14,23 +14,12 @@ from meshpacs.common.limits import (
     MAX_UID_CHARACTERS,
 )
 from meshpacs.common.structs import Frozen
+from meshpacs.dataset import encoding
 from meshpacs.dataset.attributes import Record, first_text
-from meshpacs.dataset.encoding import (
-    DataSetLimits,
-    MalformedIdentifier,
-    read_data_set,
-    write_data_set,
-)
 from meshpacs.dataset.uids import STORAGE_COMMITMENT
+from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.identifiers import RETRIEVE_AE_TITLE
 from meshpacs.dicom.protocol.messages import ActionRequest, EventReportRequest
-from meshpacs.dicom.protocol.statuses import (
-    NO_SUCH_ACTION,
-    NO_SUCH_ARGUMENT,
-    NO_SUCH_CLASS,
-    NO_SUCH_EVENT_TYPE,
-    NO_SUCH_INSTANCE,
-)
 
 PUSH_MODEL_INSTANCE = "1.2.840.10008.1.20.1.1"
 """The well-known SOP Instance (PS3.4 J.3.5)."""
@@ -48,7 +37,7 @@ REFERENCED_SEQUENCE = 0x0008_1199
 REFERENCED_CLASS = 0x0008_1150
 REFERENCED_INSTANCE = 0x0008_1155
 
-BOUNDS = DataSetLimits(
+BOUNDS = encoding.DataSetLimits(
     MAX_COMMITMENT_BYTES,
     elements=6 * MAX_COMMITMENT_INSTANCES + 64,  # an item, its end and four attributes
     items=MAX_COMMITMENT_INSTANCES,
@@ -111,23 +100,23 @@ def check_action(request: ActionRequest, abstract_syntax: str) -> int | None:
     `abstract_syntax` is that of its presentation context.
     """
     if request.requested_sop_class != abstract_syntax:
-        return NO_SUCH_CLASS
+        return statuses.NO_SUCH_CLASS
     if request.requested_sop_uid != PUSH_MODEL_INSTANCE:
-        return NO_SUCH_INSTANCE
+        return statuses.NO_SUCH_INSTANCE
     if request.action_type != REQUEST_COMMITMENT:
-        return NO_SUCH_ACTION
-    return None if request.has_data else NO_SUCH_ARGUMENT
+        return statuses.NO_SUCH_ACTION
+    return None if request.has_data else statuses.NO_SUCH_ARGUMENT
 
 
 def check_event_report(request: EventReportRequest, abstract_syntax: str) -> int | None:
     """Return the status with which to refuse an N-EVENT-REPORT (PS3.7 10.1.1.1.8), or None."""
     if request.sop_class != abstract_syntax:
-        return NO_SUCH_CLASS
+        return statuses.NO_SUCH_CLASS
     if request.sop_uid != PUSH_MODEL_INSTANCE:
-        return NO_SUCH_INSTANCE
+        return statuses.NO_SUCH_INSTANCE
     if request.event_type not in {ALL_COMMITTED, FAILURES_EXIST}:
-        return NO_SUCH_EVENT_TYPE
-    return None if request.has_data else NO_SUCH_ARGUMENT
+        return statuses.NO_SUCH_EVENT_TYPE
+    return None if request.has_data else statuses.NO_SUCH_ARGUMENT
 
 
 # ---------------------------------------------------------------- data sets
@@ -143,7 +132,9 @@ def read_commitment_request(data: bytes | bytearray, *, explicit: bool) -> Commi
     record = _read(data, explicit=explicit)
     references = dict.fromkeys(ref for ref, _ in _items(record, REFERENCED_SEQUENCE))
     if not references:
-        raise MalformedIdentifier("Referenced SOP Sequence (0008,1199) is missing or empty.")
+        raise encoding.MalformedIdentifier(
+            "Referenced SOP Sequence (0008,1199) is missing or empty."
+        )
     return CommitmentRequest(_uid(record, TRANSACTION_UID, "Transaction UID"), tuple(references))
 
 
@@ -153,7 +144,7 @@ def write_commitment_request(asked: CommitmentRequest, *, explicit: bool) -> byt
         TRANSACTION_UID: (asked.transaction_uid,),
         REFERENCED_SEQUENCE: tuple(_item(reference) for reference in asked.references),
     }
-    return write_data_set(record, explicit=explicit)
+    return encoding.write_data_set(record, explicit=explicit)
 
 
 def read_commitment_report(data: bytes | bytearray, *, explicit: bool) -> CommitmentReport:
@@ -182,11 +173,11 @@ def write_commitment_report(report: CommitmentReport, *, explicit: bool) -> byte
             _item(reference) | {FAILURE_REASON: (str(reason),)}
             for reference, reason in report.failed
         )
-    return write_data_set(record, explicit=explicit)
+    return encoding.write_data_set(record, explicit=explicit)
 
 
 def _read(data: bytes | bytearray, *, explicit: bool) -> Record:
-    return read_data_set(data, explicit=explicit, default="latin_1", bounds=BOUNDS).record
+    return encoding.read_data_set(data, explicit=explicit, default="latin_1", bounds=BOUNDS).record
 
 
 def _item(reference: InstanceReference) -> Record:
@@ -209,7 +200,7 @@ def _items(record: Record, sequence: int) -> Iterator[tuple[InstanceReference, R
 def _reason(item: Record) -> int:
     text = first_text(item, FAILURE_REASON)
     if not text:
-        raise MalformedIdentifier("Failure Reason (0008,1197) is missing.")
+        raise encoding.MalformedIdentifier("Failure Reason (0008,1197) is missing.")
     return int(text)
 
 
@@ -217,5 +208,7 @@ def _uid(record: Record, tag: int, what: str) -> str:
     text = first_text(record, tag)
     # Letters are allowed, because de-identified archives have UIDs with letters.
     if not (text.isascii() and text.isprintable() and 1 <= len(text) <= MAX_UID_CHARACTERS):
-        raise MalformedIdentifier(f"{what} ({tag >> 16:04X},{tag & 0xFFFF:04X}) is no UID.")
+        raise encoding.MalformedIdentifier(
+            f"{what} ({tag >> 16:04X},{tag & 0xFFFF:04X}) is no UID."
+        )
     return text

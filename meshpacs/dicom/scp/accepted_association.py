@@ -16,14 +16,8 @@ from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import MAX_IDENTIFIER_BYTES
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen, Mutable, field
+from meshpacs.dataset import encoding
 from meshpacs.dataset.character_sets import default_codec
-from meshpacs.dataset.encoding import (
-    DataSet,
-    MalformedIdentifier,
-    OversizedIdentifier,
-    read_data_set,
-    vr_of,
-)
 from meshpacs.dataset.uids import Service, service_of
 from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.association_driver import DicomConnection, ThreadConnection
@@ -217,7 +211,7 @@ class AcceptedAssociation(Mutable):
             if len(data) > limit:
                 while not (await self.receive_piece()).last:
                     pass
-                raise OversizedIdentifier(f"More than {limit} bytes of identifier.")
+                raise encoding.OversizedIdentifier(f"More than {limit} bytes of identifier.")
 
 
 class ReceivedQuery(Frozen):
@@ -229,12 +223,14 @@ class ReceivedQuery(Frozen):
     _identifier: bytes | None
     """None if it was too large."""
 
-    def identifier(self, known: Callable[[int], str] = vr_of) -> DataSet:
+    def identifier(self, known: Callable[[int], str] = encoding.vr_of) -> encoding.DataSet:
         """Decode the identifier; `known` gives the VRs. Raises `MalformedIdentifier`."""
         if self._identifier is None:
-            raise MalformedIdentifier("The identifier is too large.")
+            raise encoding.MalformedIdentifier("The identifier is too large.")
         explicit, codec = self.context.explicit, self.association.default_codec
-        return read_data_set(self._identifier, explicit=explicit, default=codec, known=known)
+        return encoding.read_data_set(
+            self._identifier, explicit=explicit, default=codec, known=known
+        )
 
 
 # ---------------------------------------------------------------- Error Comments

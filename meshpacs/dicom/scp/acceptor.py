@@ -26,25 +26,7 @@ from meshpacs.dataset.uids import (
 )
 from meshpacs.dicom.access_control import AccessControl
 from meshpacs.dicom.association_driver import DicomConnection
-from meshpacs.dicom.protocol.messages import (
-    ActionRequest,
-    CancelRequest,
-    CreateRequest,
-    EchoRequest,
-    EchoResponse,
-    EventReportRequest,
-    EventReportResponse,
-    FindRequest,
-    GetRequest,
-    MoveRequest,
-    ReceivedCommand,
-    Request,
-    SetRequest,
-    StoreRequest,
-    StoreResponse,
-    UnknownRequest,
-    UnknownResponse,
-)
+from meshpacs.dicom.protocol import messages
 from meshpacs.dicom.protocol.negotiation import (
     Capability,
     Context,
@@ -65,7 +47,7 @@ from meshpacs.dicom.scu.storage_commitment import CommitmentRequests
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.service import NodeService
 
-R = TypeVar("R", bound=Request)
+R = TypeVar("R", bound=messages.Request)
 
 
 class ScpContext(Frozen):
@@ -201,7 +183,7 @@ class _Dispatcher:
             async with trio.open_nursery() as self._nursery:
                 while (found := await association.receive_part()) is not None:
                     # The data set of a message that needs none is ignored.
-                    if isinstance(found, ReceivedCommand):
+                    if isinstance(found, messages.ReceivedCommand):
                         association.serving = True
                         await self._serve(found)
                         association.serving = False
@@ -237,58 +219,63 @@ class _Dispatcher:
         )
         await connection.wait_for_close()
 
-    async def _serve(self, begun: ReceivedCommand) -> None:
+    async def _serve(self, begun: messages.ReceivedCommand) -> None:
         """Serve one message, or start the operation that it requests."""
         association, scp = self._association, self._scp
         context = association.context(begun.context)
         is_mpps = context.abstract_syntax == PERFORMED_PROCEDURE_STEP
         match begun.command, association.service_on(context):
-            case EchoRequest() as request, Service.ECHO:
+            case messages.EchoRequest() as request, Service.ECHO:
                 association.counts["echoed"] += 1
                 scp.access_control.recent.note_echo(association.calling_title, association.host)
-                response = EchoResponse(
+                response = messages.EchoResponse(
                     responded_id=request.message_id, sop_class=request.sop_class, status=SUCCESS
                 )
                 await association.connection.send(context.id, response)
-            case StoreRequest() as request, Service.STORE:
+            case messages.StoreRequest() as request, Service.STORE:
                 await self._end_of_operation()
                 await self._store_service.serve(context, request)
-            case FindRequest() as request, Service.FIND:
+            case messages.FindRequest() as request, Service.FIND:
                 await self._start(context, request, serve_find)
-            case (CreateRequest() | SetRequest()) as request, Service.WORKLIST if is_mpps:
+            case (
+                messages.CreateRequest() | messages.SetRequest()
+            ) as request, Service.WORKLIST if is_mpps:
                 await self._end_of_operation()
                 await serve_mpps(association, context, request)
-            case FindRequest() as request, Service.WORKLIST if not is_mpps:
+            case messages.FindRequest() as request, Service.WORKLIST if not is_mpps:
                 await self._start(context, request, partial(serve_worklist_find, scp.worklist))
-            case (GetRequest() as request, Service.GET) | (MoveRequest() as request, Service.MOVE):
+            case (messages.GetRequest() as request, Service.GET) | (
+                messages.MoveRequest() as request,
+                Service.MOVE,
+            ):
                 await self._start(context, request, serve_retrieval)
-            case ActionRequest() as request, Service.COMMIT:
+            case messages.ActionRequest() as request, Service.COMMIT:
                 await self._end_of_operation()
                 await serve_commitment_request(
                     association, context, request, scp.commitment_reporter
                 )
             # From an SCP of storage commitment, and from peers that negotiate no roles.
-            case EventReportRequest() as request, _ if (
+            case messages.EventReportRequest() as request, _ if (
                 service_of(context.abstract_syntax) is Service.COMMIT
             ):
                 await self._end_of_operation()
                 await serve_event_report(association, context, request, scp.commitment_requests)
-            case EventReportResponse() as response, _:
+            case messages.EventReportResponse() as response, _:
                 reports = association.event_reports
                 if not 0 < response.responded_id <= reports.message_id:
                     raise _unrequested()
                 if response.responded_id == reports.message_id:  # else it is late
                     reports.take(response)
-            case StoreResponse() as response, _:
+            case messages.StoreResponse() as response, _:
                 sent = association.sub_operations
                 if not sent.pending or response.responded_id != sent.message_id:
                     raise _unrequested()
                 sent.take(response)
-            case CancelRequest(responded_id=message_id), _:
+            case messages.CancelRequest(responded_id=message_id), _:
                 operation = association.operation
                 if operation is not None and operation.message_id == message_id:
                     operation.cancel()
-            case Request() as request, _:
+            case messages.Request() as request, _:
                 await self._refuse(context, request)
             case _:
                 raise _unrequested()
@@ -339,10 +326,10 @@ class _Dispatcher:
 
         self._nursery.start_soon(run)
 
-    async def _refuse(self, context: Context, request: Request) -> None:
+    async def _refuse(self, context: Context, request: messages.Request) -> None:
         """Answer a request for something that is not offered on this context (PS3.7 C.5.22)."""
-        field = request.field if isinstance(request, UnknownRequest) else request.FIELD
-        response = UnknownResponse(
+        field = request.field if isinstance(request, messages.UnknownRequest) else request.FIELD
+        response = messages.UnknownResponse(
             field=field | 0x8000, responded_id=request.message_id, status=UNRECOGNIZED_OPERATION
         )
         await self._association.connection.send(context.id, response)

@@ -27,31 +27,13 @@ from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.encoding import MalformedIdentifier
 from meshpacs.dataset.uids import QUERY_RETRIEVE
 from meshpacs.dicom.ae_registry import RemoteAe
+from meshpacs.dicom.protocol import messages, statuses
 from meshpacs.dicom.protocol.identifiers import (
     RetrieveIdentifier,
     read_retrieve_identifier,
     write_failed_uids,
 )
-from meshpacs.dicom.protocol.messages import (
-    GetRequest,
-    GetResponse,
-    MoveRequest,
-    MoveResponse,
-    RetrieveResponse,
-    StoreRequest,
-)
-from meshpacs.dicom.protocol.statuses import (
-    CANCELLED,
-    CANNOT_COUNT_MATCHES,
-    CANNOT_PERFORM_SUB_OPERATIONS,
-    IDENTIFIER_MISMATCH,
-    MOVE_DESTINATION_UNKNOWN,
-    PENDING,
-    SUB_OPERATIONS_WARNING,
-    SUCCESS,
-    UNABLE_TO_PROCESS,
-    IdentifierMismatch,
-)
+from meshpacs.dicom.protocol.statuses import IdentifierMismatch
 from meshpacs.dicom.scp.accepted_association import ReceivedQuery, destination_comment
 from meshpacs.dicom.scp.retrieved_studies import find_studies
 from meshpacs.dicom.scp.sub_operations import (
@@ -78,29 +60,33 @@ COUNT_LIMIT = 0xFFFF
 
 DELIVERY_FAILURES = frozenset(
     {
-        CANNOT_COUNT_MATCHES,
-        CANNOT_PERFORM_SUB_OPERATIONS,
-        MOVE_DESTINATION_UNKNOWN,
-        UNABLE_TO_PROCESS,
+        statuses.CANNOT_COUNT_MATCHES,
+        statuses.CANNOT_PERFORM_SUB_OPERATIONS,
+        statuses.MOVE_DESTINATION_UNKNOWN,
+        statuses.UNABLE_TO_PROCESS,
     }
 )
 """Statuses of a failed C-MOVE that are taken over from the member that sends."""
 
-R = TypeVar("R", bound=GetRequest | MoveRequest)
+R = TypeVar("R", bound=messages.GetRequest | messages.MoveRequest)
 
 
-async def serve_retrieval(received: ReceivedQuery, request: GetRequest | MoveRequest) -> None:
+async def serve_retrieval(
+    received: ReceivedQuery, request: messages.GetRequest | messages.MoveRequest
+) -> None:
     """Answer a C-GET or C-MOVE."""
-    if isinstance(request, GetRequest):
-        await _Get(received, request, GetResponse).run()
+    if isinstance(request, messages.GetRequest):
+        await _Get(received, request, messages.GetResponse).run()
     else:
-        await _Move(received, request, MoveResponse).run()
+        await _Move(received, request, messages.MoveResponse).run()
 
 
 class _Retrieval(Generic[R]):
     """The common part of C-GET and C-MOVE: identifier, pending responses, final response."""
 
-    def __init__(self, received: ReceivedQuery, request: R, kind: type[RetrieveResponse]) -> None:
+    def __init__(
+        self, received: ReceivedQuery, request: R, kind: type[messages.RetrieveResponse]
+    ) -> None:
         self._received = received
         self._association = received.association
         self._context = received.context
@@ -136,7 +122,7 @@ class _Retrieval(Generic[R]):
                     offending=failure.offending,
                 )
             performed.set()  # not a cancellation, which could cut a response in the middle
-        if final.status == SUCCESS:
+        if final.status == statuses.SUCCESS:
             status, comment = self._final_status()
             final = replace(final, status=status, comment=comment)
         association.counts["sent"] += tally.completed + tally.warning
@@ -144,9 +130,9 @@ class _Retrieval(Generic[R]):
         log_failures(tally, association.calling_title)
         self._operation.finishing = True
         failed = b""
-        if tally.failed and final.status != SUCCESS:
+        if tally.failed and final.status != statuses.SUCCESS:
             failed = write_failed_uids(tally.failed, explicit=self._context.explicit)
-        final = self._with_counts(final, remaining=final.status == CANCELLED)
+        final = self._with_counts(final, remaining=final.status == statuses.CANCELLED)
         final = replace(final, has_data=bool(failed))
         await association.connection.send(self._context.id, final, failed)
 
@@ -155,9 +141,11 @@ class _Retrieval(Generic[R]):
         try:
             return read_retrieve_identifier(self._received.identifier(), levels)
         except IdentifierMismatch as fault:
-            raise RetrievalFailed(IDENTIFIER_MISMATCH, fault.what, fault.offending) from fault
+            raise RetrievalFailed(
+                statuses.IDENTIFIER_MISMATCH, fault.what, fault.offending
+            ) from fault
         except MalformedIdentifier as fault:
-            raise RetrievalFailed(UNABLE_TO_PROCESS, fault.what) from fault
+            raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, fault.what) from fault
 
     async def _send_pending(self, performed: trio.Event) -> None:
         while True:
@@ -165,13 +153,15 @@ class _Retrieval(Generic[R]):
                 await performed.wait()
                 return
             pending = self._with_counts(self._response, remaining=True)
-            pending = replace(pending, status=PENDING)
+            pending = replace(pending, status=statuses.PENDING)
             if not self._tally.total:
                 # PS3.4 C.4.2.1.6 requires a number before it is known. 0 would mean the end.
                 pending = replace(pending, remaining=1)
             await self._association.connection.send(self._context.id, pending)
 
-    def _with_counts(self, response: RetrieveResponse, *, remaining: bool) -> RetrieveResponse:
+    def _with_counts(
+        self, response: messages.RetrieveResponse, *, remaining: bool
+    ) -> messages.RetrieveResponse:
         tally = self._tally
         return replace(
             response,
@@ -185,14 +175,17 @@ class _Retrieval(Generic[R]):
         """Status and Error Comment after sub-operations (PS3.4 tables C.4-2 and C.4-3)."""
         tally = self._tally
         if self._operation.cancelled and (tally.remaining or not tally.total):
-            return CANCELLED, ""
+            return statuses.CANCELLED, ""
         if self._may_lack and not tally.failures:
-            return SUB_OPERATIONS_WARNING, "LOST STUDIES MAY MATCH"
+            return statuses.SUB_OPERATIONS_WARNING, "LOST STUDIES MAY MATCH"
         if not tally.failures:
-            return (SUB_OPERATIONS_WARNING if tally.warning else SUCCESS), ""
+            return (statuses.SUB_OPERATIONS_WARNING if tally.warning else statuses.SUCCESS), ""
         if tally.completed or tally.warning:
-            return SUB_OPERATIONS_WARNING, ""
-        return CANNOT_PERFORM_SUB_OPERATIONS, "No instance could be sent; see the log of this node."
+            return statuses.SUB_OPERATIONS_WARNING, ""
+        return (
+            statuses.CANNOT_PERFORM_SUB_OPERATIONS,
+            "No instance could be sent; see the log of this node.",
+        )
 
     async def _studies(self, selected: RetrieveIdentifier) -> tuple[str, ...]:
         """The selected studies; none after a C-CANCEL."""
@@ -220,7 +213,7 @@ def _series_and_instances(selected: RetrieveIdentifier) -> tuple[tuple[str, ...]
 # ---------------------------------------------------------------- C-GET
 
 
-class _Get(_Retrieval[GetRequest]):
+class _Get(_Retrieval[messages.GetRequest]):
     """Sends on the association that the C-GET came on."""
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
@@ -241,7 +234,7 @@ class _Get(_Retrieval[GetRequest]):
             prefer=association.ae_registry.prefers(association.calling_title, association.host),
         )
         sub_operations = association.sub_operations
-        request = StoreRequest(
+        request = messages.StoreRequest(
             has_data=True,
             message_id=sub_operations.next_id(),
             sop_class=entry.sop_class,
@@ -259,7 +252,7 @@ class _Get(_Retrieval[GetRequest]):
 # ---------------------------------------------------------------- C-MOVE
 
 
-class _Move(_Retrieval[MoveRequest]):
+class _Move(_Retrieval[messages.MoveRequest]):
     """Sends to an entry of the AE registry, or to a destination that another member shares."""
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
@@ -283,7 +276,7 @@ class _Move(_Retrieval[MoveRequest]):
                 mend=f"meshpacs dicom ae add {quoting.quote(title)} HOST:PORT",
             )
             comment = f"{len(known) + len(members)} AEs have this title."
-            raise RetrievalFailed(MOVE_DESTINATION_UNKNOWN, comment)
+            raise RetrievalFailed(statuses.MOVE_DESTINATION_UNKNOWN, comment)
 
     async def _send_to(self, known: RemoteAe, selected: RetrieveIdentifier) -> None:
         association, request = self._association, self._request
@@ -291,7 +284,7 @@ class _Move(_Retrieval[MoveRequest]):
             endpoint = endpoint_of(known, association.called_title, association.credentials())
         except LocalFault as fault:
             comment = destination_comment(fault, known.title, known.host)
-            raise RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
         originator = Originator(association.calling_title, request.message_id)
         destination = connect_to(
             endpoint, request.priority, originator, association.node_service.decodable
@@ -314,7 +307,7 @@ class _Move(_Retrieval[MoveRequest]):
         )
         fault = order.fault()
         if fault:
-            raise RetrievalFailed(CANNOT_COUNT_MATCHES, fault)
+            raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, fault)
         await self._deliver(member, order)
 
     async def _deliver(self, member: NodeId, order: DeliveryOrder) -> None:
@@ -330,7 +323,7 @@ class _Move(_Retrieval[MoveRequest]):
             )
         except DeliveryRefused as fault:
             comment = f"RESTRICTED STUDY, AND THIS AE IS AT {name[:28]}"
-            raise RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
         except MeshError as fault:
             log.warning(
                 "dicom_move_passed_on_in_vain", member=name, what=fault.what, mend=fault.mend
@@ -343,14 +336,14 @@ class _Move(_Retrieval[MoveRequest]):
             )
             problem = "CANNOT BE REACHED" if unreached else "WAS LOST MIDWAY"
             comment = f"{name[:40]} {problem}"
-            raise RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
-        if operation.cancelled and result.status in (CANCELLED, SUCCESS):
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
+        if operation.cancelled and result.status in (statuses.CANCELLED, statuses.SUCCESS):
             return
-        if result.status == SUCCESS and not tally.remaining:
+        if result.status == statuses.SUCCESS and not tally.remaining:
             return
         tally.fail_remaining("The sending member has stopped.")
         failed = result.status in DELIVERY_FAILURES
-        status = result.status if failed else CANNOT_PERFORM_SUB_OPERATIONS
+        status = result.status if failed else statuses.CANNOT_PERFORM_SUB_OPERATIONS
         comment = result.comment if result.comment.isprintable() else ""
         raise RetrievalFailed(status, f"{name[:20]}: {comment or 'STOPPED MIDWAY'}")
 

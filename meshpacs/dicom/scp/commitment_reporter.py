@@ -20,18 +20,10 @@ from meshpacs.common.structs import Component, Mutable, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.dataset.uids import STORAGE_COMMITMENT, Service, service_of
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
+from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.messages import Response
 from meshpacs.dicom.protocol.pdu import RoleSelection
-from meshpacs.dicom.protocol.statuses import (
-    CLASS_INSTANCE_CONFLICT,
-    DUPLICATE_TRANSACTION,
-    NO_SUCH_INSTANCE,
-    PROCESSING_FAILURE,
-    RESOURCE_LIMITATION,
-    SOP_CLASS_NOT_SUPPORTED,
-    SUCCESS,
-    is_warning,
-)
+from meshpacs.dicom.protocol.statuses import is_warning
 from meshpacs.dicom.protocol.storage_commitment import (
     CommitmentReport,
     event_report_request,
@@ -62,11 +54,11 @@ LOGGED_TITLES = 1024
 """Maximum unknown requestors that are logged, each once."""
 
 FAILURE_REASONS: Mapping[CommitmentResult, int] = {
-    CommitmentResult.ABSENT: NO_SUCH_INSTANCE,
-    CommitmentResult.OTHER_CLASS: CLASS_INSTANCE_CONFLICT,
-    CommitmentResult.IN_CONFLICT: PROCESSING_FAILURE,
-    CommitmentResult.NO_ROOM: RESOURCE_LIMITATION,
-    CommitmentResult.FAILED: PROCESSING_FAILURE,
+    CommitmentResult.ABSENT: statuses.NO_SUCH_INSTANCE,
+    CommitmentResult.OTHER_CLASS: statuses.CLASS_INSTANCE_CONFLICT,
+    CommitmentResult.IN_CONFLICT: statuses.PROCESSING_FAILURE,
+    CommitmentResult.NO_ROOM: statuses.RESOURCE_LIMITATION,
+    CommitmentResult.FAILED: statuses.PROCESSING_FAILURE,
 }
 """PS3.4 J.3.3.1.1, PS3.3 C.14.1.1."""
 
@@ -274,14 +266,14 @@ class CommitmentReporter(Component):
                 return None
             for reference in references:
                 if transaction.duplicate:
-                    failed.append((reference, DUPLICATE_TRANSACTION))
+                    failed.append((reference, statuses.DUPLICATE_TRANSACTION))
                     continue
                 commitment_result = await self._node_service.commitment_check.commitment_result(
                     reference, reread=not current.hashed
                 )
                 if commitment_result is CommitmentResult.COMMITTED:
                     if reference.sop_uid in current.uncopied:
-                        failed.append((reference, RESOURCE_LIMITATION))
+                        failed.append((reference, statuses.RESOURCE_LIMITATION))
                         continue
                     committed.append(reference)
                 else:
@@ -296,7 +288,11 @@ class CommitmentReporter(Component):
     ) -> int:
         if commitment_result is CommitmentResult.ABSENT:
             service = service_of(reference.sop_class, self._private_classes())
-            return NO_SUCH_INSTANCE if service is Service.STORE else SOP_CLASS_NOT_SUPPORTED
+            return (
+                statuses.NO_SUCH_INSTANCE
+                if service is Service.STORE
+                else statuses.SOP_CLASS_NOT_SUPPORTED
+            )
         return FAILURE_REASONS[commitment_result]
 
     def _entry(self, transaction: CommitmentTransaction) -> RemoteAe | None:
@@ -368,7 +364,7 @@ def check_response(response: Response | None) -> None:
     """
     if response is None:
         what = phrase("It has not answered the report within {seconds:.0f} s.", seconds=RESPONSE_S)
-    elif response.status != SUCCESS and not is_warning(response.status):
+    elif response.status != statuses.SUCCESS and not is_warning(response.status):
         what = phrase("It answers the report with the status {status:04X}.", status=response.status)
     else:
         return

@@ -13,12 +13,8 @@ from meshpacs.dataset.attributes import (
     Value,
     stripped_text,
 )
+from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.identifiers import RetrieveIdentifier
-from meshpacs.dicom.protocol.statuses import (
-    CANNOT_COUNT_MATCHES,
-    CANNOT_PERFORM_SUB_OPERATIONS,
-    UNABLE_TO_PROCESS,
-)
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, error_comment
 from meshpacs.dicom.scp.c_find import has_default_issuer, has_outside_issuer, search, with_issuer
 from meshpacs.dicom.scp.sub_operations import RetrievalFailed, not_found_yet
@@ -70,10 +66,10 @@ async def _studies_of_patient(
         found = [each for each in local if has_outside_issuer(association, each.record)]
     if len({_issuer(each.record) for each in found}) > 1:
         comment = "PatientID is of several issuers: add Issuer of Patient ID."
-        raise RetrievalFailed(UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
+        raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
     if not are_one_person(map(association.node_service.patients.person, found)):
         comment = "PatientID is of several people: retrieve by study."
-        raise RetrievalFailed(UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
+        raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
     if not found and doubt:
         raise doubt
     uids = dict.fromkeys(stripped_text(each.record, STUDY_INSTANCE_UID) for each in found)
@@ -93,7 +89,7 @@ async def _studies_with_patient(
     if any(len(each) > 1 for each in matches.values()):
         # A study can only be retrieved as a whole.
         comment = "A study has instances of two patients."
-        raise RetrievalFailed(UNABLE_TO_PROCESS, comment, (STUDY_INSTANCE_UID,))
+        raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (STUDY_INSTANCE_UID,))
     if doubt and any(study not in matches for study in studies):
         raise doubt
     return tuple(study for study in studies if matches.get(study) == {True})
@@ -113,11 +109,11 @@ async def _find_matches(
             lost = sum(member.lost for member in result.report.members)
     except MeshError as fault:
         comment = error_comment(fault, association.calling_title)
-        raise RetrievalFailed(CANNOT_COUNT_MATCHES, comment) from fault
+        raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment) from fault
     node_id = association.node_service.node
     found = [replace(m, record=with_issuer(m, result, node_id)) for m in result.matches]
     if lost:
-        return found, RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, MAY_BE_LOST)
+        return found, RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, MAY_BE_LOST)
     silent = _silent_members(result)
     return found, not_found_yet(silent) if silent else None
 

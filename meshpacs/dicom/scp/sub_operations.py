@@ -21,14 +21,8 @@ from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
-from meshpacs.dicom.protocol.statuses import (
-    CANCELLED,
-    CANNOT_COUNT_MATCHES,
-    CANNOT_PERFORM_SUB_OPERATIONS,
-    MOVE_DESTINATION_UNKNOWN,
-    SUCCESS,
-    is_warning,
-)
+from meshpacs.dicom.protocol import statuses
+from meshpacs.dicom.protocol.statuses import is_warning
 from meshpacs.dicom.scp.accepted_association import Operation, destination_comment, error_comment
 from meshpacs.dicom.scu.c_store import CannotSend, InstanceSender, Originator
 from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_association, verify
@@ -65,7 +59,7 @@ class RetrievalFailed(Exception):
 def not_found_yet(silent: int) -> RetrievalFailed:
     """Nothing was found, but not all members have answered."""
     comment = f"NOT FOUND, AND {silent} MEMBERS ARE SILENT"
-    return RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, comment)
+    return RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
 
 
 class SubOperations(Frozen):
@@ -107,7 +101,9 @@ class SubOperations(Frozen):
                         await self._send_study(source, of_study, send)
                         nursery.cancel_scope.cancel()
             if self._tally.failures and all(source.is_lost for source, _ in selected):
-                raise RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, LOST)  # but its list is here
+                raise RetrievalFailed(
+                    statuses.CANNOT_PERFORM_SUB_OPERATIONS, LOST
+                )  # but its list is here
 
     async def _search(
         self,
@@ -127,7 +123,7 @@ class SubOperations(Frozen):
             return [(source, await _entries(source)) for source in sources]
         except MeshError as fault:
             comment = error_comment(fault, self._calling_title)
-            raise RetrievalFailed(CANNOT_COUNT_MATCHES, comment) from fault
+            raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment) from fault
 
     async def _send_study(
         self, source: RetrievedInstances, entries: Sequence[InstanceEntry], send: SendInstance
@@ -147,7 +143,7 @@ class SubOperations(Frozen):
             except CannotSend as fault:
                 tally.fail(entry.sop_uid, str(fault))
                 continue
-            if status == SUCCESS:
+            if status == statuses.SUCCESS:
                 tally.completed += 1
             elif is_warning(status):
                 tally.warning += 1
@@ -162,7 +158,7 @@ async def _entries(source: RetrievedInstances) -> tuple[InstanceEntry, ...]:
     try:
         return await source.entries()
     except StudyLost as fault:
-        raise RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, LOST) from fault
+        raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, LOST) from fault
     except NoHolderFound as fault:
         if fault.silent:
             raise not_found_yet(fault.silent) from fault
@@ -194,7 +190,7 @@ def connect_to(
     async def open_destination(entries: Sequence[InstanceEntry]) -> AsyncIterator[SendInstance]:
         if limit is not None and len(entries) > limit:
             comment = f"MORE THAN {limit} INSTANCES FOR ONE ORDER"
-            raise RetrievalFailed(CANNOT_COUNT_MATCHES, comment)
+            raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment)
         async with AsyncExitStack() as stack:
             delivery = InstanceSender(
                 endpoint, entries, stack,
@@ -204,7 +200,7 @@ def connect_to(
                 await delivery.begin()
             except (Unavailable, PeerFault) as fault:
                 comment = destination_comment(fault, endpoint.called, endpoint.host)
-                raise RetrievalFailed(CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
+                raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
             yield delivery.store
 
     return open_destination
@@ -228,9 +224,9 @@ class DeliverySender(Component):
         """Carry out one order until `stop` is set. No failure ends the calling task."""
         known = self._ae_registry.destination(order.destination)
         if len(known) != 1 or not known[0].shared:
-            return DeliveryResult(MOVE_DESTINATION_UNKNOWN, "NOT SHARED ANY MORE")
+            return DeliveryResult(statuses.MOVE_DESTINATION_UNKNOWN, "NOT SHARED ANY MORE")
         operation = Operation(order.originator_id)
-        result = DeliveryResult(CANNOT_PERFORM_SUB_OPERATIONS, "INTERNAL ERROR")
+        result = DeliveryResult(statuses.CANNOT_PERFORM_SUB_OPERATIONS, "INTERNAL ERROR")
 
         async def cancel_on_stop() -> None:
             await stop.wait()
@@ -283,8 +279,8 @@ async def deliver_to_ae(
         return DeliveryResult(failure.status, failure.comment[:COMMENT_CHARACTERS])
     except MeshError as fault:
         comment = destination_comment(fault, known.title, known.host)
-        return DeliveryResult(CANNOT_PERFORM_SUB_OPERATIONS, comment[:COMMENT_CHARACTERS])
+        return DeliveryResult(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment[:COMMENT_CHARACTERS])
     finally:
         log_failures(tally, order.originator)
     incomplete = operation.cancelled and (tally.remaining or not tally.total)
-    return DeliveryResult(CANCELLED if incomplete else SUCCESS)
+    return DeliveryResult(statuses.CANCELLED if incomplete else statuses.SUCCESS)

@@ -19,13 +19,8 @@ import trio
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import MAX_PRESENTATION_CONTEXTS
 from meshpacs.common.structs import Frozen, Mutable, field
-from meshpacs.dataset.attributes import (
-    ISSUER_OF_PATIENT_ID,
-    PATIENT_ID,
-    STUDY_INSTANCE_UID,
-    Level,
-    Value,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, Value
 from meshpacs.dataset.encoding import read_data_set
 from meshpacs.dataset.uids import (
     LITTLE_ENDIAN_SYNTAXES,
@@ -36,16 +31,8 @@ from meshpacs.dataset.uids import (
     SYNTAX_KEYWORDS,
     is_storage,
 )
+from meshpacs.dicom.protocol import messages
 from meshpacs.dicom.protocol.identifiers import FAILED_UIDS, write_request_identifier
-from meshpacs.dicom.protocol.messages import (
-    CancelRequest,
-    GetRequest,
-    MoveRequest,
-    ReceivedCommand,
-    RetrieveResponse,
-    StoreRequest,
-    StoreResponse,
-)
 from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.pdu import RoleSelection
 from meshpacs.dicom.protocol.statuses import STORE_STATUSES, SUCCESS, MalformedMessage, is_pending
@@ -64,7 +51,9 @@ tapes or other clinics."""
 CANCEL_S = 10.0
 """Seconds for the SCP to end after a C-CANCEL."""
 
-STUDY_KEYS = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, STUDY_INSTANCE_UID})
+STUDY_KEYS = frozenset(
+    {attributes.PATIENT_ID, attributes.ISSUER_OF_PATIENT_ID, attributes.STUDY_INSTANCE_UID}
+)
 """Keys that select studies; others select parts of them."""
 
 
@@ -78,7 +67,7 @@ class RetrieveOrder(Frozen):
     @property
     def of_patient(self) -> bool:
         """Whether the request needs the Patient Root information model."""
-        return any(tag == PATIENT_ID for tag, _ in self.keys)
+        return any(tag == attributes.PATIENT_ID for tag, _ in self.keys)
 
 
 class RetrieveResult(Mutable):
@@ -138,7 +127,7 @@ async def move(
     sop_class = PATIENT_ROOT_MOVE if order.of_patient else STUDY_ROOT_MOVE
     async with open_association(endpoint, sop_class) as requestor:
         context = requestor.context_for(sop_class, "C-MOVE")
-        request = MoveRequest(
+        request = messages.MoveRequest(
             has_data=True,
             message_id=requestor.next_id(),
             sop_class=sop_class,
@@ -182,7 +171,9 @@ async def get(
             can_send = True
             # Some archives answer no role selection and send nevertheless (pynetdicom issue 559).
             agreed = agreed or any(accepted.scp for accepted in storage)
-            request = GetRequest(has_data=True, message_id=requestor.next_id(), sop_class=sop_class)
+            request = messages.GetRequest(
+                has_data=True, message_id=requestor.next_id(), sop_class=sop_class
+            )
             retrieval = _Retrieval(requestor, delivered, open_receiver, endpoint.called, report)
             await retrieval.run(context, request, order, cancel)
         if cancel.is_set() or not delivered.missing:
@@ -212,7 +203,7 @@ class _Retrieval(Frozen):
     async def run(
         self,
         context: Context,
-        request: GetRequest | MoveRequest,
+        request: messages.GetRequest | messages.MoveRequest,
         order: RetrieveOrder,
         cancel: trio.Event,
     ) -> None:
@@ -224,7 +215,9 @@ class _Retrieval(Frozen):
 
             async def send_cancel() -> None:
                 await cancel.wait()
-                await connection.send(context.id, CancelRequest(responded_id=request.message_id))
+                await connection.send(
+                    context.id, messages.CancelRequest(responded_id=request.message_id)
+                )
                 await trio.sleep(CANCEL_S)
                 nursery.cancel_scope.cancel()  # it continues nevertheless: end the association
 
@@ -240,13 +233,13 @@ class _Retrieval(Frozen):
                 raise Unavailable("It has sent nothing for {seconds:.0f} s.").format(
                     seconds=RESPONSE_S
                 )
-            assert isinstance(begun, ReceivedCommand), (
+            assert isinstance(begun, messages.ReceivedCommand), (
                 "the previous message was received completely"
             )
             match begun.command:
-                case StoreRequest() as request if self._open_receiver is not None:
+                case messages.StoreRequest() as request if self._open_receiver is not None:
                     await self._store(self._open_receiver, begun.context, request)
-                case RetrieveResponse(responded_id=responded) as response if (
+                case messages.RetrieveResponse(responded_id=responded) as response if (
                     responded == message_id
                 ):
                     data = b""
@@ -259,7 +252,9 @@ class _Retrieval(Frozen):
                     raise MalformedMessage("A message came without a request.")
             self._report(self._delivered)
 
-    def _take_counts(self, response: RetrieveResponse, data: bytes, *, explicit: bool) -> None:
+    def _take_counts(
+        self, response: messages.RetrieveResponse, data: bytes, *, explicit: bool
+    ) -> None:
         delivered = self._delivered
         delivered.status, delivered.comment = response.status, response.comment
         delivered.remaining = response.remaining
@@ -273,7 +268,7 @@ class _Retrieval(Frozen):
             delivered.failed_uids = tuple(uid for uid in uids if isinstance(uid, str))
 
     async def _store(
-        self, open_receiver: OpenReceiver, context_id: int, request: StoreRequest
+        self, open_receiver: OpenReceiver, context_id: int, request: messages.StoreRequest
     ) -> None:
         """Receive the instance of one sub-operation and answer it."""
         requestor, delivered = self._requestor, self._delivered
@@ -296,7 +291,7 @@ class _Retrieval(Frozen):
                 complete = (await requestor.receive_piece()).last
             status = STORE_STATUSES[fault.why]
             delivered.refused[request.sop_uid] = fault.what
-        response = StoreResponse(
+        response = messages.StoreResponse(
             responded_id=request.message_id,
             status=status,
             sop_class=request.sop_class,

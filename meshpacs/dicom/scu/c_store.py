@@ -24,13 +24,7 @@ from meshpacs.dataset.uids import (
     syntax_uid,
 )
 from meshpacs.dicom.association_driver import DicomConnection
-from meshpacs.dicom.protocol.messages import (
-    MEDIUM,
-    StoreRequest,
-    StoreResponse,
-    command_pdus,
-    data_pdus,
-)
+from meshpacs.dicom.protocol import messages
 from meshpacs.dicom.protocol.negotiation import Agreement, Context
 from meshpacs.dicom.protocol.statuses import MalformedMessage
 from meshpacs.dicom.scu.requestor import AeEndpoint, Pair, Requestor, open_association
@@ -81,7 +75,7 @@ class InstanceSender:
         entries: Iterable[InstanceEntry],
         stack: AsyncExitStack,
         *,
-        priority: int = MEDIUM,
+        priority: int = messages.MEDIUM,
         originator: Originator = NO_ORIGINATOR,
         decodable: frozenset[str] = frozenset(),
     ) -> None:
@@ -176,7 +170,7 @@ class InstanceSender:
     async def _send(
         self, requestor: Requestor, context: Context, source: InstanceSource, entry: InstanceEntry
     ) -> int:
-        request = StoreRequest(
+        request = messages.StoreRequest(
             has_data=True,
             message_id=requestor.next_id(),
             sop_class=entry.sop_class,
@@ -188,7 +182,7 @@ class InstanceSender:
         await send_instance(requestor.connection, context, request, source, entry)
         with trio.fail_after(SUB_OPERATION_S):
             response = await requestor.receive_response(request)
-        if not isinstance(response, StoreResponse):
+        if not isinstance(response, messages.StoreResponse):
             raise MalformedMessage("A C-STORE was answered with another response.")
         return response.status
 
@@ -272,7 +266,7 @@ def context_for(
 async def send_instance(
     connection: DicomConnection,
     context: Context,
-    request: StoreRequest,
+    request: messages.StoreRequest,
     source: InstanceSource,
     entry: InstanceEntry,
 ) -> None:
@@ -293,7 +287,7 @@ async def send_instance(
             data = await read(pieces[0])
         except MeshError as fault:
             raise CannotSend(str(fault)) from fault
-        unsent = command_pdus(context.id, request, connection.max_fragment)
+        unsent = messages.command_pdus(context.id, request, connection.max_fragment)
         async with connection.sending() as send:
             for index, piece in enumerate(pieces):
                 if index:
@@ -304,6 +298,6 @@ async def send_instance(
                         reason = "An instance could not be read to its end: {cause}"
                         raise Unavailable(reason).format(cause=fault.what) from fault
                 last = index == len(pieces) - 1
-                pdus = data_pdus(context.id, data, connection.max_fragment, last=last)
+                pdus = messages.data_pdus(context.id, data, connection.max_fragment, last=last)
                 await send(unsent, *chain.from_iterable(pdus))
                 unsent = b""

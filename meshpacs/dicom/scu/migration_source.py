@@ -8,21 +8,11 @@ import trio
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_MIGRATION_MATCHES
 from meshpacs.common.phrases import joined, phrase
-from meshpacs.dataset.attributes import (
-    SERIES_INSTANCE_UID,
-    SOP_INSTANCE_UID,
-    STUDY_INSTANCE_UID,
-    Level,
-    Value,
-    first_text,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, Value, first_text
 from meshpacs.dataset.uids import STUDY_ROOT_FIND
 from meshpacs.dicom.ae_registry import AeRegistry
-from meshpacs.dicom.protocol.statuses import (
-    CANNOT_PERFORM_SUB_OPERATIONS,
-    MOVE_DESTINATION_UNKNOWN,
-    SUCCESS,
-)
+from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.scu.c_find import FindResult, ask
 from meshpacs.dicom.scu.c_get_move import RetrieveOrder, get, move
 from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, endpoint_of, open_association
@@ -91,34 +81,36 @@ class _Session:
         if isinstance(found, MeshError):
             raise found
         rows = tuple({tag: first_text(row, tag) for tag in keys} for row in found.rows)
-        if found.cut or found.status == SUCCESS:
+        if found.cut or found.status == statuses.SUCCESS:
             return Answer(rows, found.cut)
         return Answer(rows, True, _failure(to.called, "C-FIND", found.status, found.comment))
 
     async def retrieve(self, method: str, part: Part, sink: Sink) -> str:
         await self._close()  # it would be idle for long, and sources allow few associations
         to, level = self._endpoint, Level.STUDY
-        keys: list[tuple[int, Value]] = [(STUDY_INSTANCE_UID, (part.study,))]
+        keys: list[tuple[int, Value]] = [(attributes.STUDY_INSTANCE_UID, (part.study,))]
         if part.series:
             level = Level.SERIES
-            keys.append((SERIES_INSTANCE_UID, (part.series,)))
+            keys.append((attributes.SERIES_INSTANCE_UID, (part.series,)))
         if part.instances:
             level = Level.IMAGE
-            keys.append((SOP_INSTANCE_UID, part.instances))
+            keys.append((attributes.SOP_INSTANCE_UID, part.instances))
         order = RetrieveOrder(level, tuple(keys))
         if method == "move":
             result = await move(to, order, to.calling, lambda _: None, trio.Event())
-            is_whole = result.status == SUCCESS and not result.failed
+            is_whole = result.status == statuses.SUCCESS and not result.failed
         else:
             result = await get(to, order, sink.instance, lambda _: None, trio.Event())
-            is_whole = not result.missing and (result.status == SUCCESS or bool(result.failed))
+            is_whole = not result.missing and (
+                result.status == statuses.SUCCESS or bool(result.failed)
+            )
         if result.refused:
             return next(iter(result.refused.values()))
-        if result.status == MOVE_DESTINATION_UNKNOWN:
+        if result.status == statuses.MOVE_DESTINATION_UNKNOWN:
             what = "{title} does not know {own} as the destination of a C-MOVE."
             return phrase(what, title=to.called, own=to.calling)
         failure = _failure(to.called, f"C-{method.upper()}", result.status, result.comment)
-        if result.status == CANNOT_PERFORM_SUB_OPERATIONS:
+        if result.status == statuses.CANNOT_PERFORM_SUB_OPERATIONS:
             remedy = "Check that it reaches this node, and may send compressed images."
             failure = joined(failure, remedy)
         return "" if is_whole else failure

@@ -20,14 +20,7 @@ from meshpacs.common.structs import Frozen, Mutable
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, LITTLE_ENDIAN_SYNTAXES, VERIFICATION
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.association_driver import DicomConnection
-from meshpacs.dicom.protocol.messages import (
-    Command,
-    DataSetFragment,
-    EchoRequest,
-    ReceivedCommand,
-    Request,
-    Response,
-)
+from meshpacs.dicom.protocol import messages
 from meshpacs.dicom.protocol.negotiation import (
     IMPLEMENTATION_VERSION,
     Agreement,
@@ -138,7 +131,7 @@ class Requestor(Mutable):
         self.message_id = self.message_id % 65_535 + 1
         return self.message_id
 
-    async def receive_part(self) -> ReceivedCommand | DataSetFragment:
+    async def receive_part(self) -> messages.ReceivedCommand | messages.DataSetFragment:
         """The next command or part of a data set. Its data is valid until the next call.
 
         Raises:
@@ -153,10 +146,10 @@ class Requestor(Mutable):
             if (found := self.connection.messages.take(received)) is not None:
                 return found
 
-    async def receive_piece(self) -> DataSetFragment:
+    async def receive_piece(self) -> messages.DataSetFragment:
         """The next part of the current data set."""
         piece = await self.receive_part()
-        assert isinstance(piece, DataSetFragment), "the data set has not ended"
+        assert isinstance(piece, messages.DataSetFragment), "the data set has not ended"
         return piece
 
     async def receive_data_set(self, limit: int | None = None) -> bytes:
@@ -171,7 +164,7 @@ class Requestor(Mutable):
             if piece.last:
                 return bytes(data)
 
-    async def receive(self, limit: int | None = None) -> tuple[int, Command, bytes]:
+    async def receive(self, limit: int | None = None) -> tuple[int, messages.Command, bytes]:
         """The next message: ID of the presentation context, command and data set.
 
         Raises:
@@ -179,18 +172,22 @@ class Requestor(Mutable):
             MalformedMessage: the peer breaks the protocol, or the data set is too large.
         """
         begun = await self.receive_part()
-        assert isinstance(begun, ReceivedCommand), "the previous message was received completely"
+        assert isinstance(begun, messages.ReceivedCommand), (
+            "the previous message was received completely"
+        )
         data = await self.receive_data_set(limit) if begun.command.has_data else b""
         return begun.context, begun.command, data
 
-    async def receive_response(self, request: Request) -> Response:
+    async def receive_response(self, request: messages.Request) -> messages.Response:
         """The only response to a request."""
         _, command, _ = await self.receive()
-        if not isinstance(command, Response) or command.responded_id != request.message_id:
+        if not isinstance(command, messages.Response) or command.responded_id != request.message_id:
             raise MalformedMessage("A response came without a request.")
         return command
 
-    async def ask(self, context: int, request: Request, data: bytes = b"") -> Response:
+    async def ask(
+        self, context: int, request: messages.Request, data: bytes = b""
+    ) -> messages.Response:
         """Send a request and wait for its only response."""
         await self.connection.send(context, request, data)
         return await self.receive_response(request)
@@ -360,7 +357,7 @@ async def verify(requestor: Requestor) -> None:
             "It accepts the association, but no C-ECHO on it.",
             "Other services may work nevertheless.",
         )
-    request = EchoRequest(message_id=requestor.next_id(), sop_class=VERIFICATION)
+    request = messages.EchoRequest(message_id=requestor.next_id(), sop_class=VERIFICATION)
     with trio.move_on_after(ANSWER_S):
         response = await requestor.ask(contexts[0].id, request)
         if response.status != SUCCESS:

@@ -26,24 +26,15 @@ from meshpacs.mesh.fetching.fetch_plan import Bad, FetchPlan, LeafAccepted
 from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
 from meshpacs.mesh.fetching.stage_writer import StageWriter
-from meshpacs.mesh.protocol.messages import (
-    Chunk,
-    CompressedChunk,
-    Leaves,
-    Manifests,
-    Message,
-    Missing,
-    WantChunks,
-    WantLeaves,
-    WantManifests,
-)
+from meshpacs.mesh.protocol import messages
+from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.transport.dialer import RelayBusy
 from meshpacs.mesh.transport.link import MessageChannel
 
 Bulk = Callable[[NodeId], AbstractAsyncContextManager[MessageChannel]]
 """Dials a bulk link to a member, which is closed at the end of the context."""
 
-Answer = Leaves | Chunk | CompressedChunk | Missing
+Answer = messages.Leaves | messages.Chunk | messages.CompressedChunk | messages.Missing
 
 
 # ---------------------------------------------------------------- one link
@@ -88,7 +79,7 @@ class BulkClient:
             PeerFault: the answer is too large, or another one.
         """
         request = self._number()
-        await self._send(WantManifests(request, tuple(studies), acting_user().name))
+        await self._send(messages.WantManifests(request, tuple(studies), acting_user().name))
         return tuple([await self._receive_manifests(request, study) for study in studies])
 
     async def _receive_manifests(self, request: int, study: str) -> StudyManifests:
@@ -98,7 +89,7 @@ class BulkClient:
         while True:
             message = await self._receive()
             if (
-                not isinstance(message, Manifests)
+                not isinstance(message, messages.Manifests)
                 or message.request != request
                 or message.study != study
             ):
@@ -124,7 +115,7 @@ class BulkClient:
         request = self._number()
         # Added before sending, because the answer may come before `send` returns.
         self._expected.extend(_ExpectedList(request, root) for root in roots)
-        await self._send(WantLeaves(request, tuple(roots)))
+        await self._send(messages.WantLeaves(request, tuple(roots)))
 
     async def want_chunks(
         self, ranges: Sequence[tuple[Digest, int, int]], codecs: tuple[int, ...] = ()
@@ -138,7 +129,7 @@ class BulkClient:
             _ExpectedLeaves(request, root, first, first + count, codecs)
             for root, first, count in ranges
         )
-        await self._send(WantChunks(request, tuple(ranges), codecs))
+        await self._send(messages.WantChunks(request, tuple(ranges), codecs))
 
     async def next(self) -> Answer:
         """Wait for the next answer, and if needed for a request.
@@ -152,23 +143,26 @@ class BulkClient:
         message = await self._receive()
         due = self._expected[0]
         match message, due:
-            case Leaves(request, root), _ExpectedList() if (request, root) == (
+            case messages.Leaves(request, root), _ExpectedList() if (request, root) == (
                 due.request,
                 due.root,
             ):
                 self._expected.popleft()
                 return message
-            case CompressedChunk(codec=codec), _ExpectedLeaves() if codec not in due.codecs:
+            case messages.CompressedChunk(codec=codec), _ExpectedLeaves() if (
+                codec not in due.codecs
+            ):
                 raise PeerFault("A chunk came with a codec that was not offered.")
             case (
-                Chunk(request, root, index) | CompressedChunk(request, root, index),
+                messages.Chunk(request, root, index)
+                | messages.CompressedChunk(request, root, index),
                 _ExpectedLeaves(),
             ) if (request, root, index) == (due.request, due.root, due.index):
                 due.index += 1
                 if due.index == due.end:
                     self._expected.popleft()
                 return message
-            case Missing(request, root), _ExpectedLeaves() if (request, root) == (
+            case messages.Missing(request, root), _ExpectedLeaves() if (request, root) == (
                 due.request,
                 due.root,
             ):
@@ -409,23 +403,26 @@ class HolderSessions:
 
     async def _process(self, transfer: StudyTransfer, holder: NodeId, answer: Answer) -> None:
         match answer:
-            case Leaves(root=root, leaves=leaves) if leaves:
+            case messages.Leaves(root=root, leaves=leaves) if leaves:
                 transfer.tasks.start_soon(
                     self._start_instance, transfer, holder, transfer.entries[root], leaves
                 )
-            case Leaves(root=root) | Missing(root=root):
-                if isinstance(answer, Missing) and answer.unreadable:
+            case messages.Leaves(root=root) | messages.Missing(root=root):
+                if isinstance(answer, messages.Missing) and answer.unreadable:
                     self.unreadable[holder].add(root)
                 transfer.plan.missing(holder, root)
                 self._note_change()
-            case Chunk() | CompressedChunk():
+            case messages.Chunk() | messages.CompressedChunk():
                 await self._take_chunk(transfer, holder, answer)
 
     async def _take_chunk(
-        self, transfer: StudyTransfer, holder: NodeId, chunk: Chunk | CompressedChunk
+        self,
+        transfer: StudyTransfer,
+        holder: NodeId,
+        chunk: messages.Chunk | messages.CompressedChunk,
     ) -> None:
         entry, size = transfer.entries[chunk.root], len(chunk.data)
-        if isinstance(chunk, CompressedChunk):
+        if isinstance(chunk, messages.CompressedChunk):
             size = min(LEAF_BYTES, entry.size_bytes - chunk.index * LEAF_BYTES)
         await transfer.writer.reserve(size)
         wanted = transfer.plan.came(holder, chunk.root, chunk.index)
@@ -437,13 +434,13 @@ class HolderSessions:
             self._note_change()
             return
         self._unchecked[holder] += 1
-        if isinstance(chunk, Chunk):
+        if isinstance(chunk, messages.Chunk):
             transfer.writer.add(entry, chunk.index, holder, chunk.data)
         else:  # the link is read meanwhile
             transfer.tasks.start_soon(self._decode, transfer, holder, chunk, size)
 
     async def _decode(
-        self, transfer: StudyTransfer, holder: NodeId, chunk: CompressedChunk, size: int
+        self, transfer: StudyTransfer, holder: NodeId, chunk: messages.CompressedChunk, size: int
     ) -> None:
         try:
             data = await self._codecs.decode(chunk.codec, chunk.data, size)

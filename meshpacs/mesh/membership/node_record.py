@@ -3,19 +3,10 @@
 Of several records of one node the one with the highest rank is valid.
 """
 
+from meshpacs.common import limits
 from meshpacs.common.addresses import is_address, is_ae_title
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
-from meshpacs.common.limits import (
-    MAX_ADDRESS_CHARACTERS,
-    MAX_ADDRESSES,
-    MAX_NAME_CHARACTERS,
-    MAX_RELAYS,
-    MAX_ROSTER_ITEM_BYTES,
-    MAX_SHARED_DESTINATIONS,
-    MAX_VERSION_CHARACTERS,
-    MAX_WEB_ADDRESS_CHARACTERS,
-)
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.membership.keys import (
@@ -134,30 +125,32 @@ def read_record(packed: bytes, mesh: MeshId) -> KnownRecord:
         BadKeys: a key statement is invalid.
         Malformed: the record cannot be decoded.
     """
-    if len(packed) > MAX_ROSTER_ITEM_BYTES:
+    if len(packed) > limits.MAX_ROSTER_ITEM_BYTES:
         raise BadRecord(f"A node record has {len(packed)} bytes.")
     signed = unpack(SignedBody, packed)
     record = unpack(NodeRecord, signed.body)
-    if record.number > LARGEST_NUMBER or len(record.addresses) > MAX_ADDRESSES:
+    if record.number > LARGEST_NUMBER or len(record.addresses) > limits.MAX_ADDRESSES:
         raise BadRecord("A node record has too large a number or too many addresses.")
     if not (
-        readable(record.name, MAX_NAME_CHARACTERS)
-        and (not record.version or readable(record.version, MAX_VERSION_CHARACTERS))
-        and all(readable(address, MAX_ADDRESS_CHARACTERS) for address in record.addresses)
+        readable(record.name, limits.MAX_NAME_CHARACTERS)
+        and (not record.version or readable(record.version, limits.MAX_VERSION_CHARACTERS))
+        and all(readable(address, limits.MAX_ADDRESS_CHARACTERS) for address in record.addresses)
     ):
         raise BadRecord("A node record has a name, version or address that cannot be shown.")
     titles = record.destinations
-    if len(titles) > MAX_SHARED_DESTINATIONS or list(titles) != sorted(set(titles)):
+    if len(titles) > limits.MAX_SHARED_DESTINATIONS or list(titles) != sorted(set(titles)):
         raise BadRecord("A node record has too many destinations, or they are not sorted.")
     if not all(is_ae_title(title) for title in titles):
         raise BadRecord("A node record has a destination that is no AE title.")
-    if record.issuer and not readable(record.issuer, MAX_NAME_CHARACTERS):
+    if record.issuer and not readable(record.issuer, limits.MAX_NAME_CHARACTERS):
         raise BadRecord("A node record has an Issuer of Patient ID that cannot be shown.")
-    if record.meeting_place and not readable(record.meeting_place, MAX_WEB_ADDRESS_CHARACTERS):
+    if record.meeting_place and not readable(
+        record.meeting_place, limits.MAX_WEB_ADDRESS_CHARACTERS
+    ):
         raise BadRecord("A node record has the address of a meeting place that cannot be shown.")
     if len(record.hours) not in {0, HOURS_BYTES}:
         raise BadRecord("A node record has usual hours that are not those of a week.")
-    if len(record.relays) > MAX_RELAYS:
+    if len(record.relays) > limits.MAX_RELAYS:
         raise BadRecord("A node record has too many relays.")
     keys = read_chain(record.chain)
     if keys.node != record.node:

@@ -10,15 +10,8 @@ from collections.abc import Generator, Iterable, Sequence
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_COPIES_PER_MESSAGE
-from meshpacs.mesh.protocol.messages import (
-    DifferingGroups,
-    Message,
-    Noted,
-    Promises,
-    ReleaseCopies,
-    Released,
-    RenewPromises,
-)
+from meshpacs.mesh.protocol import messages
+from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.replication.lease_table import LeaseTable
 
 Conversation = Generator[Message, Message, None]
@@ -39,15 +32,15 @@ def _renew(
 ) -> Generator[Message, Message, tuple[str, ...]]:
     """Renew and synchronize the leases once; returns the studies whose leases are surplus."""
     until_s, digests = table.renew(to, now_s)
-    differing = yield RenewPromises(until_s, digests)
-    if not isinstance(differing, DifferingGroups):
+    differing = yield messages.RenewPromises(until_s, digests)
+    if not isinstance(differing, messages.DifferingGroups):
         raise _unexpected(differing)
     for group in differing.groups:
         if group >= len(digests):
             raise PeerFault("It named a group of leases that does not exist.")
         # A group is about 32 studies; the limit only matters if their keys are very uneven.
         studies = table.leases(to, (group, len(digests)))[:MAX_COPIES_PER_MESSAGE]
-        yield from _send_leases(table, to, Promises(until_s, studies, group, len(digests)))
+        yield from _send_leases(table, to, messages.Promises(until_s, studies, group, len(digests)))
     return differing.surplus
 
 
@@ -58,13 +51,15 @@ def report_copies(table: LeaseTable, to: NodeId, study_uids: Iterable[str]) -> C
     for at in range(0, len(leases), MAX_COPIES_PER_MESSAGE):
         some = leases[at : at + MAX_COPIES_PER_MESSAGE]
         until_s = min(until_s for until_s, _ in some)
-        yield from _send_leases(table, to, Promises(until_s, tuple(study for _, study in some)))
+        yield from _send_leases(
+            table, to, messages.Promises(until_s, tuple(study for _, study in some))
+        )
 
 
-def _send_leases(table: LeaseTable, to: NodeId, leases: Promises) -> Conversation:
+def _send_leases(table: LeaseTable, to: NodeId, leases: messages.Promises) -> Conversation:
     """Send leases, and note who else holds the studies."""
     noted = yield leases
-    if not isinstance(noted, Noted) or len(noted.holders) != len(leases.studies):
+    if not isinstance(noted, messages.Noted) or len(noted.holders) != len(leases.studies):
         raise _unexpected(noted)
     for (study, _), holders in zip(leases.studies, noted.holders, strict=True):
         table.set_holders(to, study.study_uid, holders)
@@ -76,8 +71,8 @@ def ask_release(
     """Ask which copies may be removed, and add them to `released`. The others must stay."""
     for at in range(0, len(study_uids), MAX_COPIES_PER_MESSAGE):
         asked = study_uids[at : at + MAX_COPIES_PER_MESSAGE]
-        answer = yield ReleaseCopies(table.held(asked))
-        if not isinstance(answer, Released) or not set(answer.studies) <= set(asked):
+        answer = yield messages.ReleaseCopies(table.held(asked))
+        if not isinstance(answer, messages.Released) or not set(answer.studies) <= set(asked):
             raise _unexpected(answer)
         released += answer.studies
         table.resume_renewing(sorted(set(asked).difference(answer.studies)), now_s)
@@ -90,19 +85,19 @@ def answer(table: LeaseTable, peer: NodeId, message: Message, now_s: int) -> Mes
         PeerFault: it is not such a request, or invalid.
     """
     match message:
-        case RenewPromises(until_s, digests):
+        case messages.RenewPromises(until_s, digests):
             if not digests or len(digests) & len(digests) - 1:
                 raise PeerFault("The number of groups of leases is no power of two.")
-            return DifferingGroups(tuple(table.differences(peer, until_s, digests, now_s)))
-        case Promises(until_s, studies, group, groups):
+            return messages.DifferingGroups(tuple(table.differences(peer, until_s, digests, now_s)))
+        case messages.Promises(until_s, studies, group, groups):
             if groups & groups - 1 or group >= max(groups, 1):
                 raise PeerFault("A group of leases is invalid.")
             whole = (group, groups) if groups else None
-            return Noted(table.record(peer, until_s, studies, now_s, whole))
-        case ReleaseCopies(studies, cached=True):
-            return Released(table.confirm(peer, studies, now_s))
-        case ReleaseCopies(studies):
-            return Released(table.release(peer, studies, now_s))
+            return messages.Noted(table.record(peer, until_s, studies, now_s, whole))
+        case messages.ReleaseCopies(studies, cached=True):
+            return messages.Released(table.confirm(peer, studies, now_s))
+        case messages.ReleaseCopies(studies):
+            return messages.Released(table.release(peer, studies, now_s))
         case _:
             raise PeerFault(f"A {type(message).__name__} came on a link for copies.")
 

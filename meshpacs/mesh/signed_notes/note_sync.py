@@ -16,13 +16,8 @@ from itertools import chain
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.limits import MAX_NOTES_PER_MEMBER, MAX_NOTES_PER_MESSAGE
-from meshpacs.mesh.protocol.messages import (
-    CompareNotes,
-    ExchangeNotes,
-    Message,
-    MissingNotes,
-    NoteNames,
-)
+from meshpacs.mesh.protocol import messages
+from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.signed_notes.study_notes import (
     AUTOMATIC,
     ERASURES,
@@ -281,8 +276,8 @@ def compare_notes(table: NoteTable, read: ReadNote, now_s: int) -> NoteConversat
     added: tuple[SignedNote, ...] = ()
     for _ in range(MOST_ROUNDS):
         digests = table.digests()
-        names = yield CompareNotes(digests)
-        if not isinstance(names, NoteNames):
+        names = yield messages.CompareNotes(digests)
+        if not isinstance(names, messages.NoteNames):
             raise _unexpected(names)
         if not names.groups:
             return added
@@ -290,14 +285,14 @@ def compare_notes(table: NoteTable, read: ReadNote, now_s: int) -> NoteConversat
         sent, known = bool(lacked), len(added)
         while lacked or wanted:
             most = MAX_NOTES_PER_MESSAGE
-            missing = yield ExchangeNotes(tuple(lacked[:most]), tuple(wanted[:most]))
-            if not isinstance(missing, MissingNotes):
+            missing = yield messages.ExchangeNotes(tuple(lacked[:most]), tuple(wanted[:most]))
+            if not isinstance(missing, messages.MissingNotes):
                 raise _unexpected(missing)
             added += table.add(_verified(missing.notes, read), now_s)
             del lacked[:most], wanted[:most]
         if not sent and len(added) == known:
             break  # the peer has refused these notes and knows only their names
-    yield CompareNotes(table.digests())  # lets the peer see that both are in sync
+    yield messages.CompareNotes(table.digests())  # lets the peer see that both are in sync
     return added
 
 
@@ -310,14 +305,14 @@ def answer(
         PeerFault: it is not such a request, or invalid.
     """
     match message:
-        case CompareNotes(digests):
+        case messages.CompareNotes(digests):
             if not 0 < len(digests) <= MOST_GROUPS or len(digests) & len(digests) - 1:
                 raise PeerFault("The number of groups of notes is invalid.")
-            return NoteNames(table.differences(digests)), ()
-        case ExchangeNotes(notes, wanted):
+            return messages.NoteNames(table.differences(digests)), ()
+        case messages.ExchangeNotes(notes, wanted):
             if max(len(notes), len(wanted)) > MAX_NOTES_PER_MESSAGE:
                 raise PeerFault("A message has too many notes.")
-            missing = MissingNotes(tuple(table.packed(wanted)))
+            missing = messages.MissingNotes(tuple(table.packed(wanted)))
             return missing, table.add(_verified(notes, read), now_s)
         case _:
             raise _unexpected(message)

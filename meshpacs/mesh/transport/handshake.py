@@ -9,14 +9,9 @@ from collections.abc import Callable
 import trio
 from nacl.utils import random as random_bytes
 
+from meshpacs.common import limits
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
-from meshpacs.common.limits import (
-    MAX_CONTROL_FRAME_BYTES,
-    MAX_FRAME_BYTES,
-    MAX_HANDSHAKE_BYTES,
-    MAX_VERSION_CHARACTERS,
-)
 from meshpacs.common.structs import Mutable
 from meshpacs.mesh.membership.authentication import (
     INVITE_KEY_BYTES,
@@ -99,10 +94,10 @@ def _ephemeral() -> KeyPair:
 def _set_limits(channel: EncryptedStream, purpose: LinkPurpose) -> None:
     """Set the limits that apply after `Hello`."""
     if purpose in {LinkPurpose.BULK, LinkPurpose.COPIES}:
-        channel.limit(MAX_FRAME_BYTES)
+        channel.limit(limits.MAX_FRAME_BYTES)
         channel.optimise_for_bulk()
     else:
-        channel.limit(MAX_CONTROL_FRAME_BYTES)
+        channel.limit(limits.MAX_CONTROL_FRAME_BYTES)
 
 
 def _own_hello(authenticator: Authenticator, purpose: int) -> Hello:
@@ -114,7 +109,7 @@ async def _receive_hello(channel: EncryptedStream) -> Hello:
     hello = decode(await channel.receive())
     if not isinstance(hello, Hello):
         raise PeerFault(f"A {type(hello).__name__} came instead of a Hello.")
-    if hello.version and not readable(hello.version, MAX_VERSION_CHARACTERS):
+    if hello.version and not readable(hello.version, limits.MAX_VERSION_CHARACTERS):
         raise PeerFault("A Hello has a version that cannot be shown.")
     return hello
 
@@ -261,11 +256,11 @@ async def answer(
     if opening != MEMBER_OPENING:
         raise HandshakeRefused("The dialer does not use this protocol.")
     handshake = _responder(authenticator, authenticator.psk, opening)
-    payload = _read_first(handshake, await messages.read(MAX_HANDSHAKE_BYTES))
+    payload = _read_first(handshake, await messages.read(limits.MAX_HANDSHAKE_BYTES))
     claim = authenticator.check_claim(payload, handshake.remote_ephemeral)
     on_valid()
     await messages.write(handshake.write(authenticator.credentials()))
-    credentials = handshake.read(await messages.read(MAX_HANDSHAKE_BYTES))
+    credentials = handshake.read(await messages.read(limits.MAX_HANDSHAKE_BYTES))
     authenticator.verify_credentials(credentials, handshake.remote_static, claim.node)
     authenticator.completed(claim)
     channel = messages.encrypted(handshake)
@@ -293,11 +288,11 @@ async def _answer_joiner(
 ) -> Link:
     invite = await messages.read_exactly(INVITE_KEY_BYTES)
     handshake = _responder(authenticator, authenticator.invite_psk(invite), JOIN_OPENING + invite)
-    payload = _read_first(handshake, await messages.read(MAX_HANDSHAKE_BYTES))
+    payload = _read_first(handshake, await messages.read(limits.MAX_HANDSHAKE_BYTES))
     claim = authenticator.check_join_claim(invite, payload, handshake.remote_ephemeral)
     on_valid()
     await messages.write(handshake.write(authenticator.proof()))
-    credentials = handshake.read(await messages.read(MAX_HANDSHAKE_BYTES))
+    credentials = handshake.read(await messages.read(limits.MAX_HANDSHAKE_BYTES))
     keys = authenticator.verify_joiner(credentials, handshake.remote_static, invite, claim.tag)
     channel = messages.encrypted(handshake)
     hello = await _receive_hello(channel)

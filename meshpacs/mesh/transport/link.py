@@ -12,15 +12,9 @@ from typing import Protocol
 
 import trio
 
+from meshpacs.common import limits
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
-from meshpacs.common.limits import (
-    HANDSHAKE_TIMEOUT_S,
-    KIB,
-    MAX_OUTBOX_BYTES,
-    MAX_OUTBOX_MESSAGES,
-    RESERVED_OUTBOX_MESSAGES,
-)
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen, Mutable, field, replace
 from meshpacs.compression.speed import Speed
@@ -44,10 +38,10 @@ CLOSE_S = 2.0
 BATCH_MESSAGES = 128
 """Maximum number of messages in one write."""
 
-BATCH_BYTES = 64 * KIB
+BATCH_BYTES = 64 * limits.KIB
 """A write with several messages ends at this size, so that a `Ping` waits for little before it."""
 
-OVERLAP_S = HANDSHAKE_TIMEOUT_S + 2
+OVERLAP_S = limits.HANDSHAKE_TIMEOUT_S + 2
 """Two links that became ready within this time were dialled at the same time: a handshake takes at
 most `HANDSHAKE_TIMEOUT_S`, and both sides see a link become ready within a round trip."""
 
@@ -162,10 +156,13 @@ class Link:
         that a slow connection is not taken for a dead one (PROTOCOL 2.5).
         """
         payload = encode(message)
-        slots = MAX_OUTBOX_MESSAGES
+        slots = limits.MAX_OUTBOX_MESSAGES
         if isinstance(message, Part):
-            slots -= RESERVED_OUTBOX_MESSAGES
-        full = len(self._outbox) >= slots or self._outbox_bytes + len(payload) > MAX_OUTBOX_BYTES
+            slots -= limits.RESERVED_OUTBOX_MESSAGES
+        full = (
+            len(self._outbox) >= slots
+            or self._outbox_bytes + len(payload) > limits.MAX_OUTBOX_BYTES
+        )
         if full or self.closing:
             self._meter.messages_dropped += 1
             return False

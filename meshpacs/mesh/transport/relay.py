@@ -16,19 +16,8 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member
 from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
-from meshpacs.mesh.protocol.messages import (
-    AcceptCall,
-    AwaitCalls,
-    Call,
-    CallAnswer,
-    Called,
-    CallResult,
-    LinkPurpose,
-    Message,
-    Ping,
-    Pong,
-    Reachability,
-)
+from meshpacs.mesh.protocol import messages
+from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.mesh.transport.pacer import TokenBucket
@@ -128,11 +117,11 @@ class Relay(Component):
             with trio.move_on_after(FIRST_MESSAGE_S):
                 message = await link.receive()
             match message:
-                case AwaitCalls():
+                case messages.AwaitCalls():
                     await self._serve_waiting(link)
-                case Call(target, token):
+                case messages.Call(target, token):
                     await self._serve_call(link, target, token)
-                case AcceptCall(token):
+                case messages.AcceptCall(token):
                     self._accept(link, token)
                 case None:
                     pass
@@ -149,16 +138,16 @@ class Relay(Component):
         self._waiting_changed.set()
         self._waiting_changed = trio.Event()
         tried_s = -math.inf
-        message: Message | None = AwaitCalls()
+        message: Message | None = messages.AwaitCalls()
         try:
             while message is not None:
                 match message:
-                    case AwaitCalls():
+                    case messages.AwaitCalls():
                         await trio.sleep_until(tried_s + TRY_AGAIN_S)
                         tried_s = trio.current_time()
-                        await link.send(Reachability(await self._try_addresses(link)))
-                    case Ping(nonce):
-                        await link.send(Pong(nonce, 0))
+                        await link.send(messages.Reachability(await self._try_addresses(link)))
+                    case messages.Ping(nonce):
+                        await link.send(messages.Pong(nonce, 0))
                     case _:
                         raise unexpected_message(message)
                 message = None
@@ -184,7 +173,7 @@ class Relay(Component):
             return ""
         with trio.move_on_after(TRY_S), suppress(MeshError):
             tried = replace(member, addresses=tuple(addresses))
-            dialled = await self._dialer(tried, LinkPurpose.RELAY)
+            dialled = await self._dialer(tried, messages.LinkPurpose.RELAY)
             await dialled.aclose()
             return dialled.address
         return ""
@@ -208,7 +197,7 @@ class Relay(Component):
         if link is None:
             return None
         try:
-            await link.send(Called(caller, token))
+            await link.send(messages.Called(caller, token))
         except MeshError:
             return None
         return link
@@ -237,7 +226,7 @@ class Relay(Component):
         if token in self._expected:
             raise PeerFault("It has called twice with one token.")
         if not self._has_capacity(link.peer):
-            await link.send(CallAnswer(CallResult.BUSY))
+            await link.send(messages.CallAnswer(messages.CallResult.BUSY))
             return
         self._callers[link.peer] += 1
         try:
@@ -252,14 +241,14 @@ class Relay(Component):
                             await _until_accepted(call, link)
                             nursery.cancel_scope.cancel()
                 if not waiting:
-                    await link.send(CallAnswer(CallResult.ABSENT))
+                    await link.send(messages.CallAnswer(messages.CallResult.ABSENT))
                     return
                 answering = call.take_stream()
             if answering is None:
-                await link.send(CallAnswer(CallResult.UNANSWERED))
+                await link.send(messages.CallAnswer(messages.CallResult.UNANSWERED))
                 return
             async with answering:
-                await link.send(CallAnswer(CallResult.CONNECTED))
+                await link.send(messages.CallAnswer(messages.CallResult.CONNECTED))
                 await self._connect(link, target, answering)
         finally:
             self._callers[link.peer] -= 1

@@ -4,13 +4,7 @@ from datetime import datetime
 from typing import Any
 
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.encoding import (
-    ITEM,
-    SEQUENCE_END,
-    UNDEFINED,
-    element_header,
-    write_element,
-)
+from meshpacs.dataset import encoding
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import ENCAPSULATED_PDF, EXPLICIT_LITTLE, new_uid
 from meshpacs.json_xml.json_reader import Json
@@ -65,7 +59,7 @@ def pdf_file(attachment: Attachment, pdf: bytes) -> list[bytes]:
     rest = attributes(
         MIMETypeOfEncapsulatedDocument="application/pdf", EncapsulatedDocumentLength=len(pdf)
     )
-    content = write_element(ENCAPSULATED_DOCUMENT, "OB", pdf, explicit=True)
+    content = encoding.write_element(ENCAPSULATED_DOCUMENT, "OB", pdf, explicit=True)
     return [_head(document, EXPLICIT_LITTLE), content, encoded(rest)]
 
 
@@ -90,14 +84,15 @@ def photo_file(attachment: Attachment, photo: bytes, *, compressed: bool) -> lis
         LossyImageCompression="01" if compressed else "00",
     )
     if not compressed:
-        content = write_element(PIXEL_DATA, "OB", pixels, explicit=True)
+        content = encoding.write_element(PIXEL_DATA, "OB", pixels, explicit=True)
         return [_head(document, EXPLICIT_LITTLE), content]
     document |= attributes(LossyImageCompressionMethod="ISO_10918_1")
     return [
         _head(document, JPEG_BASELINE),
-        element_header(PIXEL_DATA, UNDEFINED, b"OB") + element_header(ITEM, 0),  # no offsets
-        write_element(ITEM, "OB", pixels, explicit=False),
-        element_header(SEQUENCE_END, 0),
+        encoding.element_header(PIXEL_DATA, encoding.UNDEFINED, b"OB")
+        + encoding.element_header(encoding.ITEM, 0),  # no offsets
+        encoding.write_element(encoding.ITEM, "OB", pixels, explicit=False),
+        encoding.element_header(encoding.SEQUENCE_END, 0),
     ]
 
 

@@ -20,19 +20,7 @@ from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.s3.bucket import Bucket, object_id
 from meshpacs.archive.s3.encryption import BucketKey
 from meshpacs.archive.s3.home_files import S3Files
-from meshpacs.common import quoting
-from meshpacs.common.disk import (
-    disk_fault,
-    keep_private,
-    lock_file,
-    make_folder,
-    open_private,
-    remove_file,
-    replace_file,
-    sqlite_uri,
-    sync_folder,
-    unlock_file,
-)
+from meshpacs.common import disk, quoting
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.home_layout import InBackup, home_file
 from meshpacs.common.json_file import JsonFile
@@ -123,9 +111,9 @@ def back_up(
             done = _Backup(home, target, show, forget).run(verify=verify)
             note_made(home, folder, done.record.made_us)
             if is_inherited(home, folder):
-                remove_file(home.inherited_backup)
+                disk.remove_file(home.inherited_backup)
         except (OSError, sqlite3.Error) as error:
-            raise disk_fault(error, folder) from error
+            raise disk.disk_fault(error, folder) from error
     return done
 
 
@@ -134,7 +122,7 @@ def only_backup(home: Home) -> Iterator[None]:
     """Let one backup or restore of a home run at a time."""
     with (home.folder / LOCK).open("a+b") as file:
         try:
-            lock_file(file.fileno())
+            disk.lock_file(file.fileno())
         except OSError as error:
             raise LocalFault(
                 "Another backup or restore of this node is running.", "Wait until it has ended."
@@ -142,7 +130,7 @@ def only_backup(home: Home) -> Iterator[None]:
         try:
             yield
         finally:
-            unlock_file(file.fileno())
+            disk.unlock_file(file.fileno())
 
 
 def backups_made(home: Home) -> dict[str, int]:
@@ -188,7 +176,7 @@ def _prepare(home: Home, target: BackupFolder, *, new: bool) -> None:
             raise LocalFault(
                 "{folder} has other files, but no {record}.", "Choose an empty folder."
             ).format(folder=folder, record=RECORD)
-        make_folder(folder)
+        disk.make_folder(folder)
         target.write_record(BackupRecord(node))
     elif record.node != node:
         raise LocalFault(
@@ -196,7 +184,7 @@ def _prepare(home: Home, target: BackupFolder, *, new: bool) -> None:
             "Choose a folder of its own for each node.",
         ).format(folder=folder, name=record.name and f", {record.name}")
     target.files.mkdir(mode=0o700, exist_ok=True)
-    keep_private(target.files)
+    disk.keep_private(target.files)
 
 
 class _Backup:
@@ -231,7 +219,7 @@ class _Backup:
 
     def run(self, *, verify: bool) -> BackupDone:
         for unfinished in self._images.arriving.iterdir():
-            remove_file(unfinished)
+            disk.remove_file(unfinished)
         before: dict[BlobName, str] | None = None
         for _ in range(ATTEMPTS):
             made_us = time.time_ns() // 1000
@@ -308,11 +296,11 @@ class _Backup:
         for name, _ in all_images(index):
             path = self._images.path(name)
             if path.exists() and not is_image_intact(path, name):
-                remove_file(path)
+                disk.remove_file(path)
         for name in self._hidden()[0]:
             path = self._target.image_path(name)
             if path.exists() and not is_image_intact(path, name):
-                remove_file(path)
+                disk.remove_file(path)
 
     def _copy_images(
         self, index: sqlite3.Connection, hidden: dict[BlobName, Path]
@@ -333,8 +321,12 @@ class _Backup:
             path = new.get(name) or self._archive.path(name)
             with suppress(FileNotFoundError):
                 if path.stat().st_size:  # else it is a placeholder
-                    return open_private(path, "rb")
-            return self._bucket.open(object_id(name)) if self._bucket else open_private(path, "rb")
+                    return disk.open_private(path, "rb")
+            return (
+                self._bucket.open(object_id(name))
+                if self._bucket
+                else disk.open_private(path, "rb")
+            )
 
         for count, size in copy_images(names, source, self._images, unreadable):
             done += count
@@ -396,14 +388,14 @@ class _Backup:
 
 def _change_files(review: Review) -> None:
     for path in review.removable:
-        remove_file(path)
+        disk.remove_file(path)
     folders = {path.parent: None for path in review.moves.values()}
     for folder in folders:
-        make_folder(folder)
+        disk.make_folder(folder)
     for path, moved in review.moves.items():
-        replace_file(path, moved)
+        disk.replace_file(path, moved)
     for folder in folders:
-        sync_folder(folder)
+        disk.sync_folder(folder)
 
 
 def _files(home: Home, images: Path) -> Iterator[Path]:
@@ -433,18 +425,18 @@ def _copy_database(source: Path, target: Path) -> None:
     """
     try:
         with (
-            closing(sqlite3.connect(sqlite_uri(source, "mode=ro"), uri=True)) as reading,
+            closing(sqlite3.connect(disk.sqlite_uri(source, "mode=ro"), uri=True)) as reading,
             closing(create_database(target)) as copy,
         ):
             reading.backup(copy)
-        with open_private(target, "r+b") as file:
+        with disk.open_private(target, "r+b") as file:
             # Leave WAL mode, which needs locks and more files (sqlite.org/fileformat.html, 1.3.3).
             file.seek(18)
             file.write(b"\x01\x01")
         with closing(open_index(target)) as copy:
             (result,) = copy.execute("PRAGMA quick_check(1)").fetchone()
     except sqlite3.Error as error:
-        if not isinstance(disk_fault(error, source), Damaged):
+        if not isinstance(disk.disk_fault(error, source), Damaged):
             raise
         result = str(error)
     if result != "ok":

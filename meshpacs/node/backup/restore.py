@@ -12,16 +12,7 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.files.folder_id import FolderId
 from meshpacs.archive.s3.home_files import S3Files
-from meshpacs.common import quoting
-from meshpacs.common.disk import (
-    DiskFull,
-    disk_faults,
-    make_folder,
-    remove_file,
-    replace_file,
-    sync_folder,
-    write_durably,
-)
+from meshpacs.common import disk, quoting
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.home_layout import IfDamaged, home_file
 from meshpacs.common.limits import MIB
@@ -82,7 +73,7 @@ def check(folder: Path, show: Show) -> Restored:
     damaged_files = _damaged_files(backup, record)
     store, damaged = backup.images(create=False), dict[BlobName, str]()
     with _index(backup, record, damaged_files) as index:
-        with disk_faults(backup.folder):
+        with disk.disk_faults(backup.folder):
             for done, name in enumerate(
                 chain(_names(store, index, record), _retained(backup, record)), 1
             ):
@@ -123,7 +114,7 @@ def restore(folder: Path, home: Home, show: Show, images: str | None = None) -> 
                 f"`join`, and import {backup.folder / 'archive'}, which has the images.",
             )
     with _index(backup, record, damaged_files) as index:
-        with disk_faults(home.folder):
+        with disk.disk_faults(home.folder):
             _claim(home, record)
             with home.lock():
                 saved = _saved_images(backup, record)
@@ -220,13 +211,13 @@ def _finish(backup: BackupFolder, home: Home, record: BackupRecord) -> None:
     note_made(home, backup.folder, record.made_us)
     with suppress(LocalFault):  # a mistake in config.toml
         if folder := load_config(home.config, {}).backup_folder:
-            write_durably(home.inherited_backup, bytes(Path(folder)))
-    write_durably(home.restored, json.dumps(made).encode())
+            disk.write_durably(home.inherited_backup, bytes(Path(folder)))
+    disk.write_durably(home.restored, json.dumps(made).encode())
     if home.has_run:
         home.next_boot(restored=True)
-    replace_file(home.folder / UNFINISHED_MESH_FILE, home.mesh_file)
-    sync_folder(home.folder)
-    remove_file(home.folder / UNFINISHED)
+    disk.replace_file(home.folder / UNFINISHED_MESH_FILE, home.mesh_file)
+    disk.sync_folder(home.folder)
+    disk.remove_file(home.folder / UNFINISHED)
 
 
 def _damaged_files(backup: BackupFolder, record: BackupRecord) -> tuple[str, ...]:
@@ -297,8 +288,8 @@ def _claim(home: Home, record: BackupRecord) -> None:
             f"{home.folder} is not empty.",
             "Move its contents away first, or choose another folder with --home.",
         )
-    make_folder(home.folder)
-    write_durably(marker, json.dumps(mark).encode())
+    disk.make_folder(home.folder)
+    disk.write_durably(marker, json.dumps(mark).encode())
 
 
 def _copy_images(
@@ -310,7 +301,7 @@ def _copy_images(
 ) -> dict[BlobName, str]:
     """Copy the images that the home lacks; returns those that are damaged."""
     for unfinished in target.arriving.iterdir():
-        remove_file(unfinished)
+        disk.remove_file(unfinished)
     free = shutil.disk_usage(target.folder).free
     present = sum(sum(sizes.values()) for _, _, sizes in target.walk())
     size = record.size_bytes
@@ -319,7 +310,7 @@ def _copy_images(
     if index is not None and stay:
         size -= int(index.execute("SELECT total(size_bytes) FROM uploaded").fetchone()[0])
     if size > free + present:
-        raise DiskFull(
+        raise disk.DiskFull(
             f"The backup has {size // MIB} MiB of images, and {target.folder} has "
             f"room for {(free + present) // MIB}.",
             "Mount a larger disk there.",
@@ -347,16 +338,16 @@ def _copy_files(
     left_out: tuple[str, ...],
 ) -> None:
     for stale in home.archive.glob("index.sqlite*"):  # of an interrupted restore
-        remove_file(stale)
+        disk.remove_file(stale)
     for path in record.files:
         if path not in left_out:
             file = home.folder / (UNFINISHED_MESH_FILE if path == Home.mesh_file.name else path)
             if Path(path).is_relative_to(HIDDEN):
                 file = store.images.hidden / Path(path).relative_to(HIDDEN)
-            make_folder(file.parent)
+            disk.make_folder(file.parent)
             unfinished = file.with_name(f".{file.name}.tmp")
-            remove_file(unfinished, missing_ok=True)
+            disk.remove_file(unfinished, missing_ok=True)
             copy_file(backup.files / record.files[path], unfinished)
             make_durable(unfinished)
-            replace_file(unfinished, file)
-            sync_folder(file.parent)
+            disk.replace_file(unfinished, file)
+            disk.sync_folder(file.parent)

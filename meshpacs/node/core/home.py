@@ -14,19 +14,7 @@ from typing import Any
 
 from meshpacs import __version__
 from meshpacs.archive.files.folder_id import FolderId
-from meshpacs.common import quoting
-from meshpacs.common.disk import (
-    disk_faults,
-    keep_private,
-    lock_file,
-    make_folder,
-    read_file,
-    read_secret,
-    remove_file,
-    unlock_file,
-    write_durably,
-    write_secret,
-)
+from meshpacs.common import disk, quoting
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.home_layout import HomeLayout
 from meshpacs.common.mounts import network_fault
@@ -148,10 +136,10 @@ class Home(HomeLayout):
         Raises:
             LocalFault: other users can read it.
         """
-        token = read_secret(self.token_file).strip() if self.token_file.exists() else b""
+        token = disk.read_secret(self.token_file).strip() if self.token_file.exists() else b""
         if not re.fullmatch(rb"[ -~]+", token):
             token = secrets.token_urlsafe(32).encode()
-            write_secret(self.token_file, token + b"\n")
+            disk.write_secret(self.token_file, token + b"\n")
         return token.decode()
 
     def next_boot(self, wall_s: int | None = None, *, restored: bool = False) -> int:
@@ -168,20 +156,20 @@ class Home(HomeLayout):
         # A wrong clock may have set it far ahead: two restores of one backup must still differ.
         step = 1 + secrets.randbelow(1000) if restored and stored > now_s + 3600 else 1
         boot = max(stored + step, now_s)
-        with disk_faults(self.folder):
-            write_durably(path, f"{boot}\n".encode())
+        with disk.disk_faults(self.folder):
+            disk.write_durably(path, f"{boot}\n".encode())
         return boot
 
     def write_running(self, addresses: Mapping[str, object]) -> None:
         """Write `running.json` with the id of this process and these addresses."""
         document = {"pid": os.getpid(), **addresses}
-        with disk_faults(self.folder):
-            write_durably(self.running_file, json.dumps(document).encode() + b"\n")
+        with disk.disk_faults(self.folder):
+            disk.write_durably(self.running_file, json.dumps(document).encode() + b"\n")
 
     def running(self) -> dict[str, Any] | None:
         """The contents of `running.json`; it may be left over from a node that was killed."""
         try:
-            document = json.loads(read_file(self.running_file))
+            document = json.loads(disk.read_file(self.running_file))
         except (FileNotFoundError, ValueError):
             return None
         return document if isinstance(document, dict) else None
@@ -195,27 +183,27 @@ class Home(HomeLayout):
         Raises:
             LocalFault: another process has locked it; the error contains its id.
         """
-        with disk_faults(self.folder):
-            make_folder(self.folder)
+        with disk.disk_faults(self.folder):
+            disk.make_folder(self.folder)
             file = self.lock_path.open("a+b")
-        keep_private(self.folder)
+        disk.keep_private(self.folder)
         if sys.platform != "win32":
             with suppress(OSError):  # not allowed if the folder has another owner
                 self.folder.chmod(0o700)
         with file:
             try:
-                lock_file(file.fileno())
+                disk.lock_file(file.fileno())
             except OSError as error:
                 raise self._in_use() from error
             try:
                 for unfinished in self.folder.glob(".*.tmp"):  # a crash in write_durably
-                    remove_file(unfinished, missing_ok=True)
+                    disk.remove_file(unfinished, missing_ok=True)
                 self.write_running({})
                 yield
             finally:
                 with suppress(OSError):  # e.g. a read-only disk; the next start replaces the file
-                    remove_file(self.running_file, missing_ok=True)
-                unlock_file(file.fileno())
+                    disk.remove_file(self.running_file, missing_ok=True)
+                disk.unlock_file(file.fileno())
 
     def _in_use(self) -> LocalFault:
         running = self.running()
@@ -231,7 +219,7 @@ class Home(HomeLayout):
 
     def write_mesh_file(self, facts: Mapping[str, str]) -> None:
         """Write `mesh.json`. It is written last, since a home with this file has a node."""
-        write_durably(self.mesh_file, json.dumps(dict(facts), indent=1).encode() + b"\n")
+        disk.write_durably(self.mesh_file, json.dumps(dict(facts), indent=1).encode() + b"\n")
 
     def facts(self) -> dict[str, str]:
         """Read `mesh.json`.

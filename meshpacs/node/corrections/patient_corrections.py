@@ -16,18 +16,8 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import logged
-from meshpacs.dataset.attributes import (
-    ISSUER_OF_PATIENT_ID,
-    PATIENT_ID,
-    PATIENT_NAME,
-    SERIES_INSTANCE_UID,
-    SOP_INSTANCE_UID,
-    STUDY_INSTANCE_UID,
-    Level,
-    Record,
-    attribute_by_keyword,
-    first_text,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, Record, attribute_by_keyword, first_text
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -140,7 +130,7 @@ class PatientCorrections(Component):
         studies: dict[str, Match] = {}
         others: dict[str, tuple[str, ...]] = {}
         for match in found:
-            uid = first_text(match.record, STUDY_INSTANCE_UID)
+            uid = first_text(match.record, attributes.STUDY_INSTANCE_UID)
             if names := await self._clinics_of(uid, match):
                 others[uid] = names
             else:
@@ -201,7 +191,9 @@ class PatientCorrections(Component):
             raise LocalFault(
                 "{uid!r} is no Study Instance UID.", "Copy one from `meshpacs find`."
             ).format(uid=study_uid)
-        found = await self._search(_query(STUDY_INSTANCE_UID, study_uid), local_only=True)
+        found = await self._search(
+            _query(attributes.STUDY_INSTANCE_UID, study_uid), local_only=True
+        )
         if not found.matches:
             raise LocalFault(
                 "The study {uid} is not in this archive.",
@@ -212,8 +204,8 @@ class PatientCorrections(Component):
             archive = self._context.archive
             entries = await self._context.executor.read(archive.study_entries, study_uid)
             part.select(study_uid, entries)
-            query = _query(STUDY_INSTANCE_UID, study_uid)
-            tags = (*query.returns, SERIES_INSTANCE_UID, SOP_INSTANCE_UID)
+            query = _query(attributes.STUDY_INSTANCE_UID, study_uid)
+            tags = (*query.returns, attributes.SERIES_INSTANCE_UID, attributes.SOP_INSTANCE_UID)
             query = replace(query, level=Level.IMAGE, returns=tuple(sorted(tags)))
             images = (await self._search(query, local_only=True)).matches
             chosen = {patient_id_in(m.record) for m in images if _is_selected(None, part, m.record)}
@@ -234,7 +226,7 @@ class PatientCorrections(Component):
     async def _studies_with(self, patient_id: PatientId) -> tuple[Match, ...]:
         """All studies with a Patient ID, here and at other clinics."""
         found = await self._search(
-            _query(PATIENT_ID, patient_id.number), local_only=not patient_id.issuer
+            _query(attributes.PATIENT_ID, patient_id.number), local_only=not patient_id.issuer
         )
         matches = tuple(
             match for match in found.matches if patient_id_in(match.record) == patient_id
@@ -301,10 +293,10 @@ class PatientCorrections(Component):
             if not patient_id.number or not values.keys() & PERSON_TAGS:
                 continue
             found = await self._search(
-                _query(PATIENT_ID, patient_id.number), local_only=not patient_id.issuer
+                _query(attributes.PATIENT_ID, patient_id.number), local_only=not patient_id.issuer
             )
             for other in found.matches:
-                uid = first_text(other.record, STUDY_INSTANCE_UID)
+                uid = first_text(other.record, attributes.STUDY_INSTANCE_UID)
                 if uid in studies or patient_id_in(other.record) != patient_id:
                     continue
                 same = has_same_name(other.record, after) and not _differ(
@@ -344,12 +336,12 @@ def typed_values(
     """
     values: dict[int, str] = {}
     if name is not None:
-        values[PATIENT_NAME] = read_name(name)
+        values[attributes.PATIENT_NAME] = read_name(name)
     if patient_id is not None:
         typed = parse_patient_id(patient_id)
-        values[PATIENT_ID] = check_characters(typed.number)
+        values[attributes.PATIENT_ID] = check_characters(typed.number)
         if typed.issuer:
-            values[ISSUER_OF_PATIENT_ID] = check_characters(typed.issuer)
+            values[attributes.ISSUER_OF_PATIENT_ID] = check_characters(typed.issuer)
         if max(map(len, (typed.number, typed.issuer))) > MOST_CHARACTERS:
             raise LocalFault(
                 "The Patient ID is too long.", "Write up to {limit} characters."
@@ -367,12 +359,15 @@ def typed_values(
 
 
 def _query(tag: int, value: str) -> Query:
-    tags = PERSON_TAGS | {STUDY_INSTANCE_UID, STUDY_DATE, DESCRIPTION}
+    tags = PERSON_TAGS | {attributes.STUDY_INSTANCE_UID, STUDY_DATE, DESCRIPTION}
     return Query(Level.STUDY, ((tag, (value,)),), returns=tuple(sorted(tags)))
 
 
 def _is_selected(patient_id: PatientId | None, part: StudyPart, record: Record) -> bool:
-    uids = first_text(record, SERIES_INSTANCE_UID), first_text(record, SOP_INSTANCE_UID)
+    uids = (
+        first_text(record, attributes.SERIES_INSTANCE_UID),
+        first_text(record, attributes.SOP_INSTANCE_UID),
+    )
     return part.has(*uids) and (not patient_id or may_be(patient_id_in(record), patient_id))
 
 
@@ -392,7 +387,9 @@ def are_two(one: Record, other: Record) -> bool:
 
 def _person(record: Record) -> str:
     """A patient's name and birth date."""
-    name = next(iter(readable_names(first_text(record, PATIENT_NAME))), "an unknown patient")
+    name = next(
+        iter(readable_names(first_text(record, attributes.PATIENT_NAME))), "an unknown patient"
+    )
     born = first_text(record, BIRTH_DATE).strip()
     return (
         phrase(

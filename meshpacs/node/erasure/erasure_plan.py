@@ -7,15 +7,8 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import (
-    PATIENT_ID,
-    PATIENT_NAME,
-    STUDY_INSTANCE_UID,
-    UNIQUE_KEYS,
-    Level,
-    first_text,
-    tag_of,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, first_text, tag_of
 from meshpacs.mesh.fetching.manifest import Manifest
 from meshpacs.mesh.fetching.manifest_store import contents_of
 from meshpacs.mesh.fetching.selection import Selection
@@ -26,7 +19,7 @@ from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.search.finder import ask_everyone
 from meshpacs.query.query import Query
 
-PERSON = PATIENT_ID, PATIENT_NAME, tag_of("PatientBirthDate")
+PERSON = attributes.PATIENT_ID, attributes.PATIENT_NAME, tag_of("PatientBirthDate")
 
 
 class ErasurePlan(Frozen):
@@ -140,8 +133,8 @@ def _not_ours(
 
 async def patients_of(context: NodeContext, plan: ErasurePlan) -> tuple[ErasedPatient, ...]:
     """The patients of the selected series. The mesh is asked if these are not all here."""
-    series = UNIQUE_KEYS[Level.SERIES]
-    keys = ((STUDY_INSTANCE_UID, (plan.study_uid,)),)
+    series = attributes.UNIQUE_KEYS[Level.SERIES]
+    keys = ((attributes.STUDY_INSTANCE_UID, (plan.study_uid,)),)
     query = Query(Level.SERIES, keys, returns=(*PERSON, series))
     wanted = {entry.series_uid for entry in plan.selected}
     rows, _ = await context.executor.search(query)

@@ -22,18 +22,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshpacs.common.disk import (
-    FULL_FLUSH,
-    disk_fault,
-    make_folder,
-    remove_file,
-    remove_folder,
-    replace_file,
-    sqlite_uri,
-    sync_file,
-    sync_folder,
-    write_durably,
-)
+from meshpacs.common import disk
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.limits import MAX_PART_INSTANCES
 from meshpacs.common.structs import Frozen
@@ -138,18 +127,18 @@ class ArchiveFolder:
         self.unfinished = path / "unfinished"
         if not os.path.lexists(path.parent):
             raise LocalFault(f"There is no folder {path.parent}.", "Mount its disk, or create it.")
-        make_folder(path)
+        disk.make_folder(path)
         if not (path / DATABASE).exists():
             for name in ("README.txt", "contents.csv", "left-out.csv", "unfinished", _part_name(1)):
                 if os.path.lexists(path / name):
                     raise LocalFault(f"{path / name} exists already.", "Choose an empty folder.")
             (path / DATABASE).touch(0o600)
         # Network shares refuse SQLite's locks. Only this node writes here, one export at a time.
-        address = sqlite_uri(path / DATABASE, "nolock=1")
+        address = disk.sqlite_uri(path / DATABASE, "nolock=1")
         self._con = sqlite3.connect(address, uri=True, check_same_thread=False)
         try:
             self._id = self._claim(node)
-            write_durably(path / "README.txt", UNFINISHED.encode())
+            disk.write_durably(path / "README.txt", UNFINISHED.encode())
         except BaseException:
             self._con.close()
             raise
@@ -157,7 +146,7 @@ class ArchiveFolder:
     def _claim(self, node: bytes) -> uuid.UUID:
         """Create the tables if they are missing; returns the id of the export."""
         self._con.execute("PRAGMA secure_delete = ON")  # overwrites erased patients' names
-        self._con.execute(FULL_FLUSH)
+        self._con.execute(disk.FULL_FLUSH)
         self._con.executescript(SCHEMA)
         with self._con:
             self._con.execute(
@@ -226,7 +215,7 @@ class ArchiveFolder:
                     file.write(piece)
                 return WrittenFile(path, sop_uid, file.tell(), digest.digest())
         except BaseException:
-            remove_file(target, missing_ok=True)
+            disk.remove_file(target, missing_ok=True)
             raise
 
     def verify(self, file: WrittenFile) -> None:
@@ -236,7 +225,7 @@ class ArchiveFolder:
             Damaged: the disk returns other bytes.
         """
         with (self.unfinished / file.path).open("r+b") as opened:
-            sync_file(opened.fileno())
+            disk.sync_file(opened.fileno())
         if _digest_on_disk(self.unfinished / file.path) != file.sha256:
             raise Damaged(
                 f"The disk of {self.path} returns other bytes than were written.",
@@ -246,7 +235,7 @@ class ArchiveFolder:
     def add(self, study_uid: str, place: Place, study: WrittenStudy) -> None:
         """Move a verified study from `unfinished` to its place."""
         for folder in (*self.unfinished.iterdir(), self.unfinished):
-            sync_folder(folder)
+            disk.sync_folder(folder)
         with self._con:
             self._con.execute(
                 "REPLACE INTO studies VALUES (?, ?, ?, ?, ?, NULL, NULL)",
@@ -254,9 +243,9 @@ class ArchiveFolder:
             )
         target = self.path / place.path
         _remove(target)
-        make_folder(target.parent)
-        replace_file(self.unfinished, target)
-        sync_folder(target.parent)
+        disk.make_folder(target.parent)
+        disk.replace_file(self.unfinished, target)
+        disk.sync_folder(target.parent)
         packed = zlib.compress(msgspec.msgpack.encode(study), 1)
         self._con.execute("UPDATE studies SET written = ? WHERE number = ?", (packed, place.number))
 
@@ -310,9 +299,9 @@ class ArchiveFolder:
             uid = f"2.25.{uuid.uuid5(self._id, str(part)).int}"
             directory = write_dicomdir([*patients.values()], uid)
             sums.append(f"{hashlib.sha256(directory).hexdigest()}  DICOMDIR\n")
-            make_folder(folder)
-            write_durably(folder / "DICOMDIR", directory)
-            write_durably(folder / "SHA256SUMS", "".join(sums).encode())
+            disk.make_folder(folder)
+            disk.write_durably(folder / "DICOMDIR", directory)
+            disk.write_durably(folder / "SHA256SUMS", "".join(sums).encode())
         else:
             _remove(folder)
         with self._con:
@@ -345,7 +334,7 @@ class ArchiveFolder:
         listed = self._con.execute("SELECT study_uid, kind FROM omissions")
         if lacking := len({uid for uid, kind in listed if OmissionKind(kind).is_fault}):
             text = INCOMPLETE.format(lacking) + text
-        write_durably(self.path / "README.txt", text.encode())
+        disk.write_durably(self.path / "README.txt", text.encode())
 
     def _write_table(self, name: str, titles: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
         # With the byte order mark, spreadsheets read UTF-8.
@@ -353,7 +342,7 @@ class ArchiveFolder:
             file.write(csv_text([titles], ","))
             file.writelines(csv_text([row], ",") for row in rows)
             file.flush()
-            sync_file(file.fileno())
+            disk.sync_file(file.fileno())
 
 
 @contextmanager
@@ -369,7 +358,7 @@ def faults(folder: Path) -> Iterator[None]:
     except (FileExistsError, NotADirectoryError) as error:
         raise LocalFault(f"{error.filename} is no folder.", "Choose another place.") from error
     except (OSError, sqlite3.OperationalError) as error:
-        raise disk_fault(error, folder) from error
+        raise disk.disk_fault(error, folder) from error
     except (sqlite3.DatabaseError, zlib.error, msgspec.DecodeError) as error:
         raise Damaged(
             f"{folder / DATABASE} is damaged.", "Check the disk, and export to an empty folder."
@@ -396,4 +385,4 @@ def _drop_cached(handle: int) -> None:
 
 def _remove(folder: Path) -> None:
     with suppress(FileNotFoundError):
-        remove_folder(folder)
+        disk.remove_folder(folder)

@@ -22,11 +22,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Refused
 from meshpacs.common.instances import InstanceEntry, study_root
 from meshpacs.common.limits import MAX_EXPORT_CONVERTED_BYTES, MAX_EXPORT_PICTURES
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.uids import (
-    ENCAPSULATED_PDF,
-    EXPLICIT_LITTLE,
-    UNCOMPRESSED_SYNTAXES,
-)
+from meshpacs.dataset import uids
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import attributes, tag_of, text_in
 from meshpacs.node.core.context import NodeContext
@@ -153,12 +149,15 @@ class Medium:
         syntax = entry.transfer_syntax
         async with AsyncExitStack() as stack:
             data_set = None
-            if syntax in UNCOMPRESSED_SYNTAXES and entry.size_bytes <= MAX_EXPORT_CONVERTED_BYTES:
+            if (
+                syntax in uids.UNCOMPRESSED_SYNTAXES
+                and entry.size_bytes <= MAX_EXPORT_CONVERTED_BYTES
+            ):
                 with suppress(Refused):  # then it is written as it is stored
                     data_set = await stack.enter_async_context(
-                        study.data_set(entry, EXPLICIT_LITTLE)
+                        study.data_set(entry, uids.EXPLICIT_LITTLE)
                     )
-                    syntax = EXPLICIT_LITTLE
+                    syntax = uids.EXPLICIT_LITTLE
             if data_set is None:
                 data_set = await stack.enter_async_context(study.data_set(entry, syntax))
             file = data_set.as_file(entry, syntax)
@@ -179,7 +178,7 @@ class Medium:
         title = text_in(first, "SeriesDescription") or text_in(first, "DocumentTitle")
         view = ExportedSeries(text_in(first, "Modality"), title, len(instances))
         for entry, _ in instances:
-            if entry.sop_class == ENCAPSULATED_PDF and (pdf := await _document(study, entry)):
+            if entry.sop_class == uids.ENCAPSULATED_PDF and (pdf := await _document(study, entry)):
                 view.documents.append(f"{folder}/DO{len(view.documents) + 1:06}.PDF")
                 await add_file(new_file, view.documents[-1], pdf)
         images = [each for each in instances if _number(each.document, "Rows")]
@@ -214,7 +213,7 @@ async def _document(study: OpenStudy, entry: InstanceEntry) -> bytes:
     """The PDF file in an instance; empty if it has none, or is too large."""
     if entry.size_bytes <= MAX_EXPORT_CONVERTED_BYTES:
         with suppress(LocalFault, Refused):
-            async with study.converted(entry, EXPLICIT_LITTLE) as data:
+            async with study.converted(entry, uids.EXPLICIT_LITTLE) as data:
                 return await trio.to_thread.run_sync(encapsulated_document, data)
     return b""
 

@@ -18,14 +18,7 @@ from meshpacs.common.members import Member, Role
 from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.membership.founder_chains import readable
-from meshpacs.mesh.protocol.messages import (
-    AwaitCalls,
-    Called,
-    LinkPurpose,
-    Ping,
-    Pong,
-    Reachability,
-)
+from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.transport.calls import CallAcceptor
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.mesh.transport.relay import Relay
@@ -93,7 +86,7 @@ class RelayLinks:
         self._membership = membership
         self._acceptor = acceptor
         self._relay = relay
-        context.requests.serve_links(LinkPurpose.RELAY, self._serve)
+        context.requests.serve_links(messages.LinkPurpose.RELAY, self._serve)
         self._times = times or RelayTimes()
         self._links: dict[NodeId, _RelayLink] = {}
         self._checked_s = 0.0
@@ -300,7 +293,7 @@ class RelayLinks:
 
     async def _ask_to_try(self, link: Link, own: _RelayLink) -> None:
         own.asked_s, own.tried = trio.current_time(), self._published_addresses()
-        await link.send(AwaitCalls())
+        await link.send(messages.AwaitCalls())
 
     def _is_try_due(self, own: _RelayLink) -> bool:
         return (
@@ -317,9 +310,9 @@ class RelayLinks:
                 with trio.move_on_after(self._times.urgent_s):
                     message = await link.receive()
                 match message:
-                    case Reachability(reached) if _is_valid(reached):
+                    case messages.Reachability(reached) if _is_valid(reached):
                         return reached
-                    case Called(caller, token):  # it passes on calls while it still tries
+                    case messages.Called(caller, token):  # it passes on calls while it still tries
                         self._accept(link.peer, caller, token)
                     case None if self._urgent:  # a firewall that drops packets lets it try for 8 s
                         own.due_s = self._times.answer_s
@@ -341,12 +334,12 @@ class RelayLinks:
                 message = await link.receive()
             was_due, own.due_s = own.due_s, 0.0
             match message:
-                case Called(caller, token):
+                case messages.Called(caller, token):
                     self._accept(link.peer, caller, token)
-                case Reachability(reached) if _is_valid(reached):
+                case messages.Reachability(reached) if _is_valid(reached):
                     own.reached = reached
                     await self._evaluate()
-                case Pong():
+                case messages.Pong():
                     pass
                 case None if was_due:
                     raise Unavailable("The relay does not answer any more.")
@@ -354,7 +347,7 @@ class RelayLinks:
                     await self._ask_to_try(link, own)
                     own.due_s = self._times.answer_s
                 case None:
-                    await link.send(Ping(0))
+                    await link.send(messages.Ping(0))
                     own.due_s = self._times.pong_s
                 case _:
                     raise unexpected_message(message)

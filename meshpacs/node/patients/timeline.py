@@ -9,15 +9,8 @@ from meshpacs.common.errors import fault_within
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_VALUE_CHARACTERS, MAX_VALUES_PER_KEY
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.dataset.attributes import (
-    ISSUER_OF_PATIENT_ID,
-    PATIENT_ID,
-    PATIENT_NAME,
-    STUDY_INSTANCE_UID,
-    Level,
-    stripped_text,
-    tag_of,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, stripped_text, tag_of
 from meshpacs.node.patients.identity import Patients
 from meshpacs.node.patients.person import BIRTH_DATE, Person, patient_in, study_uid_of
 from meshpacs.node.patients.views import PriorView, Relation, StudyPatient
@@ -118,7 +111,7 @@ def _with_names(query: Query, people: Sequence[Person]) -> Query:
     values = tuple(dict.fromkeys(value for words in names if words for value in name_key(words)))
     if len(values) > MAX_VALUES_PER_KEY:
         return query
-    return replace(query, keys=((PATIENT_NAME, values), *query.keys))
+    return replace(query, keys=((attributes.PATIENT_NAME, values), *query.keys))
 
 
 def _with_issuers_of(here: QueryResult, found: QueryResult) -> QueryResult:
@@ -128,11 +121,13 @@ def _with_issuers_of(here: QueryResult, found: QueryResult) -> QueryResult:
     """
 
     def key(match: Match) -> tuple[str, str]:
-        return study_uid_of(match), stripped_text(match.record, PATIENT_ID)
+        return study_uid_of(match), stripped_text(match.record, attributes.PATIENT_ID)
 
-    issuers = {key(m): stripped_text(m.record, ISSUER_OF_PATIENT_ID) for m in here.matches}
+    issuers = {
+        key(m): stripped_text(m.record, attributes.ISSUER_OF_PATIENT_ID) for m in here.matches
+    }
     matches = (
-        replace(match, record=match.record | {ISSUER_OF_PATIENT_ID: (issuer,)})
+        replace(match, record=match.record | {attributes.ISSUER_OF_PATIENT_ID: (issuer,)})
         if (issuer := issuers.get(key(match)))
         else match
         for match in found.matches
@@ -143,9 +138,9 @@ def _with_issuers_of(here: QueryResult, found: QueryResult) -> QueryResult:
 def _keys(patient: StudyPatient) -> list[tuple[int, str]]:
     """The values by which the studies of a patient are found, each with its tag."""
     values = (
-        (PATIENT_ID, patient.number),
+        (attributes.PATIENT_ID, patient.number),
         (BIRTH_DATE, patient.birth_date),
-        (STUDY_INSTANCE_UID, patient.study_uid),
+        (attributes.STUDY_INSTANCE_UID, patient.study_uid),
     )
     return [
         (tag, value)
@@ -156,7 +151,11 @@ def _keys(patient: StudyPatient) -> list[tuple[int, str]]:
 
 def _keys_of(person: Person) -> Iterator[tuple[int, str]]:
     for each in (person.patient, *person.linked):
-        yield from _keys(each) if isinstance(each, StudyPatient) else [(PATIENT_ID, each.number)]
+        yield from (
+            _keys(each)
+            if isinstance(each, StudyPatient)
+            else [(attributes.PATIENT_ID, each.number)]
+        )
 
 
 def _queries(people: Sequence[Person]) -> Iterator[Query]:

@@ -16,14 +16,8 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import Worker
-from meshpacs.dataset.attributes import (
-    ISSUER_OF_PATIENT_ID,
-    PATIENT_ID,
-    PATIENT_NAME,
-    STUDY_INSTANCE_UID,
-    Level,
-    first_text,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, first_text
 from meshpacs.mesh.protocol.messages import DeclareEmergency, EmergencyAccess
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.mesh.transport.link import Link
@@ -58,10 +52,12 @@ REASON_CHARACTERS = 300
 LOOK_S = 10.0
 """Seconds between two checks for expired access."""
 
-NAMING = frozenset({PATIENT_ID, PATIENT_NAME, ACCESSION, STUDY_INSTANCE_UID})
+NAMING = frozenset(
+    {attributes.PATIENT_ID, attributes.PATIENT_NAME, ACCESSION, attributes.STUDY_INSTANCE_UID}
+)
 """An emergency query must have at least one of these attributes."""
 
-PERSON = NAMING | {ISSUER_OF_PATIENT_ID, BIRTH_DATE}
+PERSON = NAMING | {attributes.ISSUER_OF_PATIENT_ID, BIRTH_DATE}
 
 
 class EmergencyView(Frozen):
@@ -182,7 +178,7 @@ class Emergencies(Component):
         if not restricted:
             return EmergencyAccess(())
         rows, _ = await executor.search(message.query)
-        found = {first_text(row.record, STUDY_INSTANCE_UID) for row in rows}
+        found = {first_text(row.record, attributes.STUDY_INSTANCE_UID) for row in rows}
         patients = list(dict.fromkeys(restricted[uid] for uid in restricted if uid in found))
         if len(patients) > MOST_PATIENTS:
             return EmergencyAccess((), unclear=True)

@@ -18,14 +18,8 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.logger import log
 from meshpacs.common.members import Role
 from meshpacs.common.workers import Worker
-from meshpacs.mesh.protocol.messages import (
-    CompareNotes,
-    ExchangeNotes,
-    LinkPurpose,
-    Message,
-    NoteNames,
-    Unsupported,
-)
+from meshpacs.mesh.protocol import messages
+from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.signed_notes.erasure_steps import notes_needed_since
 from meshpacs.mesh.signed_notes.note_sync import NoteConversation, answer, compare_notes
 from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, WITHDRAWALS, Act, SignedNote
@@ -56,8 +50,8 @@ class NoteExchange:
         self._context = context
         self.store = store
         self._listeners: list[tuple[Collection[Act], Callable[[], Awaitable[None]]]] = []
-        context.requests.serve(CompareNotes, self.answer)
-        context.requests.serve(ExchangeNotes, self.answer)
+        context.requests.serve(messages.CompareNotes, self.answer)
+        context.requests.serve(messages.ExchangeNotes, self.answer)
         self._limiter = trio.CapacityLimiter(AT_ONCE)
         self._contacted_s: dict[NodeId, float] = {}
         """When each member was last contacted, in trio's clock."""
@@ -209,7 +203,7 @@ class NoteExchange:
                 reply = await link.receive()
             if scope.cancelled_caught:
                 raise Unavailable("A member did not answer about notes in time.")
-            if isinstance(reply, Unsupported):
+            if isinstance(reply, messages.Unsupported):
                 member = self._context.roster.members().get(peer)
                 self.unsupporting[peer] = "" if member is None else member.version
                 return ()
@@ -234,7 +228,7 @@ class NoteExchange:
         store, read = self.store, self.store.reader()
         reply, added = await store.do(lambda _: answer(store.table, read, message, store.now_s))
         await self._apply_new(signed.note.act for signed in added)
-        if isinstance(reply, NoteNames) and not reply.groups:
+        if isinstance(reply, messages.NoteNames) and not reply.groups:
             await self._note_caught_up(trio.current_time())
         return reply
 
@@ -270,7 +264,7 @@ class NoteExchange:
 
     def _control_links(self) -> list[Link]:
         links = self._context.connections.links()
-        return [link for link in links if link.purpose is LinkPurpose.CONTROL]
+        return [link for link in links if link.purpose is messages.LinkPurpose.CONTROL]
 
 
 def _next(

@@ -4,14 +4,8 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Component, replace
-from meshpacs.dataset.attributes import (
-    ISSUER_OF_PATIENT_ID,
-    PATIENT_ID,
-    STUDY_INSTANCE_UID,
-    Level,
-    Record,
-    first_text,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, Record, first_text
 from meshpacs.mesh.signed_notes.study_notes import ERASURES, parts_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.signed_notes.store import NoteStore
@@ -60,7 +54,7 @@ class LostStudies(Component):
             return len(found)
         by_patient: dict[str, list[str]] = {}
         for uid, record in found.items():
-            by_patient.setdefault(first_text(record, PATIENT_ID), []).append(uid)
+            by_patient.setdefault(first_text(record, attributes.PATIENT_ID), []).append(uid)
         count = 0
         for patient, uids in by_patient.items():
             if not await self._withholds(asker, uids, patient):
@@ -75,9 +69,11 @@ class LostStudies(Component):
         matchers: dict[tuple[int, ...], Matcher] = {}
         found = {}
         for uid, known in lost.items():
-            record: Record = known or {STUDY_INSTANCE_UID: (uid,)}
+            record: Record = known or {attributes.STUDY_INSTANCE_UID: (uid,)}
             # The index adds the default issuer only to studies that it has.
-            keys = tuple(k for k in query.keys if k[0] in record and k[0] != ISSUER_OF_PATIENT_ID)
+            keys = tuple(
+                k for k in query.keys if k[0] in record and k[0] != attributes.ISSUER_OF_PATIENT_ID
+            )
             tags = tuple(tag for tag, _ in keys)
             if tags not in matchers:
                 matchers[tags] = Matcher(replace(query, level=Level.STUDY, keys=keys), query.rules)

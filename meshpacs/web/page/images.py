@@ -14,15 +14,8 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
 from meshpacs.common.logger import log
 from meshpacs.common.structs import replace
-from meshpacs.dataset.attributes import (
-    PATIENT_NAME,
-    SOP_INSTANCE_UID,
-    STUDY_INSTANCE_UID,
-    Level,
-    Record,
-    first_text,
-    tag_of,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, Record, first_text, tag_of
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
@@ -131,7 +124,7 @@ class Images(Views):
 
     async def find(self, study: str, options: Mapping[str, Any]) -> QueryResult:
         """All instances of a study; `options` are those of `Finder.find_pages`."""
-        query = Query(Level.IMAGE, ((STUDY_INSTANCE_UID, (study,)),), RETURNED)
+        query = Query(Level.IMAGE, ((attributes.STUDY_INSTANCE_UID, (study,)),), RETURNED)
         matches: list[Match] = []
         last = QueryResult((), None, truncated=False, unresolved=0)
         async with self._served.finder.find_pages(query, None, **options) as pages:
@@ -164,13 +157,13 @@ class Images(Views):
         for stack in stacks:
             entries = []
             for entry in stack.entries:
-                match = by_uid[first_text(entry.record, SOP_INSTANCE_UID)]
+                match = by_uid[first_text(entry.record, attributes.SOP_INSTANCE_UID)]
                 person = self._person(texts, match)
                 if person not in people:
                     people.append(person)
                 entries.append(
                     {
-                        "uid": first_text(entry.record, SOP_INSTANCE_UID),
+                        "uid": first_text(entry.record, attributes.SOP_INSTANCE_UID),
                         "frames": entry.frames,
                         "position": entry.position,
                         "person": people.index(person),
@@ -258,7 +251,7 @@ class Images(Views):
             "studies.number_at", number=f"\u2068{patient_id.number}\u2069", clinic=clinic
         )
         return {
-            "names": readable_names(first_text(match.record, PATIENT_NAME)),
+            "names": readable_names(first_text(match.record, attributes.PATIENT_NAME)),
             "born": texts.day(text(match.record, "PatientBirthDate")),
             "sex": text(match.record, "PatientSex"),
             "number": written if patient_id.number else texts("studies.no_number"),
@@ -273,7 +266,7 @@ def check_uid(uid: str) -> str:
 
 
 def _uid(match: Match) -> str:
-    return first_text(match.record, SOP_INSTANCE_UID)
+    return first_text(match.record, attributes.SOP_INSTANCE_UID)
 
 
 def _is_state(match: Match) -> bool:
@@ -282,7 +275,7 @@ def _is_state(match: Match) -> bool:
 
 
 def _holders(by_uid: Mapping[str, Match], record: Record) -> tuple[NodeId, ...]:
-    return by_uid[first_text(record, SOP_INSTANCE_UID)].holders
+    return by_uid[first_text(record, attributes.SOP_INSTANCE_UID)].holders
 
 
 def _title(stack: Stack) -> str:

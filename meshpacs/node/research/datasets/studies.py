@@ -14,16 +14,8 @@ from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
-from meshpacs.dataset.attributes import (
-    PATIENT_ID,
-    SERIES_INSTANCE_UID,
-    SOP_INSTANCE_UID,
-    STUDY_INSTANCE_UID,
-    Level,
-    first_text,
-    stripped_text,
-    tag_of,
-)
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Level, first_text, stripped_text, tag_of
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
@@ -85,7 +77,7 @@ class CollectionStudies:
     ) -> AsyncIterator["_Pages"]:
         """The matches that are here. A study that the query names by its UID is fetched first."""
         del scope, local_only, budget_us
-        if len(named := dict(query.keys).get(STUDY_INSTANCE_UID, ())) == 1:
+        if len(named := dict(query.keys).get(attributes.STUDY_INSTANCE_UID, ())) == 1:
             await self.fetch(str(named[0]))
         yield _Pages(self, query, await self.collection.gate.withheld(LocalUser()))
 
@@ -153,9 +145,11 @@ class CollectionStudies:
 
     async def middle_of(self, series_uid: str) -> str:
         """The middle instance of a series. Pseudonymised UIDs are not in the order of images."""
-        query = Query(Level.IMAGE, ((SERIES_INSTANCE_UID, (series_uid,)),), (INSTANCE_NUMBER,))
+        query = Query(
+            Level.IMAGE, ((attributes.SERIES_INSTANCE_UID, (series_uid,)),), (INSTANCE_NUMBER,)
+        )
         rows, _ = await self._executor.search(query)
-        records = {first_text(row.record, SOP_INSTANCE_UID): row.record for row in rows}
+        records = {first_text(row.record, attributes.SOP_INSTANCE_UID): row.record for row in rows}
 
         def order(uid: str) -> tuple[int, str]:
             number = stripped_text(records[uid], INSTANCE_NUMBER)
@@ -184,7 +178,7 @@ class CollectionStudies:
         _, study = self.collection.offered.get(study_uid, (None, None))
         if study is None or not self.is_here(study_uid):
             raise Refused(Reason.MISMATCH, "Its study is not in the collection.")
-        if stripped_text(header.record, PATIENT_ID) not in ("", study.pseudonym):
+        if stripped_text(header.record, attributes.PATIENT_ID) not in ("", study.pseudonym):
             raise Refused(Reason.MISMATCH, "Its Patient ID is not the study's pseudonym.")
         own = archive.own_entries(study_uid)
         if new not in own and archive.studies_of([new.sop_uid]):

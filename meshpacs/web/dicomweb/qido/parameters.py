@@ -7,13 +7,8 @@ from urllib.parse import quote
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_WEB_MATCHES, MAX_WEB_OFFSET
 from meshpacs.common.structs import Frozen, replace
+from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import (
-    ISSUER_OF_PATIENT_ID,
-    SERIES_INSTANCE_UID,
-    SOP_INSTANCE_UID,
-    STUDY_INSTANCE_UID,
-    TIMEZONE_OFFSET,
-    UNIQUE_KEYS,
     Level,
     Record,
     attribute_by_keyword,
@@ -110,7 +105,10 @@ def read_search(
                 f"The address names {uid!r}, and a parameter another UID.",
                 "Leave out the parameter.",
             )
-    upper = {level, *(each for each in levels_to(level) if UNIQUE_KEYS[each] not in path)}
+    upper = {
+        level,
+        *(each for each in levels_to(level) if attributes.UNIQUE_KEYS[each] not in path),
+    }
     returned = {tag for each in upper for tag in RETURNED.get(each, ())}
     returned |= {tag for tag, _ in query.keys}
     offered = {attribute.tag for attribute in attributes_to(level)}
@@ -125,7 +123,7 @@ def read_search(
         )
     order = {STUDY_DATE, STUDY_TIME, SERIES_NUMBER, INSTANCE_NUMBER} & offered
     query, selects = (
-        replace(query, returns=tuple(sorted({*returned, *order, TIMEZONE_OFFSET}))),
+        replace(query, returns=tuple(sorted({*returned, *order, attributes.TIMEZONE_OFFSET}))),
         None,
     )
     if _is_true(options, "fuzzymatching"):
@@ -169,11 +167,11 @@ def order_key(record: Record) -> str:
         (
             _descending(first_text(record, STUDY_DATE), 8),
             _descending(first_text(record, STUDY_TIME).partition(".")[0], 6),
-            first_text(record, STUDY_INSTANCE_UID),
+            first_text(record, attributes.STUDY_INSTANCE_UID),
             _ascending(first_text(record, SERIES_NUMBER)),
-            first_text(record, SERIES_INSTANCE_UID),
+            first_text(record, attributes.SERIES_INSTANCE_UID),
             _ascending(first_text(record, INSTANCE_NUMBER)),
-            first_text(record, SOP_INSTANCE_UID),
+            first_text(record, attributes.SOP_INSTANCE_UID),
         )
     )
 
@@ -206,10 +204,10 @@ def write_match(
     to two patients, and nobody must take them for one.
     """
     returned = {tag: record.get(tag, ()) for tag in request.returned}
-    if record.get(ISSUER_OF_PATIENT_ID):
-        returned[ISSUER_OF_PATIENT_ID] = record[ISSUER_OF_PATIENT_ID]
-    if TIMEZONE_OFFSET in record:
-        returned[TIMEZONE_OFFSET] = record[TIMEZONE_OFFSET]
+    if record.get(attributes.ISSUER_OF_PATIENT_ID):
+        returned[attributes.ISSUER_OF_PATIENT_ID] = record[attributes.ISSUER_OF_PATIENT_ID]
+    if attributes.TIMEZONE_OFFSET in record:
+        returned[attributes.TIMEZONE_OFFSET] = record[attributes.TIMEZONE_OFFSET]
     document = dicom_json(returned)
     document["00080005"] = {"vr": "CS", "Value": ["ISO_IR 192"]}
     document["00080056"] = {"vr": "CS", "Value": [availability]}
@@ -219,7 +217,7 @@ def write_match(
 
 _PATHS: Mapping[Level, tuple[tuple[str, int], ...]] = {
     level: tuple(
-        (f"/{name}/", UNIQUE_KEYS[each])
+        (f"/{name}/", attributes.UNIQUE_KEYS[each])
         for each, name in zip(
             levels_to(level)[1:], ("studies", "series", "instances"), strict=False
         )

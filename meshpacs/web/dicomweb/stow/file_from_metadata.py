@@ -13,14 +13,7 @@ from typing import Any
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import KIB, MAX_ATTACHMENT_BYTES, MIB
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.dataset.encoding import (
-    ITEM,
-    LONG_VRS,
-    MAX_SHORT_VALUE_BYTES,
-    SEQUENCE_END,
-    UNDEFINED,
-    element_header,
-)
+from meshpacs.dataset import encoding
 from meshpacs.dataset.part10 import check_uid, make_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, SYNTAX_KEYWORDS, UNCOMPRESSED_SYNTAXES, VIDEOS
 from meshpacs.json_xml.json_reader import BulkElement, read_json
@@ -211,7 +204,9 @@ def _converted(
     samples, bits = {1: (1, 8), 2: (1, 16), 3: (3, 8)}[len(pixels) // (rows * columns)]
     picture = Picture((), rows, columns, samples, bits, ("RGB",), picture.method)
     padding = bytes(len(pixels) % 2)
-    head = element_header(PIXEL_DATA, len(pixels) + len(padding), b"OB" if bits == 8 else b"OW")
+    head = encoding.element_header(
+        PIXEL_DATA, len(pixels) + len(padding), b"OB" if bits == 8 else b"OW"
+    )
     return _description(document, picture, 1), EXPLICIT_LITTLE, [head, pixels, padding]
 
 
@@ -260,15 +255,15 @@ def _fragments(frames: Sequence[BulkPart]) -> Iterator[bytes | BulkPart]:
     table = b""
     if len(frames) > 1 and offsets[-1] <= MAX_LENGTH:
         table = struct.pack(f"<{len(offsets)}L", *offsets)
-    yield element_header(PIXEL_DATA, UNDEFINED, b"OB")
-    yield element_header(ITEM, len(table)) + table
+    yield encoding.element_header(PIXEL_DATA, encoding.UNDEFINED, b"OB")
+    yield encoding.element_header(encoding.ITEM, len(table)) + table
     for part in frames:
         if part.length > MAX_LENGTH:
             raise _refused("A frame has more than 4 GiB.")
-        yield element_header(ITEM, part.length + part.length % 2)
+        yield encoding.element_header(encoding.ITEM, part.length + part.length % 2)
         yield part
         yield bytes(part.length % 2)
-    yield element_header(SEQUENCE_END, 0)
+    yield encoding.element_header(encoding.SEQUENCE_END, 0)
 
 
 def _value(element: BulkElement, parts: Sequence[BulkPart]) -> Iterator[bytes | BulkPart]:
@@ -281,9 +276,9 @@ def _value(element: BulkElement, parts: Sequence[BulkPart]) -> Iterator[bytes | 
     if length > MAX_LENGTH:
         raise _refused(f"The value of {group:04X}{number:04X} has more than 4 GiB.")
     vr = element.vr.encode()
-    if vr not in LONG_VRS and length > MAX_SHORT_VALUE_BYTES:
+    if vr not in encoding.LONG_VRS and length > encoding.MAX_SHORT_VALUE_BYTES:
         vr = b"UN"  # PS3.5 6.2.2, note 5
-    yield element_header(element.tag, length + padding, vr)
+    yield encoding.element_header(element.tag, length + padding, vr)
     yield from parts
     yield bytes(padding)
 

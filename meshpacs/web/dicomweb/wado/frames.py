@@ -10,13 +10,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES, MAX_FRAMES_PER_REQUEST
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.uids import (
-    EXPLICIT_LITTLE,
-    SYNTAX_KEYWORDS,
-    UNCOMPRESSED_SYNTAXES,
-    VIDEOS,
-    syntax_keyword,
-)
+from meshpacs.dataset import uids
+from meshpacs.dataset.uids import syntax_keyword
 from meshpacs.node.outgoing.frames import InstanceFrames
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.web.content_encoding import compressed_on_request
@@ -40,10 +35,14 @@ _KEYWORDS = {
 }
 
 MEDIA_TYPES: Mapping[str, str] = {
-    **{SYNTAX_KEYWORDS[each]: name for name, keywords in _KEYWORDS.items() for each in keywords},
+    **{
+        uids.SYNTAX_KEYWORDS[each]: name
+        for name, keywords in _KEYWORDS.items()
+        for each in keywords
+    },
     **{
         uid: "video/mpeg" if syntax_keyword(uid).startswith("MPEG2") else "video/mp4"
-        for uid in VIDEOS
+        for uid in uids.VIDEOS
     },
 }
 """Media types of frames as they are stored, by transfer syntax (PS3.18 8.7.3.3). Others are sent as
@@ -80,7 +79,7 @@ def choose_format(
             stored = media_type(transfer_syntax)
             if decoded or not compressed:
                 fits = wanted in (OCTETS, "application/*", "*/*") and syntax in (
-                    "", "*", *UNCOMPRESSED_SYNTAXES,
+                    "", "*", *uids.UNCOMPRESSED_SYNTAXES,
                 )  # fmt: skip
             elif wanted in (OCTETS, "application/*"):
                 fits = syntax in ("*", transfer_syntax)
@@ -90,7 +89,7 @@ def choose_format(
                 )  # fmt: skip
             if fits:
                 # A browser that plays a video accepts anything, but no parts.
-                alone = each.name == "*/*" and transfer_syntax in VIDEOS
+                alone = each.name == "*/*" and transfer_syntax in uids.VIDEOS
                 return FrameFormat(decoded, multipart and not alone)
     return None
 
@@ -171,7 +170,7 @@ async def frame_value(frames: InstanceFrames, number: int, *, decoded: bool) -> 
 
 def frame_content_type(syntax: str, *, decoded: bool) -> str:
     if decoded or syntax not in MEDIA_TYPES:
-        return f"{OCTETS}; transfer-syntax={EXPLICIT_LITTLE}"
+        return f"{OCTETS}; transfer-syntax={uids.EXPLICIT_LITTLE}"
     return f"{MEDIA_TYPES[syntax]}; transfer-syntax={syntax}"
 
 
