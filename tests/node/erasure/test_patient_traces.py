@@ -84,5 +84,5 @@ async def test_the_page_says_what_is_removed_beside_the_images(clinics, tmp_path
     save_entry(nord.home, Entry(ANNA["PatientName"], "4711", **values))
     person = await browser(nord.service, tmp_path, UserRole.ADMINISTRATOR)
     page = (await person.post("/privacy/study/1.1/erase", {"reason": "requested"})).body
-    assert b"removes the name from 2 decisions" in page
-    assert b"under Scheduled: &lt;b&gt;." in page
+    assert b"the names in 2 decisions about matches" in page
+    assert b"worklist: &lt;b&gt;." in page
