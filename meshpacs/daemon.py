@@ -127,8 +127,7 @@ async def serve(
             config, previous = _reverted(previous, fault), None
         else:
             config, previous = config.for_restart(), config
-        finally:
-            gc.unfreeze()  # so that the next `collect_seldom` frees this node
+        gc.unfreeze()  # so that the next `collect_seldom` frees this node
 
 
 def _reverted(previous: ConfigFile, fault: MeshError) -> ConfigFile:

@@ -1,6 +1,8 @@
 """`meshpacs up`, `restart` and `down`: run the node in the foreground, and stop it."""
 
+import atexit
 import re
+import signal
 import time
 from functools import partial
 from typing import Any
@@ -87,6 +89,8 @@ def up(only_neighbour: tuple[NodeId, ...], home: Home, **options: Any) -> int:
             mend=f"To keep them, set them in {home.config}.",
         )
     trio.run(partial(serve, home, config, only_neighbours=only_neighbour))
+    # `down` returns before Python has ended. A SIGTERM until then must not spoil the exit code.
+    atexit.register(signal.signal, signal.SIGTERM, signal.SIG_IGN)
     return 0
 
 
