@@ -34,7 +34,6 @@ from meshpacs.archive.index.patient_studies import (
 from meshpacs.archive.index.reader import ChangePosition, StudyStateCache
 from meshpacs.archive.index.search import Issuers, Page, Position, Search, SearchResult
 from meshpacs.archive.index.stored_corrections import stored_correction
-from meshpacs.archive.index.writer import now_us
 from meshpacs.archive.key_objects import forget_key_object, new_key_objects
 from meshpacs.archive.recovery import (
     RepairReport,
@@ -82,6 +81,7 @@ from meshpacs.archive.writers.instance_writer import (
     commit_together,
 )
 from meshpacs.archive.writers.staging import AdoptReport, Stage, adopt_selection, discard_selection
+from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import DiskFull, TemporaryFile, disk_faults, sync_file, write_all
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import Digest, Micros, NodeId
@@ -479,7 +479,7 @@ class Archive:
                 since_us = 1
             elif erased_version:  # an arrival in the future was noted by a wrong clock
                 return index_reader.entries(
-                    con, study_uid, own=True, since_us=since_us, until_us=now_us()
+                    con, study_uid, own=True, since_us=since_us, until_us=wall_us()
                 )
             return index_reader.entries(con, study_uid, own=True, since_us=since_us)
 

@@ -12,7 +12,8 @@ from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.index.database import IndexTransaction, NewManifest, save_manifest
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.reader import entries
-from meshpacs.archive.index.writer import SEPARATOR, now_us, remove_unused_patient
+from meshpacs.archive.index.writer import SEPARATOR, remove_unused_patient
+from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import remove_file
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest
@@ -129,7 +130,7 @@ def remove_lost_content(tx: IndexTransaction, content: int, why: str) -> int:
         con.execute(
             "INSERT OR REPLACE INTO losses SELECT ?, ?, root, transfer_syntax, ?, ?, ?"
             " FROM contents WHERE content = ?",
-            (sop_uid, study_uid, own, now_us(), why, content),
+            (sop_uid, study_uid, own, wall_us(), why, content),
         )
         con.execute(
             "INSERT OR REPLACE INTO lost_studies"

@@ -14,6 +14,7 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.common.disk import DiskFull, DiskReadOnly
 from meshpacs.common.errors import MeshError
+from meshpacs.common.limits import MIB
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
@@ -31,8 +32,6 @@ STUCK_S = 8.0
 SLOW_US = 1_000_000
 """A disk is slow if the 95th percentile of its syncs reaches this. Hard disks were seen to take 10
 to 30 ms, and some hundred when other programs used them, too."""
-
-MIB = 1024 * 1024
 
 
 class DiskState(StrEnum):

@@ -25,9 +25,10 @@ from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.reader import is_uploaded
-from meshpacs.archive.index.writer import add_row, now_us
+from meshpacs.archive.index.writer import add_row
 from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common import disk
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content
@@ -126,7 +127,7 @@ class HiddenStudies:
         """
 
         def note(tx: IndexTransaction) -> None:
-            con, now = tx.con, now_us()
+            con, now = tx.con, wall_us()
             con.execute("INSERT OR IGNORE INTO erased VALUES (?)", (study_uid,))
             con.execute(
                 "INSERT OR REPLACE INTO erased_versions VALUES (?, ?)", (study_uid, version)

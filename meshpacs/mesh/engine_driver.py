@@ -5,7 +5,6 @@ disk or a caller. So the engine needs no locks.
 """
 
 import math
-import time
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from traceback import extract_tb
@@ -13,6 +12,7 @@ from typing import Protocol, TypeVar, assert_never
 
 import trio
 
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ids import Micros, NodeId, QueryId, short
 from meshpacs.common.logger import log
@@ -57,11 +57,6 @@ JUST_ANSWERED_S = 30.0
 
 EngineCall = Callable[[Engine, Micros], list[Effect]]
 """Calls the engine once, with the time, and returns its effects."""
-
-
-def wall_us() -> Micros:
-    """Return the Unix time in microseconds."""
-    return time.time_ns() // 1_000
 
 
 class Clock:

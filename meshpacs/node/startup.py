@@ -8,9 +8,9 @@ import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.files.disk_space import free_reserve_to_start
+from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.structs import replace
-from meshpacs.mesh.engine_driver import wall_us
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import ConfigFile

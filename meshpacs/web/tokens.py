@@ -5,10 +5,10 @@
 
 import hashlib
 import secrets
-import time
 from enum import StrEnum
 from pathlib import Path
 
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.json_file import JsonFile, WatchedFile
 from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_TOKENS
@@ -76,7 +76,7 @@ def add_token(file: Path, name: str, role: TokenRole) -> str:
             raise LocalFault("There are {n} tokens.", "Remove those that nobody uses.").format(
                 n=len(tokens)
             )
-        _write(file, (*tokens, Token(name, role, _digest(text), time.time_ns() // 1000)))
+        _write(file, (*tokens, Token(name, role, _digest(text), wall_us())))
     record_change(file.parent, f"token of {name} added as {role}")
     return text
 

@@ -4,7 +4,6 @@
 """
 
 import secrets
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import StrEnum
@@ -14,6 +13,7 @@ from pathlib import Path
 from nacl.exceptions import InvalidkeyError
 from nacl.pwhash import argon2id
 
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.json_file import JsonFile, WatchedFile
 from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_PASSWORD_CHARACTERS, MAX_USERS
@@ -82,7 +82,7 @@ def add_user(file: Path, name: str, role: UserRole, password: str) -> User:
             "{name!r} cannot be the name of a user.",
             "Use 1 to {limit} printable characters without blanks around them.",
         ).format(name=name, limit=MAX_NAME_CHARACTERS)
-    user = User(name, role, _digest(password), time.time_ns() // 1000)
+    user = User(name, role, _digest(password), wall_us())
     with _edited(file) as users:
         if (known := _find(users, name)) is not None:
             raise LocalFault(

@@ -12,10 +12,10 @@ import trio
 
 from benchmarks.measurement import BenchmarkContext, Figure, Stopwatch
 from meshpacs.archive.archive import ROW_MOST
+from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.patient_id import PatientId
-from meshpacs.mesh.engine_driver import wall_us
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.mesh.replication.lease_table import LEASE_S
 from meshpacs.mesh.signed_notes.study_notes import Act

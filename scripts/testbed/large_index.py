@@ -12,7 +12,8 @@ from pathlib import Path
 from meshpacs.archive.archive import INDEX_FILE, Archive
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import MODALITY, header_of, scan
-from meshpacs.archive.index.writer import add_row, now_us
+from meshpacs.archive.index.writer import add_row
+from meshpacs.common.clock import wall_us
 from meshpacs.dataset.byte_stream import memory_reader
 from testbed.images import EXPLICIT, SMALL_SIDE, Study, data_set, slices
 
@@ -26,7 +27,7 @@ STUDY_US = 6_000_000_000
 def write_index(folder: Path, studies: int, instances: int) -> None:
     """Write an index of so many studies, each with one series of so many instances."""
     Archive.open(folder, sync=lambda _: None).close()
-    began_us = now_us() - studies * STUDY_US
+    began_us = wall_us() - studies * STUDY_US
     with closing(sqlite3.connect(folder / INDEX_FILE, isolation_level=None)) as con:
         con.execute("PRAGMA journal_mode = OFF")
         con.execute("PRAGMA synchronous = OFF")

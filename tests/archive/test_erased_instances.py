@@ -118,7 +118,7 @@ def test_a_damaged_file_is_not_restored(tmp_path: Path) -> None:
 
 def test_what_comes_in_again_after_an_erasure_is_new(tmp_path: Path, monkeypatch) -> None:
     clock = iter(range(100))
-    monkeypatch.setattr("meshpacs.archive.index.writer.now_us", lambda: next(clock))
+    monkeypatch.setattr("meshpacs.archive.index.writer.wall_us", lambda: next(clock))
     with Archive.open(tmp_path) as archive:
         for number in ("1.1", "1.2"):
             take(archive, instance(number))

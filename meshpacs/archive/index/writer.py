@@ -12,7 +12,6 @@ instance that has it, the series attributes from the series' first instance. A s
 have two PatientIDs is two rows. Without a PatientID every study has its own patient.
 """
 
-import time
 from contextlib import suppress
 from enum import StrEnum
 from functools import lru_cache, partial
@@ -23,6 +22,7 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import TAGS, Header, pack, unpack
 from meshpacs.archive.index.sort_keys import write_sort_keys
 from meshpacs.archive.index.stored_corrections import corrected_header
+from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import remove_file, replace_file
 from meshpacs.common.ids import Micros
 from meshpacs.common.instances import Content, InstanceEntry, leaf_count
@@ -94,11 +94,6 @@ def entry_of(header: Header, content: Content) -> InstanceEntry:
         content.size_bytes,
         content.root,
     )
-
-
-def now_us() -> int:
-    """The time by the system's clock, in Unix microseconds."""
-    return time.time_ns() // 1000
 
 
 def add_instance(tx: IndexTransaction, blobs: BlobStore, written: WrittenInstance) -> StoreResult:
@@ -197,14 +192,14 @@ def add_row(
         return StoreOutcome.STORED
     if held == content:
         if own:
-            note_received(tx, header.sop_uid, now_us())
+            note_received(tx, header.sop_uid, wall_us())
         return StoreOutcome.UNCHANGED
     tx.con.execute(
         "INSERT INTO conflicts (sop_uid, content, own, came_from, arrived_us, record)"
         " VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
         " SET own = 1, came_from = excluded.came_from, arrived_us = excluded.arrived_us"
         " WHERE excluded.own",
-        (header.sop_uid, content, own, came_from, now_us(), pack(header.record)),
+        (header.sop_uid, content, own, came_from, wall_us(), pack(header.record)),
     )
     return StoreOutcome.CONFLICT
 
@@ -235,7 +230,7 @@ def _insert(tx: IndexTransaction, header: Header, content: int, *, own: bool) ->
         "INSERT INTO instances"
         " (series, sop_uid, sop_class, modality, content, own, arrived_us, record)"
         " VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
-        (series, header.sop_uid, header.sop_class, header.modality, content, own, now_us(),
+        (series, header.sop_uid, header.sop_class, header.modality, content, own, wall_us(),
          pack(header.part(Level.IMAGE))),
     )  # fmt: skip
 

@@ -19,7 +19,7 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, pack
 from meshpacs.archive.index.reader import entries
 from meshpacs.archive.index.stored_corrections import corrected_header, unpack_correction
-from meshpacs.archive.index.writer import note_received, now_us
+from meshpacs.archive.index.writer import note_received
 from meshpacs.archive.versions.comparison import (
     REAL,
     Conflict,
@@ -29,6 +29,7 @@ from meshpacs.archive.versions.comparison import (
 )
 from meshpacs.archive.versions.conflicts import correct_study, mark_all_settled
 from meshpacs.archive.versions.reindexing import reindex_study
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Micros
 from meshpacs.common.instances import Content
@@ -159,7 +160,7 @@ def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
     def change(tx: IndexTransaction, headers: Mapping[int, Header]) -> None:
         tx.con.execute(
             "UPDATE corrections SET applies = ?, at_us = ?, published = 0 WHERE study_uid = ?",
-            (newer, now_us(), study_uid),
+            (newer, wall_us(), study_uid),
         )
         mark_all_settled(conflicts, tx)
         for conflict in replaced:

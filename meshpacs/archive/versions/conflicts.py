@@ -34,7 +34,7 @@ from meshpacs.archive.index.stored_corrections import (
     pack_correction,
     stored_correction,
 )
-from meshpacs.archive.index.writer import note_received, now_us
+from meshpacs.archive.index.writer import note_received
 from meshpacs.archive.versions.comparison import (
     UNDECIDED,
     Conflict,
@@ -45,6 +45,7 @@ from meshpacs.archive.versions.comparison import (
     source_of,
 )
 from meshpacs.archive.versions.reindexing import reindex_study
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content
@@ -198,7 +199,7 @@ def correct_study(storage: Storage, conflicts: Collection[Conflict]) -> bool:
     sources = {source_of(storage, each.visible.name, each.visible.offset) for each in conflicts}
     newest = in_order(
         (rule for rule in rules.values() if rule.tags),
-        at_us=now_us(),
+        at_us=wall_us(),
         source=sources.pop() if len(sources) == 1 else "",
     )
 
@@ -230,7 +231,7 @@ def store_correction(
     """Store the correction of a study; `published` if signed notes have it already."""
     tx.con.execute(
         "INSERT OR REPLACE INTO corrections VALUES (?, ?, 1, ?, ?, ?)",
-        (study_uid, pack_correction(correction), came_from, now_us(), published),
+        (study_uid, pack_correction(correction), came_from, wall_us(), published),
     )
 
 

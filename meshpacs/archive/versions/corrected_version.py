@@ -20,11 +20,11 @@ from meshpacs.archive.index.stored_corrections import (
     in_order,
     stored_correction,
 )
-from meshpacs.archive.index.writer import now_us
 from meshpacs.archive.versions.active_version import Difference
 from meshpacs.archive.versions.comparison import common_source
 from meshpacs.archive.versions.conflicts import store_correction
 from meshpacs.archive.versions.reindexing import read_headers, reindex_study
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import Record
@@ -81,7 +81,7 @@ def correct_patient(storage: Storage, wanted: PatientCorrection) -> CorrectedIma
         elif changes.images:  # `use_versions` can use it again
             tx.con.execute(
                 "UPDATE corrections SET applies = 0, at_us = ?, published = 0 WHERE study_uid = ?",
-                (now_us(), wanted.study_uid),
+                (wall_us(), wanted.study_uid),
             )
         return changes
 
@@ -153,7 +153,7 @@ def _with_values(
             "The images would have to be corrected in {n} ways.",
             "Up to {limit} can be corrected. Correct the study at the modality.",
         ).format(n=len(rules), limit=MOST_RULES)
-    newest = in_order(rules.values(), at_us=now_us(), source=source)
+    newest = in_order(rules.values(), at_us=wall_us(), source=source)
     return (*newest, *(rule for rule in before if rule.old not in rules))[:MOST_RULES]
 
 

@@ -31,7 +31,6 @@ from meshpacs.archive.index.writer import (
     add_content,
     add_row,
     entry_of,
-    now_us,
 )
 from meshpacs.archive.versions.conflicts import settle
 from meshpacs.archive.writers.instance_writer import (
@@ -41,6 +40,7 @@ from meshpacs.archive.writers.instance_writer import (
     scan_data,
     scan_file,
 )
+from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import disk_fault, disk_faults, open_private, remove_file, write_all
 from meshpacs.common.errors import PeerFault, Reason, Refused
 from meshpacs.common.ids import Digest
@@ -116,7 +116,7 @@ class Stage:
         """Serializes `close`: two threads that each took a part of `_writers` would deadlock."""
 
         def register(tx: IndexTransaction) -> None:
-            tx.con.execute("INSERT OR IGNORE INTO stages VALUES (?, ?)", (selection, now_us()))
+            tx.con.execute("INSERT OR IGNORE INTO stages VALUES (?, ?)", (selection, wall_us()))
 
         storage.index.write(register)
         with disk_faults(self.folder):

@@ -7,7 +7,6 @@ copied again. An interrupted backup leaves the previous one intact, and the next
 
 import os
 import sqlite3
-import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import cached_property, partial
@@ -21,6 +20,7 @@ from meshpacs.archive.s3.bucket import Bucket, object_id
 from meshpacs.archive.s3.encryption import BucketKey
 from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.common import disk, quoting
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.home_layout import InBackup, home_file
 from meshpacs.common.json_file import JsonFile
@@ -222,7 +222,7 @@ class _Backup:
             disk.remove_file(unfinished)
         before: dict[BlobName, str] | None = None
         for _ in range(ATTEMPTS):
-            made_us = time.time_ns() // 1000
+            made_us = wall_us()
             hidden, _ = self._hidden()
             files = self._copy_files()
             with closing(open_index(self._target.files / files[INDEX])) as index:

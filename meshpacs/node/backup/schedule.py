@@ -4,7 +4,6 @@ A backup is due while the newest one in the folder is older than the last schedu
 that is off at night catches up after its start, and nothing but `backups.json` must be stored.
 """
 
-import time
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from datetime import time as time_of_day
@@ -13,6 +12,7 @@ from pathlib import Path
 import trio
 
 from meshpacs.common import quoting
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.logger import log
@@ -89,11 +89,11 @@ class BackupSchedule:
     async def _back_up_if_due(self) -> None:
         folder = self._folder
         try:
-            if folder and (self._is_asked or self.is_due(time.time_ns() // 1000)):
+            if folder and (self._is_asked or self.is_due(wall_us())):
                 await self._back_up(folder)
                 self._failure = None
         except Exception as error:  # the page shows it, and it delays the next attempt
-            self._failure = Failure(folder, time.time_ns() // 1000, fault_of(error))
+            self._failure = Failure(folder, wall_us(), fault_of(error))
             raise
         finally:
             self._is_asked, self._anew, self.progress = False, False, None

@@ -3,13 +3,13 @@
 import difflib
 import re
 import textwrap
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, get_args, get_type_hints
 
 import msgspec
 
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.file_watch import FileWatch
 from meshpacs.common.ids import Micros
@@ -147,7 +147,7 @@ class ConfigFile:
         self._watch.note_reading()
         self.config = load_config(file, self._flags)
         self.started_with = self.config
-        self._since_us = _now_us()
+        self._since_us = wall_us()
         self._fault: MeshError | None = None
         """Why the last change of the file was refused."""
         self.reverted = ""
@@ -204,12 +204,8 @@ class ConfigFile:
         self._fault = None
         if config != self.config:
             self.config = config
-            self._since_us = _now_us()
+            self._since_us = wall_us()
         return self.view
-
-
-def _now_us() -> int:
-    return time.time_ns() // 1000
 
 
 def default_toml(config: Config) -> str:

@@ -13,6 +13,7 @@ import trio
 
 from meshpacs import __version__
 from meshpacs.common.addresses import is_private, parse_address
+from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import read_secret, remove_file, write_durably, write_secret
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.ids import MeshId, NodeId, short
@@ -232,9 +233,7 @@ def _write_home(
     if not home.config.exists():
         write_durably(home.config, default_toml(config).encode())
     home.admin_token()
-    home.write_mesh_file(
-        {"mesh": mesh.hex(), "mesh_name": mesh_name, "joined_us": str(time.time_ns() // 1000)}
-    )
+    home.write_mesh_file({"mesh": mesh.hex(), "mesh_name": mesh_name, "joined_us": str(wall_us())})
 
 
 # ---------------------------------------------------------------- joining

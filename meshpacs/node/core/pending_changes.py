@@ -4,11 +4,11 @@ Commands make these changes also while the node is off, but only the node writes
 signs notes. So each change waits in a file of the home for `audit/access_changes.py`.
 """
 
-import time
 from collections.abc import Collection
 from pathlib import Path
 
 from meshpacs.common.acting_user import ActingUser, acting_user
+from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import disk_faults, remove_file
 from meshpacs.common.home_layout import HomeLayout
 from meshpacs.common.ids import Micros
@@ -37,7 +37,7 @@ def _file(home: Path) -> JsonFile[_Document]:
 
 def record_change(home: Path, detail: str, removed: str = "") -> None:
     """Record durably what the acting user has changed."""
-    change = PendingChange(time.time_ns() // 1000, acting_user(), detail, removed)
+    change = PendingChange(wall_us(), acting_user(), detail, removed)
     with _file(home).locked() as document:
         _file(home).write(_Document((*document.changes, change)))
 

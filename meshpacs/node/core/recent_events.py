@@ -3,13 +3,13 @@
 They come from the log, which has no patient data. Those that `log.level` hides are missing.
 """
 
-import time
 from collections import deque
 from collections.abc import Mapping, MutableMapping
 from itertools import count
 from typing import Any
 
 from meshpacs.common.acting_user import acting_user
+from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import Micros
 from meshpacs.common.structs import Frozen
 
@@ -54,7 +54,7 @@ def keep_recent(
     is_news = name not in OF_USERS or (acting_user().name and event.get("fetched") != 0)
     if name in SHOWN and is_news:
         fields = {key: _plain(value) for key, value in event.items() if key not in NOT_KEPT}
-        at_us, user = time.time_ns() // 1000, str(_plain(acting_user().name))
+        at_us, user = wall_us(), str(_plain(acting_user().name))
         _events.append(RecentEvent(next(_numbers), name, at_us, fields, user))
     return event
 

@@ -5,7 +5,6 @@ disk.
 """
 
 import sqlite3
-import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,6 +13,7 @@ from typing import Any, ParamSpec, TypeVar
 
 import trio
 
+from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault, replace_file, sync_folder
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.logger import log
@@ -160,5 +160,5 @@ def _prepare(con: sqlite3.Connection, path: Path, schema: str) -> None:
         raise IndexDamaged("{path} is damaged.").format(path=path)
     if not con.execute("SELECT 1 FROM sqlite_schema").fetchone():
         # By this number a backup tells a file that was made anew from the one that it has.
-        schema += f"\nPRAGMA application_id = {time.time_ns() // 1000 % 2**31};"
+        schema += f"\nPRAGMA application_id = {wall_us() % 2**31};"
     con.executescript(f"BEGIN IMMEDIATE;\n{schema}\nCOMMIT;")

@@ -1,7 +1,6 @@
 """`RecentCallers`: the AEs that have called lately, so that an administrator can approve them."""
 
-import time
-
+from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import Micros
 from meshpacs.common.limits import MAX_RECENT_CALLERS
 from meshpacs.common.structs import Frozen, replace
@@ -40,7 +39,7 @@ class RecentCallers:
         """Note an association, with the fields of `RecentCaller`."""
         before = self._callers.pop((title, host), None)
         echo_us = before.echo_us if before and not rejected else 0
-        now_us = time.time_ns() // 1000
+        now_us = wall_us()
         self._callers[title, host] = RecentCaller(
             title, host, now_us, rejected, detail, services, echo_us
         )
@@ -49,7 +48,7 @@ class RecentCallers:
 
     def note_echo(self, title: str, host: str) -> None:
         if caller := self._callers.get((title, host)):
-            self._callers[title, host] = replace(caller, echo_us=time.time_ns() // 1000)
+            self._callers[title, host] = replace(caller, echo_us=wall_us())
 
     def all(self) -> tuple[RecentCaller, ...]:
         """All recent callers, the newest first."""

@@ -1,9 +1,9 @@
 """The file with the decisions of staff: which patients are one person, and which are not."""
 
-import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_IDS_OF_PERSON, MAX_PATIENT_LINKS
@@ -146,7 +146,7 @@ class PatientLinks:
                 )
             # The time identifies a decision.
             last_us = max((each.at_us for each in (*kept[-1:], *rejected[-1:])), default=0)
-            at_us = max(time.time_ns() // 1000, last_us + 1)
+            at_us = max(wall_us(), last_us + 1)
             new = PatientLink(one.patient_id, other.patient_id, by, at_us, (one, other))
             if same:
                 self._check_size(one, other, former)

@@ -7,13 +7,13 @@ read it.
 import hashlib
 import hmac
 import secrets
-import time
 from collections.abc import Callable
 from enum import StrEnum
 from pathlib import Path
 
 import trio
 
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.json_file import JsonFile
@@ -131,14 +131,10 @@ class NewShare(Frozen):
     local: bool = False
 
 
-def _now_us() -> Micros:
-    return time.time_ns() // 1000
-
-
 class Shares:
     """All shares of a running node."""
 
-    def __init__(self, file: Path, clinic: NodeId, now_us: Now = _now_us) -> None:
+    def __init__(self, file: Path, clinic: NodeId, now_us: Now = wall_us) -> None:
         """The first use reads the file."""
         self._file = JsonFile(file, _Document, "share the studies again")
         self._clinic = clinic

@@ -322,7 +322,7 @@ def test_the_growth_counts_instances_of_each_week_that_were_received_directly(
         sizes = []
         for number, weeks_ago in enumerate((9, 4, 1.5, 1.2, 0.5, 0.2)):
             arrived_us = int(now_us - weeks_ago * WEEK_US)
-            monkeypatch.setattr("meshpacs.archive.index.writer.now_us", lambda at=arrived_us: at)
+            monkeypatch.setattr("meshpacs.archive.index.writer.wall_us", lambda at=arrived_us: at)
             file = instance(f"1.{number}", study=f"1.1.{number}")
             sizes.append(take(archive, file, own=weeks_ago != 0.2).entry.size_bytes)
         assert archive.arrived_by_week(now_us, 3) == (sizes[4], sizes[2] + sizes[3], 0)

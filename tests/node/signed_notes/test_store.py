@@ -2,8 +2,8 @@
 
 import pytest
 
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
-from meshpacs.mesh.engine_driver import wall_us
 from meshpacs.mesh.membership.founder_chains import Founder, Remove
 from meshpacs.mesh.signed_notes import note_sync as note_book
 from meshpacs.mesh.signed_notes.study_notes import Act
