@@ -29,6 +29,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.problems import Problem
 from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import Worker
+from meshpacs.dicom import tls_key_store
 from meshpacs.dicom.access_control import AccessControl
 from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.association_driver import SEND_S
@@ -40,12 +41,6 @@ from meshpacs.dicom.scp.worklist_day import appointments
 from meshpacs.dicom.scu.migration_source import AeSource
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests
 from meshpacs.dicom.server import DicomServer
-from meshpacs.dicom.tls_key_store import (
-    CredentialsWatcher,
-    TlsCredentials,
-    credential_problems,
-    read_credentials,
-)
 from meshpacs.node.core.checks import Report
 from meshpacs.node.core.config import WEB_LISTEN, Config
 from meshpacs.node.core.config_change import change_settings
@@ -155,10 +150,10 @@ async def _serve_once(
     ):
         await watchers.start(_obey_signals, node)
         await node.history.load()
-        tls_keys = CredentialsWatcher(home)
+        tls_keys = tls_key_store.CredentialsWatcher(home)
         await tls_keys.refresh()
 
-        def credentials() -> TlsCredentials | None:
+        def credentials() -> tls_key_store.TlsCredentials | None:
             return tls_keys.current
 
         async def share(titles: tuple[str, ...]) -> None:
@@ -251,11 +246,14 @@ async def _serve_once(
 
 def _key_problems(home: Home, config: ConfigFile) -> tuple[Problem, ...]:
     listening = bool(config.config.dicom_tls_listen) or needs_tls(config.config.web_listen)
-    return tuple(credential_problems(home, listening=listening))
+    return tuple(tls_key_store.credential_problems(home, listening=listening))
 
 
 async def _source(
-    config: ConfigFile, registry: AeRegistry, tls_keys: CredentialsWatcher, settings: Settings
+    config: ConfigFile,
+    registry: AeRegistry,
+    tls_keys: tls_key_store.CredentialsWatcher,
+    settings: Settings,
 ) -> Source:
     """The source of a migration."""
     if settings.is_web:
@@ -267,7 +265,7 @@ async def _source(
 async def _serve_web(
     node: NodeService,
     app: ASGIApp,
-    credentials: Callable[[], TlsCredentials | None],
+    credentials: Callable[[], tls_key_store.TlsCredentials | None],
     stopping: trio.Event,
     bound: Mapping[str, str] = MappingProxyType({}),
     *,
@@ -287,7 +285,7 @@ async def _serve_web(
         return
     tls: Callable[[], ssl.SSLContext | None] | None = None
     if needs_tls(address):
-        if read_credentials(home) is None:
+        if tls_key_store.read_credentials(home) is None:
             raise LocalFault(
                 f"web.listen is {address}: other hosts could connect, which needs TLS, but this "
                 "node has no key for it.",

@@ -14,7 +14,7 @@ from pathlib import Path
 from sqlite3 import Connection
 from typing import BinaryIO, Concatenate, ParamSpec, Self, TypeVar
 
-from meshpacs.archive import deletion
+from meshpacs.archive import deletion, recovery
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.context import CorrectionPolicy, Decode, Storage
 from meshpacs.archive.erased_instances import HiddenStudies, knows_erasure
@@ -35,23 +35,13 @@ from meshpacs.archive.index.reader import ChangePosition, StudyStateCache
 from meshpacs.archive.index.search import Issuers, Page, Position, Search, SearchResult
 from meshpacs.archive.index.stored_corrections import stored_correction
 from meshpacs.archive.key_objects import forget_key_object, new_key_objects
-from meshpacs.archive.recovery import (
-    RepairReport,
-    begin_session,
-    compare_files,
-    compare_study,
-    end_session,
-    note_manifests_lost,
-    open_index,
-    set_index_aside,
-    settle_transfers,
-    store_received,
-)
+from meshpacs.archive.recovery import compare_files
 from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.archive.s3.storage import S3Storage
 from meshpacs.archive.scrub_cursor import Rereading
 from meshpacs.archive.text.index import TextIndex
 from meshpacs.archive.unreleased_list import UnreleasedList
+from meshpacs.archive.versions import corrected_version
 from meshpacs.archive.versions.active_version import (
     follow_manifests,
     list_versions,
@@ -65,21 +55,11 @@ from meshpacs.archive.versions.conflicts import (
     settle_old,
     use_correction,
 )
-from meshpacs.archive.versions.corrected_version import (
-    CorrectedImages,
-    PatientCorrection,
-    correct_patient,
-    preview_correction,
-)
+from meshpacs.archive.versions.corrected_version import correct_patient
 from meshpacs.archive.versions.reindexing import count_unfilled, fill_new_attributes
 from meshpacs.archive.versions.split_studies import join_split_studies
-from meshpacs.archive.writers import restoring
-from meshpacs.archive.writers.instance_writer import (
-    Admit,
-    AnnouncedInstance,
-    InstanceWriter,
-    commit_together,
-)
+from meshpacs.archive.writers import instance_writer, restoring
+from meshpacs.archive.writers.instance_writer import commit_together
 from meshpacs.archive.writers.staging import AdoptReport, Stage, adopt_selection, discard_selection
 from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import DiskFull, TemporaryFile, disk_faults, sync_file, write_all
@@ -126,7 +106,7 @@ class Archive:
     def __init__(
         self,
         storage: Storage,
-        report: RepairReport,
+        report: recovery.RepairReport,
         issuer: str,
         issuers: Callable[[], Mapping[NodeId, str]] = dict,
         s3_files: S3Files | None = None,
@@ -204,8 +184,8 @@ class Archive:
             folder_id.check_before_start()
         images = ImageFolders.find(folder) if folder_id is None else folder_id.images
         blobs = BlobStore(folder, sync, keep_free_bytes, images=images)
-        report = RepairReport()
-        index = open_index(folder / INDEX_FILE, blobs, report, check=check)
+        report = recovery.RepairReport()
+        index = recovery.open_index(folder / INDEX_FILE, blobs, report, check=check)
         index.on_flush = blobs.prepared.refill
         storage = Storage(blobs, index, codec, corrections)
         s3_files = None if folder_id is None else S3Files(folder_id.home)
@@ -215,15 +195,15 @@ class Archive:
             if s3_files is not None and s3_files.needs_comparison:  # the home does not know them
                 archive.s3.on_found = archive.unreleased.add
             report.index_rebuilt |= archive.s3.start(is_new_index=report.is_new_index)
-            settle_transfers(storage, report)
+            recovery.settle_transfers(storage, report)
             if check or report.index_rebuilt:
                 for _ in archive.compare_files():
                     pass
             if report.index_rebuilt:
                 archive.text.remove()
-                store_received(storage, report)
-                index.write(note_manifests_lost)
-            index.write(begin_session)
+                recovery.store_received(storage, report)
+                index.write(recovery.note_manifests_lost)
+            index.write(recovery.begin_session)
             blobs.space.create_reserve()
         except BaseException:
             archive._close_index()
@@ -258,7 +238,7 @@ class Archive:
         blobs = BlobStore(folder, create=False)
         index = Index(Path(":memory:"), blobs.sync_folder)
         blobs.check_folder = index.check_folder = check_folder
-        archive = cls(Storage(blobs, index, ""), RepairReport(), "")
+        archive = cls(Storage(blobs, index, ""), recovery.RepairReport(), "")
         archive.is_missing = True
         return archive
 
@@ -267,7 +247,7 @@ class Archive:
         try:
             if self._index_checked:
                 with suppress(MeshError):  # the next start checks more; nothing is lost
-                    self._storage.index.write(end_session)
+                    self._storage.index.write(recovery.end_session)
         finally:
             self._close_index()
 
@@ -277,7 +257,7 @@ class Archive:
         index.close()
         if index.is_damaged:
             with suppress(OSError):  # the next start finds the damage again
-                set_index_aside(index.path)
+                recovery.set_index_aside(index.path)
 
     def __enter__(self) -> Self:
         return self
@@ -329,20 +309,20 @@ class Archive:
 
     def write_instance(
         self,
-        announced: AnnouncedInstance | None = None,
+        announced: instance_writer.AnnouncedInstance | None = None,
         *,
         own: bool = True,
         came_from: str = "",
         study_uid: str = "",
-        admit: Admit | None = None,
+        admit: instance_writer.Admit | None = None,
         is_new: bool = False,
-    ) -> InstanceWriter:
+    ) -> instance_writer.InstanceWriter:
         """Receive one instance: the data set that is announced, or else a whole DICOM file.
 
         `own` is False for an instance of another member. If `study_uid` is given, instances of
         other studies are refused. `is_new`: it comes from outside the mesh, so all limits hold.
         """
-        return InstanceWriter(
+        return instance_writer.InstanceWriter(
             self._storage, announced, own=own, came_from=came_from, study_uid=study_uid,
             admit=admit, is_new=is_new,
         )  # fmt: skip
@@ -449,7 +429,7 @@ class Archive:
     def compare_study(self, study_uid: str) -> None:
         """Compare one study with its files on demand, while the full comparison is not done."""
         if not self.is_checked:
-            compare_study(self._storage, self.repaired, study_uid)
+            recovery.compare_study(self._storage, self.repaired, study_uid)
 
     def studies_of(self, sop_uids: Collection[str]) -> dict[str, str]:
         """The Study Instance UID of each of these instances that is visible."""
@@ -620,15 +600,17 @@ class Archive:
     # Corrections
 
     def correct_patient(
-        self, wanted: PatientCorrection, *, confirmed: bool = True
-    ) -> CorrectedImages:
+        self, wanted: corrected_version.PatientCorrection, *, confirmed: bool = True
+    ) -> corrected_version.CorrectedImages:
         """Correct a study's patient attributes. Unless it is confirmed, this is a dry run.
 
         Raises:
             LocalFault: the images have too many different patient attributes.
             MeshError: the disk is full or failing. Nothing was changed.
         """
-        return (correct_patient if confirmed else preview_correction)(self._storage, wanted)
+        return (correct_patient if confirmed else corrected_version.preview_correction)(
+            self._storage, wanted
+        )
 
     def unpublished_corrections(self) -> tuple[tuple[str, Micros], ...]:
         """Studies whose correction was changed here, and when."""

@@ -18,16 +18,9 @@ from contextlib import contextmanager, suppress
 
 import trio
 
+from meshpacs.common import limits
 from meshpacs.common.addresses import subscriber_network, write_address
-from meshpacs.common.limits import (
-    MAX_ADMIN_CLIENTS,
-    MAX_ASSOCIATIONS,
-    MAX_UNIDENTIFIED_ADMIN_CLIENTS,
-    MAX_UNIDENTIFIED_DICOM_CALLERS,
-    MAX_UNIDENTIFIED_OVERLOADED,
-    MAX_UNIDENTIFIED_WEB_CLIENTS,
-    MAX_WEB_CLIENTS,
-)
+from meshpacs.common.limits import MAX_ASSOCIATIONS, MAX_UNIDENTIFIED_DICOM_CALLERS
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable, field
 
@@ -133,7 +126,7 @@ class ConnectionLimiter:
                         continue
                     self._overloaded_until_s = trio.current_time() + OVERLOADED_S
                     _close_one(self._unidentified)
-                    while len(self._unidentified) > MAX_UNIDENTIFIED_OVERLOADED:
+                    while len(self._unidentified) > limits.MAX_UNIDENTIFIED_OVERLOADED:
                         _close_one(self._unidentified)
                     await trio.sleep(PAUSE_S)
                 else:
@@ -157,7 +150,7 @@ class ConnectionLimiter:
         connection = LimitedConnection(subscriber_network(host) or address)
         limit = self._max_unidentified
         if trio.current_time() < self._overloaded_until_s:
-            limit = min(limit, MAX_UNIDENTIFIED_OVERLOADED)
+            limit = min(limit, limits.MAX_UNIDENTIFIED_OVERLOADED)
         _add(connection, self._unidentified, limit)
         try:
             yield connection
@@ -215,12 +208,14 @@ def peer_address(stream: trio.SocketStream) -> str:
 
 def admin_connection_limiter() -> ConnectionLimiter:
     """The limits of the admin API, which must be able to say that the handles are used up."""
-    return ConnectionLimiter(MAX_UNIDENTIFIED_ADMIN_CLIENTS, MAX_ADMIN_CLIENTS, reserve=True)
+    return ConnectionLimiter(
+        limits.MAX_UNIDENTIFIED_ADMIN_CLIENTS, limits.MAX_ADMIN_CLIENTS, reserve=True
+    )
 
 
 def web_connection_limiter() -> ConnectionLimiter:
     """The limits of DICOMweb."""
-    return ConnectionLimiter(MAX_UNIDENTIFIED_WEB_CLIENTS, MAX_WEB_CLIENTS)
+    return ConnectionLimiter(limits.MAX_UNIDENTIFIED_WEB_CLIENTS, limits.MAX_WEB_CLIENTS)
 
 
 def dicom_connection_limiter() -> ConnectionLimiter:

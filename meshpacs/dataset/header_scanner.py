@@ -16,15 +16,9 @@ import re
 import struct
 from collections.abc import Callable, Mapping
 
+from meshpacs.common import limits
 from meshpacs.common.errors import Reason, Refused
-from meshpacs.common.limits import (
-    MAX_ATTRIBUTE_BYTES,
-    MAX_HEADER_ELEMENTS,
-    MAX_INDEXED_BYTES,
-    MAX_SEQUENCE_DEPTH,
-    MAX_VALUES_PER_KEY,
-    MIB,
-)
+from meshpacs.common.limits import MAX_HEADER_ELEMENTS
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset import encoding
@@ -98,9 +92,9 @@ class Scanner(Mutable):
     window: FileWindow
     default: str
     """Codec for undeclared bytes beyond ASCII."""
-    items_limit: int = MAX_VALUES_PER_KEY
+    items_limit: int = limits.MAX_VALUES_PER_KEY
     """Maximum number of items that are returned of one sequence."""
-    kept_limit: int = MAX_INDEXED_BYTES
+    kept_limit: int = limits.MAX_INDEXED_BYTES
     scanned_limit: float = math.inf
     scanned: int = 0
     """Size of the small values, items and fragments so far."""
@@ -180,7 +174,7 @@ class Scanner(Mutable):
                 break
             want = wanted.get(tag)
             if want is not None:
-                if not isinstance(want, str) or length > MAX_ATTRIBUTE_BYTES:
+                if not isinstance(want, str) or length > limits.MAX_ATTRIBUTE_BYTES:
                     break
                 actual, value_order = vr.decode("ascii"), order
                 if actual not in encoding.KNOWN:
@@ -210,7 +204,7 @@ class Scanner(Mutable):
     def _element(self, position: _Elements, *, top: bool) -> bool:
         """Read one element. True after the pixels, which end the scan."""
         tag, vr, length = self._header(position)
-        self._spend(length if length <= MAX_ATTRIBUTE_BYTES and vr != b"SQ" else 0, 1)
+        self._spend(length if length <= limits.MAX_ATTRIBUTE_BYTES and vr != b"SQ" else 0, 1)
         if tag == encoding.ITEM_END and position.end is None and not top:
             self.stack.pop()
             return False
@@ -325,7 +319,7 @@ class Scanner(Mutable):
             raise Refused(
                 Reason.TOO_LARGE,
                 "The header has over {n:g} MiB, counting {bytes} bytes for each item.",
-            ).format(n=self.scanned_limit / MIB, bytes=ITEM_BYTES)
+            ).format(n=self.scanned_limit / limits.MIB, bytes=ITEM_BYTES)
 
     def _count(self, kept: int) -> None:
         """Add to the size of all returned values, which has a limit of its own."""
@@ -337,11 +331,11 @@ class Scanner(Mutable):
 
     @staticmethod
     def _check_length(tag: int, length: int) -> int:
-        if length > MAX_ATTRIBUTE_BYTES:
+        if length > limits.MAX_ATTRIBUTE_BYTES:
             raise Refused(
                 Reason.TOO_LARGE,
                 "Attribute ({n:04X},{m:04X}) has {length} bytes; at most {limit} are allowed.",
-            ).format(n=tag >> 16, m=tag & 65535, length=length, limit=MAX_ATTRIBUTE_BYTES)
+            ).format(n=tag >> 16, m=tag & 65535, length=length, limit=limits.MAX_ATTRIBUTE_BYTES)
         return length
 
     def _set_charset(self, position: _Elements, raw: bytes) -> None:
@@ -377,9 +371,9 @@ class Scanner(Mutable):
 
     def _check_depth(self) -> None:
         """Refuse a sequence at this position if it is nested too deeply."""
-        if self.depth + len(self.stack) // 2 >= MAX_SEQUENCE_DEPTH:
+        if self.depth + len(self.stack) // 2 >= limits.MAX_SEQUENCE_DEPTH:
             raise Refused(Reason.TOO_DEEP, "Sequences are nested more than {limit} deep.").format(
-                limit=MAX_SEQUENCE_DEPTH
+                limit=limits.MAX_SEQUENCE_DEPTH
             )
 
     def _item(self, position: _Items) -> None:

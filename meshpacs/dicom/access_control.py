@@ -10,16 +10,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.uids import Service
 from meshpacs.dicom.ae_registry import AeRegistry
-from meshpacs.dicom.protocol.pdu import (
-    APPLICATION_CONTEXT,
-    APPLICATION_CONTEXT_NOT_SUPPORTED,
-    CALLED_TITLE_NOT_RECOGNIZED,
-    CALLING_TITLE_NOT_RECOGNIZED,
-    NO_REASON_GIVEN,
-    AssociateReject,
-    AssociateRequest,
-    describe_reject,
-)
+from meshpacs.dicom.protocol import pdu
 from meshpacs.node.incoming.recent_callers import RecentCallers
 
 MAX_REMEMBERED = 1024
@@ -67,37 +58,37 @@ class AccessControl(Mutable):
 
     def rejection_of(
         self,
-        request: AssociateRequest,
+        request: pdu.AssociateRequest,
         host: str,
         certificate_fits: Callable[[str], bool] = lambda _: True,
-    ) -> AssociateReject | None:
+    ) -> pdu.AssociateReject | None:
         """Return the rejection of a request, or None if it is to be accepted.
 
         `certificate_fits` tells whether the certificate of a caller over TLS fits an AE title.
         """
         kind, detail = "other", ""
-        if request.application_context != APPLICATION_CONTEXT:
-            reject = APPLICATION_CONTEXT_NOT_SUPPORTED
+        if request.application_context != pdu.APPLICATION_CONTEXT:
+            reject = pdu.APPLICATION_CONTEXT_NOT_SUPPORTED
             mend = "That system does not use the DICOM application context (PS3.7 A.2.1)."
         elif request.called not in self.own_titles():
-            reject, kind, detail = CALLED_TITLE_NOT_RECOGNIZED, "called", request.called
+            reject, kind, detail = pdu.CALLED_TITLE_NOT_RECOGNIZED, "called", request.called
             mend = f"Call {' or '.join(self.own_titles())} there, or set dicom.ae_titles here."
         elif not is_ae_title(request.calling):
-            reject = CALLING_TITLE_NOT_RECOGNIZED
+            reject = pdu.CALLING_TITLE_NOT_RECOGNIZED
             mend = "Give that AE a title of 1 to 16 ASCII characters, without backslashes."
         elif not certificate_fits(request.calling):
-            reject = CALLING_TITLE_NOT_RECOGNIZED
+            reject = pdu.CALLING_TITLE_NOT_RECOGNIZED
             mend = (
                 "Another certificate is trusted for that title. To trust this one: "
                 f"meshpacs dicom tls trust {quoting.quote(request.calling)} FILE"
             )
         elif 0 < request.user.max_length < MIN_PDU_BYTES:
-            reject = NO_REASON_GIVEN
+            reject = pdu.NO_REASON_GIVEN
             mend = phrase(
                 "Set its maximum PDU length to at least {n}; 0 is no limit.", n=MIN_PDU_BYTES
             )
         elif not self.services(request.calling, host):
-            reject = CALLING_TITLE_NOT_RECOGNIZED
+            reject = pdu.CALLING_TITLE_NOT_RECOGNIZED
             fault = self.ae_registry.fault
             kind = "other" if fault else "unlisted"
             mend = (
@@ -108,7 +99,7 @@ class AccessControl(Mutable):
         else:
             return None
         self.recent.note(request.calling, host, kind, mend if kind == "other" else detail)
-        why = describe_reject(reject)
+        why = pdu.describe_reject(reject)
         if self._logged.is_new(request.called, request.calling, host, why):
             log.warning(
                 "dicom_caller_refused",

@@ -17,13 +17,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from meshpacs.common.addresses import (
-    AE_TITLE_RULE,
-    is_ae_title,
-    parse_address,
-    plain_host,
-    write_address,
-)
+from meshpacs.common import addresses
 from meshpacs.common.disk import locked, write_durably
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.file_watch import FileWatch
@@ -92,12 +86,12 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
 
     def __post_init__(self) -> None:
         """Normalise a typed host."""
-        msgspec.structs.force_setattr(self, "host", plain_host(self.host))
+        msgspec.structs.force_setattr(self, "host", addresses.plain_host(self.host))
 
     @property
     def address(self) -> str:
         """`host:port`, or the host alone if there is no port."""
-        return write_address(self.host, self.port) if self.port else self.host
+        return addresses.write_address(self.host, self.port) if self.port else self.host
 
 
 # ---------------------------------------------------------------- the file
@@ -207,7 +201,7 @@ def remove_ae(file: Path, title: str, host: str | None = None) -> tuple[RemoteAe
     Raises:
         LocalFault: it is not listed, or the file cannot be read.
     """
-    wanted = None if host is None else plain_host(host)
+    wanted = None if host is None else addresses.plain_host(host)
     with locked(file):
         entries = read_ae_registry(file)
         removed = tuple(e for e in entries if e.title == title and wanted in (None, e.host))
@@ -225,7 +219,7 @@ def remove_ae(file: Path, title: str, host: str | None = None) -> tuple[RemoteAe
 def _split_port(host: str) -> tuple[str, int]:
     """Split `HOST:PORT`. The port is 0 if there is none; an IPv6 address needs no brackets then."""
     without_port = ":" not in host or (host.count(":") > 1 and not host.startswith("["))
-    return (plain_host(host), 0) if without_port else parse_address(host)
+    return (addresses.plain_host(host), 0) if without_port else addresses.parse_address(host)
 
 
 def check_entry(entry: RemoteAe, where: str) -> None:
@@ -240,8 +234,8 @@ def check_entry(entry: RemoteAe, where: str) -> None:
             where=where, title=entry.title, what=what
         )
 
-    if not is_ae_title(entry.title):
-        raise LocalFault("{where}: {title!r} is no AE title.", AE_TITLE_RULE).format(
+    if not addresses.is_ae_title(entry.title):
+        raise LocalFault("{where}: {title!r} is no AE title.", addresses.AE_TITLE_RULE).format(
             where=where, title=entry.title
         )
     unknown = next((name for name in entry.services if name not in SERVICES), None)
@@ -273,7 +267,7 @@ def check_entry(entry: RemoteAe, where: str) -> None:
             )
         return
     try:
-        parse_address(write_address(entry.host, 1))
+        addresses.parse_address(addresses.write_address(entry.host, 1))
     except LocalFault as error:
         raise invalid(error.what, error.mend) from error
 

@@ -19,18 +19,7 @@ from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.limits import MAX_PDU_BYTES
 from meshpacs.common.structs import Mutable
-from meshpacs.dicom.protocol.association import (
-    INVALID_PARAMETER,
-    UNRECOGNIZED_PDU,
-    Association,
-    CloseTransport,
-    Connect,
-    Effect,
-    Indicate,
-    ProviderAbort,
-    SendPdu,
-    State,
-)
+from meshpacs.dicom.protocol import association
 from meshpacs.dicom.protocol.messages import Command, MessageReader, command_pdus, data_pdus
 from meshpacs.dicom.protocol.negotiation import Agreement
 from meshpacs.dicom.protocol.pdu import (
@@ -66,7 +55,7 @@ class DicomConnection:
 
     def __init__(self, transport: TcpTransport) -> None:
         """`transport` is connected; the caller closes it."""
-        self.association = Association()
+        self.association = association.Association()
         self.agreement = Agreement({}, 0, {})
         """The result of the negotiation."""
         self.messages = MessageReader(())
@@ -115,7 +104,7 @@ class DicomConnection:
 
     async def release(self) -> None:
         """Request the release of the association, unless it is ending already."""
-        if self.association.state is State.ESTABLISHED:
+        if self.association.state is association.State.ESTABLISHED:
             await self._perform(self.association.release(_now()))
 
     async def answer_release(self) -> None:
@@ -126,25 +115,25 @@ class DicomConnection:
         """Abort the association, if there is one."""
         await self._perform(self.association.abort(_now()))
 
-    async def _perform(self, effects: Sequence[Effect]) -> None:
+    async def _perform(self, effects: Sequence[association.Effect]) -> None:
         for effect in effects:
             match effect:
-                case SendPdu(pdu):
+                case association.SendPdu(pdu):
                     with contextlib.suppress(Unavailable):
                         async with self.sending():
                             if not self._incomplete:
                                 await self._write(encode(pdu))
-                case Indicate(what):
+                case association.Indicate(what):
                     self._indicated.append(what)
-                case CloseTransport():
+                case association.CloseTransport():
                     self._closed = True
-                case ProviderAbort():
+                case association.ProviderAbort():
                     self._lost = True
-                case Connect():
+                case association.Connect():
                     pass  # the connection is open already
                 case _:
                     assert_never(effect)
-        if self.association.state is State.IDLE:
+        if self.association.state is association.State.IDLE:
             self._closed = True
 
     # ------------------------------------------------------------ receiving
@@ -179,7 +168,11 @@ class DicomConnection:
             item = next(self._reading.pending, None)
         except PeerFault as fault:
             self.fault = fault
-            answer = UNRECOGNIZED_PDU if isinstance(fault, UnknownPdu) else INVALID_PARAMETER
+            answer = (
+                association.UNRECOGNIZED_PDU
+                if isinstance(fault, UnknownPdu)
+                else association.INVALID_PARAMETER
+            )
             await self._perform(self.association.receive_invalid(answer, _now()))
             return
         if type(item) is PdvFragment and self.association.forwards_data:
@@ -317,7 +310,7 @@ class ThreadConnection(Mutable):
     The thread receives data only. Anything else that the peer sends is left to the event loop.
     """
 
-    _association: Association
+    _association: association.Association
     _transport: TcpTransport
     _reading: ReceiveBuffer
     _max_fragment: int

@@ -9,12 +9,8 @@ from functools import partial
 
 import trio
 
+from meshpacs.common import connection_limits
 from meshpacs.common.addresses import is_loopback, parse_address, subscriber_network, write_address
-from meshpacs.common.connection_limits import (
-    LimitedConnection,
-    dicom_connection_limiter,
-    peer_address,
-)
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.limits import (
     MAX_ASSOCIATIONS,
@@ -43,8 +39,8 @@ class DicomServer:
     def __init__(self, context: ScpContext) -> None:
         """`serve` and `serve_tls` start listening."""
         self._context = context
-        self._callers = dicom_connection_limiter()
-        self._admitted: dict[LimitedConnection, str] = {}
+        self._callers = connection_limits.dicom_connection_limiter()
+        self._admitted: dict[connection_limits.LimitedConnection, str] = {}
         """Callers with an association, each with the address or network that it is counted by."""
         self._tls_failures = RepeatFilter()
 
@@ -109,9 +105,11 @@ class DicomServer:
                     await tls.close_notify()
 
     @contextmanager
-    def _limited(self, stream: trio.SocketStream) -> Iterator[tuple[LimitedConnection, str]]:
+    def _limited(
+        self, stream: trio.SocketStream
+    ) -> Iterator[tuple[connection_limits.LimitedConnection, str]]:
         """Count a caller, and cancel its task if the limit on connections requires that."""
-        address = peer_address(stream)
+        address = connection_limits.peer_address(stream)
         host = _host(address)
         with self._callers.enter(address) as caller:
             try:
@@ -149,7 +147,7 @@ class DicomServer:
     async def _associate(
         self,
         connection: DicomConnection,
-        caller: LimitedConnection,
+        caller: connection_limits.LimitedConnection,
         host: str,
         certificate_fits: Callable[[str], bool] = lambda _: True,
     ) -> None:
@@ -165,7 +163,7 @@ class DicomServer:
             with trio.move_on_after(ABORT_S, shield=True):
                 await connection.abort()
 
-    def _admit(self, caller: LimitedConnection, host: str) -> bool:
+    def _admit(self, caller: connection_limits.LimitedConnection, host: str) -> bool:
         """Count an association, or return False if there are too many in all or of this caller."""
         source = subscriber_network(host)
         of_source = sum(other == source for other in self._admitted.values())

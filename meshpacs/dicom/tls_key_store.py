@@ -31,19 +31,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, field
 from meshpacs.common.workers import Worker
-from meshpacs.dicom.x509_certificates import (
-    Certificate,
-    KeyAndCertificate,
-    as_pem,
-    can_sign,
-    expiry_us,
-    hosts_of,
-    is_trusted,
-    make_authority,
-    make_certificate,
-    read_certificates,
-    subject_of,
-)
+from meshpacs.dicom import x509_certificates
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.own_addresses import own_addresses
@@ -84,7 +72,7 @@ def trusted_file(home: Home, name: str) -> Path:
     return home.dicom_tls / "trusted" / f"{quote(name, safe=' ')}.pem"
 
 
-def read_trusted(home: Home) -> dict[str, tuple[Certificate, ...]]:
+def read_trusted(home: Home) -> dict[str, tuple[x509_certificates.Certificate, ...]]:
     """Read all trusted certificates, by name.
 
     Raises:
@@ -99,7 +87,7 @@ def read_trusted(home: Home) -> dict[str, tuple[Certificate, ...]]:
     return {unquote(file.name.removesuffix(".pem")): _read_file(file) for file in files}
 
 
-def _read_file(file: Path) -> tuple[Certificate, ...]:
+def _read_file(file: Path) -> tuple[x509_certificates.Certificate, ...]:
     try:
         with file.open("rb") as opened:
             data = opened.read(MAX_FILE_BYTES + 1)
@@ -111,7 +99,7 @@ def _read_file(file: Path) -> tuple[Certificate, ...]:
         raise LocalFault(
             "{file} is too large for certificates.", "Put the right file there."
         ).format(file=file)
-    return read_certificates(data, str(file))
+    return x509_certificates.read_certificates(data, str(file))
 
 
 def create_credentials(
@@ -136,10 +124,12 @@ def create_credentials(
             "This node already has a key or certificate in {tls}.",
             "`meshpacs dicom tls list` shows it. To replace it, add --renew.",
         ).format(tls=home.dicom_tls)
-    authority = own_authority(home) if renew else make_authority(config.name)
+    authority = own_authority(home) if renew else x509_certificates.make_authority(config.name)
     if renew and not hosts and chain.exists():
-        hosts = hosts_of(_read_file(chain)[0])
-    certificate = make_certificate(authority, config.name, (*also, *(hosts or _own_hosts(config))))
+        hosts = x509_certificates.hosts_of(_read_file(chain)[0])
+    certificate = x509_certificates.make_certificate(
+        authority, config.name, (*also, *(hosts or _own_hosts(config)))
+    )
     make_folder(home.dicom_tls)
     make_folder(home.dicom_tls / "trusted")
     if not renew:
@@ -149,7 +139,7 @@ def create_credentials(
     write_durably(chain, certificate.certificate)
 
 
-def own_authority(home: Home) -> KeyAndCertificate:
+def own_authority(home: Home) -> x509_certificates.KeyAndCertificate:
     """The key and certificate with which this node signs.
 
     Raises:
@@ -162,8 +152,10 @@ def own_authority(home: Home) -> KeyAndCertificate:
             "authority, get the new certificate there.",
         )
     with suppress(OSError):
-        authority = KeyAndCertificate(read_secret(home.authority_key), home.authority.read_bytes())
-        if can_sign(authority):
+        authority = x509_certificates.KeyAndCertificate(
+            read_secret(home.authority_key), home.authority.read_bytes()
+        )
+        if x509_certificates.can_sign(authority):
             return authority
     raise LocalFault(
         "{key} or {certificate} is missing or damaged, or they do not belong together.",
@@ -185,10 +177,10 @@ def _own_hosts(config: Config) -> tuple[str, ...]:
 class TlsCredentials(Frozen):
     """All credentials, read from the files at one time."""
 
-    own: Certificate
-    authority: Certificate | None
+    own: x509_certificates.Certificate
+    authority: x509_certificates.Certificate | None
     """The node's own authority; certificates that it has signed are trusted too."""
-    trusted: Mapping[str, tuple[Certificate, ...]]
+    trusted: Mapping[str, tuple[x509_certificates.Certificate, ...]]
     """Trusted certificates by name. If that is an AE title, only these are accepted for that
     title."""
     server_context: ssl.SSLContext
@@ -228,7 +220,9 @@ class TlsCredentials(Frozen):
         known = self.trusted.get(title)
         if known is None:
             return True
-        return is_trusted(read_certificates(certificate, "the peer's certificate")[0], known)
+        return x509_certificates.is_trusted(
+            x509_certificates.read_certificates(certificate, "the peer's certificate")[0], known
+        )
 
 
 def read_credentials(home: Home) -> TlsCredentials | None:
@@ -258,16 +252,19 @@ def read_credentials(home: Home) -> TlsCredentials | None:
 
 
 def _anchors(
-    trusted: Mapping[str, tuple[Certificate, ...]], authority: Certificate | None
-) -> tuple[Certificate, ...]:
+    trusted: Mapping[str, tuple[x509_certificates.Certificate, ...]],
+    authority: x509_certificates.Certificate | None,
+) -> tuple[x509_certificates.Certificate, ...]:
     """All certificates by which others are verified."""
     anchors = tuple(certificate for known in trusted.values() for certificate in known)
     return anchors if authority is None else (*anchors, authority)
 
 
-def _trust(context: ssl.SSLContext, certificates: tuple[Certificate, ...]) -> None:
+def _trust(
+    context: ssl.SSLContext, certificates: tuple[x509_certificates.Certificate, ...]
+) -> None:
     if certificates:  # OpenSSL refuses an empty text
-        context.load_verify_locations(cadata=as_pem(certificates).decode())
+        context.load_verify_locations(cadata=x509_certificates.as_pem(certificates).decode())
 
 
 def _context(protocol: int, chain: Path, key: Path) -> ssl.SSLContext:
@@ -343,7 +340,7 @@ class CredentialsWatcher:
         if credentials is not None:
             log.info(
                 "dicom_tls_in_force",
-                certificate=subject_of(credentials.own),
+                certificate=x509_certificates.subject_of(credentials.own),
                 trusted=sorted(credentials.trusted),
             )
 
@@ -388,8 +385,10 @@ def credential_problems(
             )
 
 
-def _expiry(what: str, certificate: Certificate, mend: str, now_us: int) -> Iterator[Problem]:
-    left_s = (expiry_us(certificate) - now_us) // 1_000_000
+def _expiry(
+    what: str, certificate: x509_certificates.Certificate, mend: str, now_us: int
+) -> Iterator[Problem]:
+    left_s = (x509_certificates.expiry_us(certificate) - now_us) // 1_000_000
     if left_s <= WARN_S:
         day = certificate.not_valid_after_utc.date().isoformat()
         expires = phrase("expired") if left_s <= 0 else phrase("expires")

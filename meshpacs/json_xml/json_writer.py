@@ -21,44 +21,29 @@ from typing import NamedTuple
 
 import msgspec
 
+from meshpacs.common import limits
 from meshpacs.common.errors import Reason, Refused
-from meshpacs.common.limits import (
-    KIB,
-    LEAF_BYTES,
-    MAX_HEADER_ELEMENTS,
-    MAX_METADATA_BYTES,
-    MAX_METADATA_VALUES,
-    MAX_SEQUENCE_DEPTH,
-    MIB,
-)
+from meshpacs.common.limits import MAX_HEADER_ELEMENTS, MAX_METADATA_BYTES, MAX_METADATA_VALUES
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset import encoding
+from meshpacs.dataset import encoding, header_scanner
 from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.byte_stream import FileWindow, InflatedWindow, Read
 from meshpacs.dataset.character_sets import Charset, charset
 from meshpacs.dataset.dicom_json import json_value
-from meshpacs.dataset.header_scanner import (
-    ITEM_HEAD,
-    PIXELS,
-    has_explicit_items,
-    has_letters,
-    has_short_length,
-    is_explicit,
-)
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_BIG
 from meshpacs.json_xml.bounds import too_deep
 from meshpacs.transcoding.documents import ENCAPSULATED_DOCUMENT
 from meshpacs.transcoding.element_writer import OPEN_VRS, PIXEL_REPRESENTATION, in_byte_order, vr_of
 
-BULK_BYTES = 4 * KIB
+BULK_BYTES = 4 * limits.KIB
 """Size above which a binary value gets an address (a BulkDataURI)."""
 
-TABLE_BYTES = 256 * KIB
+TABLE_BYTES = 256 * limits.KIB
 TABLE_GROUPS = frozenset({0x0028, 0x5400})
 """Lookup tables and waveforms in sequences get an address only above `TABLE_BYTES`, as few viewers
 request them by address."""
 
-TEXT_BYTES = MIB
+TEXT_BYTES = limits.MIB
 """Size above which text and numbers get an address."""
 
 SHORT_BYTES = 256
@@ -211,7 +196,7 @@ class _Writer:
         self._read, self._size = read, size
         self._window = (InflatedWindow if syntax in DEFLATED_SYNTAXES else FileWindow)(read, size)
         self._default, self._address, self._short, self._wanted = default, address, short, wanted
-        explicit = is_explicit(self._window.peek(LEAF_BYTES)[:6], syntax)
+        explicit = header_scanner.is_explicit(self._window.peek(limits.LEAF_BYTES)[:6], syntax)
         order = ">" if syntax == EXPLICIT_BIG else "<"
         self._top = _State(charset((), default), order, explicit=explicit, signed=False)
         self._document: Document = {}
@@ -257,7 +242,7 @@ class _Writer:
         name = f"{tag:08X}"
         out.clear()
         self._count(0, TOP_VALUES)
-        if tag in PIXELS:
+        if tag in header_scanner.PIXELS:
             self._last_tag, self._previous = tag, ()
             self._write_address(name, self._top.vr(tag, vr), self._top.order, window.at, length)
             self._document[name] = msgspec.Raw(bytes(out))
@@ -272,7 +257,7 @@ class _Writer:
         end = at + window.at - start
         # Without a VR where there should be one, its length depends on what follows it.
         is_alone = addresses == self._addresses and (vr or not self._top.explicit)
-        if is_alone and end <= len(chunk) and window.at <= LEAF_BYTES:
+        if is_alone and end <= len(chunk) and window.at <= limits.LEAF_BYTES:
             self._current.append(_Written(tag, chunk[at:end], name, json, noted))
         self._pass_previous(tag, differs=noted is not None)
         return True
@@ -311,13 +296,13 @@ class _Writer:
         if length != encoding.UNDEFINED:
             window.skip(length)
             return not window.ended()
-        if self._size > window.at + LEAF_BYTES:
+        if self._size > window.at + limits.LEAF_BYTES:
             if _LAST_FRAME.search(self._read(self._size - 11, 11)):
                 return False
             _, table = self._item_header("<", None)
             window.skip(table)
             last = int.from_bytes(self._read(window.at - 4, 4), "little")  # 0 without a table
-            if self._read(window.at + last, 4) == ITEM_HEAD:
+            if self._read(window.at + last, 4) == header_scanner.ITEM_HEAD:
                 window.skip(last)
         self._skip_fragments("<", None)
         return True
@@ -332,7 +317,7 @@ class _Writer:
         start = window.at
         order = "<" if stated == b"UN" else state.order  # PS3.5 6.2.2
         if length == encoding.UNDEFINED:
-            if stated in (b"", b"SQ", b"UN") and tag not in PIXELS:
+            if stated in (b"", b"SQ", b"UN") and tag not in header_scanner.PIXELS:
                 self._sequence(state, name, None, limit)
             else:
                 self._skip_fragments(state.order, limit)
@@ -341,7 +326,7 @@ class _Writer:
         if limit is not None and start + length > limit:
             raise self._malformed("an element is longer than what encloses it")
         if vr == "SQ":
-            if stated == b"SQ" or not length or window.peek(4) == ITEM_HEAD:
+            if stated == b"SQ" or not length or window.peek(4) == header_scanner.ITEM_HEAD:
                 self._sequence(state, name, start + length, limit)
                 return None
             vr = "UN"
@@ -424,11 +409,11 @@ class _Writer:
     def _items(self, outer: _State, name: str, end: int | None, limit: int | None) -> None:
         window, out = self._window, self._out
         self._depth += 1
-        if self._depth > MAX_SEQUENCE_DEPTH:
+        if self._depth > limits.MAX_SEQUENCE_DEPTH:
             raise too_deep()
         limit = end or limit
         # A sequence as UN is little endian in any file (PS3.5 6.2.2).
-        order = "<" if window.peek(4) == ITEM_HEAD else outer.order
+        order = "<" if window.peek(4) == header_scanner.ITEM_HEAD else outer.order
         number = 0
         out += b'{"vr":"SQ"'
         self._count(12, 0)
@@ -442,7 +427,7 @@ class _Writer:
             after = None if length == encoding.UNDEFINED else window.at + length
             if after and limit and after > limit:
                 raise self._malformed("an item is longer than its sequence")
-            explicit = outer.explicit and has_explicit_items(window.peek(6))
+            explicit = outer.explicit and header_scanner.has_explicit_items(window.peek(6))
             state = _State(outer.charset, order, explicit=explicit, signed=outer.signed)
             out += b",{" if number else b',"Value":[{'
             number += 1
@@ -484,7 +469,9 @@ class _Writer:
                 return tag, vr, _LENGTH[order].unpack(self._take(4, limit))[0]
             end = limit or window.size
             left = None if end is None else end - window.at
-            if has_letters(vr) or has_short_length(head, left, order, window.peek):
+            if header_scanner.has_letters(vr) or header_scanner.has_short_length(
+                head, left, order, window.peek
+            ):
                 return tag, b"", length
         return tag, b"", _LENGTH[order].unpack_from(head, 4)[0]
 

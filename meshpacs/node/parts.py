@@ -52,12 +52,8 @@ from meshpacs.node.health.health_checks import HealthReporter
 from meshpacs.node.health.history import MeshHistory
 from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_report import StatusReporter
+from meshpacs.node.membership import last_heard
 from meshpacs.node.membership.founders import Founders
-from meshpacs.node.membership.last_heard import (
-    last_heard_worker,
-    restore_last_heard,
-    write_last_heard,
-)
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
 from meshpacs.node.membership.retirement import Departures, retirement_note
 from meshpacs.node.migration.migration import Migration
@@ -365,7 +361,7 @@ class NodeParts:
             yield part.worker
         yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)
         yield from archive_workers(context)
-        yield last_heard_worker(context)
+        yield last_heard.last_heard_worker(context)
         yield manifest_worker(context, self._services, self._exchange, self.erasures)
         yield Worker("absent_reviews", self.reviews.forget_absent, UNTIL_WOKEN)
         yield Worker("old_reviews", self.exports.discard_old_reviews, UNTIL_WOKEN)
@@ -387,7 +383,7 @@ class NodeParts:
             await nursery.start(context.workers.run, *self._erased.workers)
             await nursery.start(self.collections.run)
             await nursery.start(network.listener.run)
-            await restore_last_heard(context)
+            await last_heard.restore_last_heard(context)
             await context.engine_driver.tell(lambda engine, now: engine.start(now))
             await network.membership.publish()
             context.archive.set_decoder(self._decoders.for_threads())
@@ -412,5 +408,5 @@ class NodeParts:
                     except MeshError as error:
                         log.warning("ledger_unsettled", what=error.what)
                     with suppress(MeshError):  # an error has ended the node's tasks
-                        await write_last_heard(context)
+                        await last_heard.write_last_heard(context)
                 nursery.cancel_scope.cancel()

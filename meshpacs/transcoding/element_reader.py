@@ -11,15 +11,8 @@ from enum import Enum
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
 from meshpacs.common.structs import Frozen
+from meshpacs.dataset import header_scanner
 from meshpacs.dataset.encoding import ITEM, ITEM_END, LONG_VRS, SEQUENCE_END, SHORT_VRS, UNDEFINED
-from meshpacs.dataset.header_scanner import (
-    ITEM_HEAD,
-    PIXELS,
-    has_explicit_items,
-    has_letters,
-    has_short_length,
-    is_explicit,
-)
 from meshpacs.dataset.uids import EXPLICIT_BIG
 
 _EXPLICIT = {order: struct.Struct(f"{order}HH2sH") for order in "<>"}
@@ -88,7 +81,7 @@ class ElementReader:
             Refused: the data set is malformed, ends too early, or is nested too deeply.
         """
         order = ">" if self._syntax == EXPLICIT_BIG else "<"
-        explicit = is_explicit(bytes(self._data[:6]), self._syntax)
+        explicit = header_scanner.is_explicit(bytes(self._data[:6]), self._syntax)
         return self._elements(len(self._data), order, explicit=explicit, top=True)
 
     def _elements(
@@ -106,7 +99,7 @@ class ElementReader:
             if tag >> 16 == 0xFFFE:
                 raise self._malformed(f"a delimiter ({tag:08X}) where an element should be")
             if length == UNDEFINED:
-                sequence = vr in {b"", b"SQ", b"UN"} and tag not in PIXELS
+                sequence = vr in {b"", b"SQ", b"UN"} and tag not in header_scanner.PIXELS
                 kind = Kind.ITEMS if sequence else Kind.FRAGMENTS
                 yield Element(tag, vr, kind, memoryview(b""), order, explicit, None)
                 continue
@@ -153,7 +146,9 @@ class ElementReader:
         if vr in SHORT_VRS:
             return tag, vr, length
         head, left = bytes(self._data[at : at + 8]), limit - at - 8
-        if has_letters(vr) or has_short_length(head, left, order, self._peek):
+        if header_scanner.has_letters(vr) or header_scanner.has_short_length(
+            head, left, order, self._peek
+        ):
             return tag, b"", length
         return tag, b"", _IMPLICIT[order].unpack_from(self._data, at)[2]
 
@@ -174,7 +169,7 @@ class ElementReader:
         end, order = sequence.end, sequence.order
         self.at -= len(sequence.value)
         limit = len(self._data) if end is None else end
-        if self._data[self.at : self.at + 4] == ITEM_HEAD:
+        if self._data[self.at : self.at + 4] == header_scanner.ITEM_HEAD:
             order = "<"  # a sequence as UN is little-endian in any file (PS3.5 6.2.2)
         while end is None or self.at < end:
             tag, _, length = self._header(limit, order, explicit=False)
@@ -189,7 +184,7 @@ class ElementReader:
                 raise self._malformed("an item is longer than its sequence")
             explicit = sequence.explicit and after != self.at
             if explicit:
-                explicit = has_explicit_items(self._peek(6))
+                explicit = header_scanner.has_explicit_items(self._peek(6))
             elements = self._elements(after, order, explicit=explicit)
             yield Item(self.at, after is None, elements)
         self._depth -= 1

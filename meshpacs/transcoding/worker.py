@@ -22,25 +22,13 @@ from typing import Any, BinaryIO
 
 import msgspec
 
+from meshpacs.common import limits
 from meshpacs.common.errors import Refused
-from meshpacs.common.limits import (
-    DECODE_TIMEOUT_S,
-    DECODER_EXTRA_BYTES,
-    DECODER_IDLE_S,
-    DECODER_PIXEL_COPIES,
-    MAX_DECODER_ERROR_BYTES,
-)
+from meshpacs.common.limits import DECODER_IDLE_S
 from meshpacs.dataset.character_sets import ESCAPES
+from meshpacs.transcoding import transfer_syntax
 from meshpacs.transcoding.jobs import Decoding, FrameDecoding, Job, Photo
-from meshpacs.transcoding.transfer_syntax import (
-    MODULES,
-    CheckSize,
-    can_render,
-    check_size,
-    decode,
-    decode_frame,
-    installed,
-)
+from meshpacs.transcoding.transfer_syntax import decode
 
 HEAD = struct.Struct("<IQ")
 """Length of the job and of the data set."""
@@ -71,9 +59,9 @@ RENDERING = (
 )
 """Modules that the first rendering would import, if Pillow is installed."""
 
-Decode = Callable[[bytes, str, str, CheckSize], bytes | bytearray]
+Decode = Callable[[bytes, str, str, transfer_syntax.CheckSize], bytes | bytearray]
 
-Run = Callable[[Any, bytes, CheckSize], bytes | bytearray]
+Run = Callable[[Any, bytes, transfer_syntax.CheckSize], bytes | bytearray]
 """Does a job with its data, and returns the answer."""
 
 MemoryMeter = Callable[[], int | None]
@@ -89,11 +77,11 @@ def job_header(job: msgspec.Struct, size_bytes: int) -> bytes:
 def serve(decode: Decode = decode) -> None:
     """Run decoding and rendering jobs until the input ends."""
 
-    def run(job: Job, data: bytes, check: CheckSize) -> bytes | bytearray:
+    def run(job: Job, data: bytes, check: transfer_syntax.CheckSize) -> bytes | bytearray:
         if isinstance(job, Decoding):
             return decode(data, job.source, job.target, check)
         if isinstance(job, FrameDecoding):
-            return decode_frame(data, job.source, check)
+            return transfer_syntax.decode_frame(data, job.source, check)
         if isinstance(job, Photo):
             from meshpacs.transcoding.rendering.photos import convert_photo
 
@@ -102,7 +90,7 @@ def serve(decode: Decode = decode) -> None:
 
         return render(data, job, check)
 
-    serve_jobs(Job, run, RENDERING if can_render() else ())
+    serve_jobs(Job, run, RENDERING if transfer_syntax.can_render() else ())
 
 
 def serve_jobs(
@@ -133,7 +121,7 @@ def _run(run: Run, memory: MemoryMeter, job: object, data: bytes) -> tuple[bool,
     """Do a job. Returns whether that succeeded, and the result or an error message."""
 
     def check(size_bytes: int) -> None:
-        check_size(size_bytes)
+        transfer_syntax.check_size(size_bytes)
         _limit_memory(memory, size_bytes)
 
     try:
@@ -142,7 +130,7 @@ def _run(run: Run, memory: MemoryMeter, job: object, data: bytes) -> tuple[bool,
         message = str(refusal)
     except MemoryError:
         message = "Decoding its pixels takes more memory than their size allows."
-    return False, message.encode()[:MAX_DECODER_ERROR_BYTES]
+    return False, message.encode()[: limits.MAX_DECODER_ERROR_BYTES]
 
 
 # ---------------------------------------------------------------- limits of this process
@@ -153,7 +141,11 @@ def _prepare(imports: Sequence[str], *, for_chunks: bool) -> MemoryMeter:
     import codecs
     import importlib
 
-    decoders = (*LATE_IMPORTS, *MODULES) if installed() and not for_chunks else ()
+    decoders = (
+        (*LATE_IMPORTS, *transfer_syntax.MODULES)
+        if transfer_syntax.installed() and not for_chunks
+        else ()
+    )
     for name in ("select", "signal", *decoders, *imports):
         importlib.import_module(name)
     if not for_chunks:
@@ -192,7 +184,7 @@ def _limit_memory(memory: MemoryMeter, size_bytes: int) -> None:
         used = memory()
         if used is None:
             return
-        limit = used + DECODER_EXTRA_BYTES + DECODER_PIXEL_COPIES * size_bytes
+        limit = used + limits.DECODER_EXTRA_BYTES + limits.DECODER_PIXEL_COPIES * size_bytes
         _, hard = resource.getrlimit(resource.RLIMIT_AS)
         resource.setrlimit(resource.RLIMIT_AS, (limit, hard))
 
@@ -206,7 +198,7 @@ def _time_limit() -> Iterator[None]:
     if alarm is None:
         yield
         return
-    alarm(DECODE_TIMEOUT_S + ALARM_DELAY_S)
+    alarm(limits.DECODE_TIMEOUT_S + ALARM_DELAY_S)
     try:
         yield
     finally:

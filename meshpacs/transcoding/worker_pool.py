@@ -18,17 +18,14 @@ from typing import TypeVar
 import msgspec
 import trio
 
+from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import (
-    DECODE_TIMEOUT_S,
     DECODER_IDLE_S,
     MAX_CONVERSIONS,
     MAX_CONVERTED_BYTES,
-    MAX_DECODED_BYTES,
-    MAX_DECODER_ERROR_BYTES,
-    MAX_DECODERS,
     UNCOUNTED_CONVERSION_BYTES,
 )
 from meshpacs.dataset import uids
@@ -68,7 +65,7 @@ class Transcoder:
         """`decoders` convert instances with compressed pixels."""
         self._decoders = decoders
         self._conversions = trio.CapacityLimiter(MAX_CONVERSIONS)
-        self._renderings = trio.CapacityLimiter(MAX_DECODERS)
+        self._renderings = trio.CapacityLimiter(limits.MAX_DECODERS)
         # A thread may outlive its conversion, so threads have a limit of their own.
         self._threads = trio.CapacityLimiter(MAX_CONVERSIONS)
         self._failed: OrderedDict[Digest, None] = OrderedDict()
@@ -182,8 +179,8 @@ class DecoderPool:
         self, command: Sequence[str] | None = None, timeout_s: float | None = None
     ) -> None:
         """Starts no process yet; `close` ends those that were started."""
-        self._command, self._timeout_s = command or COMMAND, timeout_s or DECODE_TIMEOUT_S
-        self._processes = trio.CapacityLimiter(MAX_DECODERS)
+        self._command, self._timeout_s = command or COMMAND, timeout_s or limits.DECODE_TIMEOUT_S
+        self._processes = trio.CapacityLimiter(limits.MAX_DECODERS)
         self._idle: dict[trio.Process, float] = {}
         """Processes without a job, and since when, in trio's clock."""
         self._closed = False
@@ -309,7 +306,7 @@ async def _request(
     for piece in data:
         await process.stdin.send_all(piece)
     succeeded, size = ANSWER.unpack(await _receive(process.stdout, ANSWER.size))
-    if size > (MAX_DECODED_BYTES if succeeded else MAX_DECODER_ERROR_BYTES):
+    if size > (limits.MAX_DECODED_BYTES if succeeded else limits.MAX_DECODER_ERROR_BYTES):
         raise EOFError
     return succeeded, await _receive(process.stdout, size)
 

@@ -28,13 +28,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from meshpacs.common import connection_limits
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
-from meshpacs.common.connection_limits import (
-    ConnectionLimiter,
-    LimitedConnection,
-    admin_connection_limiter,
-    peer_address,
-)
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
 from meshpacs.common.logger import log
@@ -66,7 +61,7 @@ async def serve_http(
     stop: trio.Event,
     *,
     setting: str = "http",
-    callers: ConnectionLimiter | None = None,
+    callers: connection_limits.ConnectionLimiter | None = None,
     tls: Callable[[], ssl.SSLContext | None] | None = None,
     send_s: float = math.inf,
     else_any_port: bool = False,
@@ -96,7 +91,7 @@ async def serve_http(
             ) from error
         listener = await _listen(write_address(parse_address(address)[0], 0))
     name = listener.socket.getsockname()
-    server = _Server(app, callers or admin_connection_limiter(), tls, send_s)
+    server = _Server(app, callers or connection_limits.admin_connection_limiter(), tls, send_s)
     async with trio.open_nursery() as connections, trio.open_nursery() as accepting:
         accept = partial(server.callers.accept, connections=connections)
         await accepting.start(accept, [listener], server.serve)
@@ -113,7 +108,7 @@ class _Server:
     def __init__(
         self,
         app: ASGIApp,
-        callers: ConnectionLimiter,
+        callers: connection_limits.ConnectionLimiter,
         tls: Callable[[], ssl.SSLContext | None] | None,
         send_s: float,
     ) -> None:
@@ -132,7 +127,7 @@ class _Server:
 
     async def serve(self, stream: trio.SocketStream) -> None:
         """Serve one connection. Raises nothing."""
-        with self.callers.enter(peer_address(stream)) as caller, caller.scope:
+        with self.callers.enter(connection_limits.peer_address(stream)) as caller, caller.scope:
             caller.scope.deadline = trio.current_time() + ADMIN_TOKEN_TIMEOUT_S
             try:
                 # anycorn needs anyio's stream, so the socket is taken out of trio's.
@@ -142,7 +137,9 @@ class _Server:
                 # An error in one connection must not end the others.
                 log.exception("http_connection_failed")
 
-    async def _serve_socket(self, sock: socket.socket, caller: LimitedConnection) -> None:
+    async def _serve_socket(
+        self, sock: socket.socket, caller: connection_limits.LimitedConnection
+    ) -> None:
         try:
             stream = await anyio.abc.SocketStream.from_socket(sock)
         except ValueError:  # the caller has already disconnected
@@ -167,7 +164,7 @@ class _Server:
         server = TCPServer(ASGIWrapper(app), self._config, self.context, state, timed)  # type: ignore[arg-type]
         await server.run()
 
-    def _token_received(self, caller: LimitedConnection) -> None:
+    def _token_received(self, caller: connection_limits.LimitedConnection) -> None:
         self.callers.known(caller)
         caller.scope.deadline = float("inf")
 

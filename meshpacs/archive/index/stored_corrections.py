@@ -31,12 +31,7 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.byte_stream import FileWindow, memory_reader
 from meshpacs.dataset.header_scanner import Scanner
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
-from meshpacs.transcoding.corrections import (
-    SERIES_TAGS,
-    corrected,
-    is_correctable,
-    with_original_attributes,
-)
+from meshpacs.transcoding import corrections
 from meshpacs.transcoding.value_digest import value_digests
 
 BIRTH_DATE = 0x0010_0030
@@ -118,7 +113,7 @@ class Rule(Frozen):
         Raises:
             Refused: the data set is malformed.
         """
-        return with_original_attributes(
+        return corrections.with_original_attributes(
             self.new, data, transfer_syntax, codec, self.at_s, self.source
         )
 
@@ -161,7 +156,7 @@ def read_rule(packed: bytes) -> Rule | None:
         rule.changes  # noqa: B018  # raises if the data sets cannot be read
     except (ValueError, TypeError, msgpack.UnpackException, Refused):
         return None
-    return rule if named >= IDENTITY and all(map(is_correctable, rule.tags)) else None
+    return rule if named >= IDENTITY and all(map(corrections.is_correctable, rule.tags)) else None
 
 
 def _is_origin(at_s: object, source: object) -> bool:
@@ -195,7 +190,7 @@ def _read(values: bytes) -> Record:
 
 def conditions(tags: Collection[int]) -> frozenset[int]:
     """The elements that `Rule.old` needs if `Rule.new` has these."""
-    of_series = {SERIES_INSTANCE_UID} if SERIES_TAGS.intersection(tags) else set[int]()
+    of_series = {SERIES_INSTANCE_UID} if corrections.SERIES_TAGS.intersection(tags) else set[int]()
     return frozenset({*IDENTITY, *of_series, *tags})
 
 
@@ -237,7 +232,7 @@ def corrected_data(data: bytes, transfer_syntax: str, correction: Correction, co
     if rule is None:
         return data
     new = rule.correct(data, transfer_syntax, codec)
-    return bytes(corrected(data, transfer_syntax, new, codec))
+    return bytes(corrections.corrected(data, transfer_syntax, new, codec))
 
 
 def stored_correction(con: sqlite3.Connection, study_uid: str) -> Correction:

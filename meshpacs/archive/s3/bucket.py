@@ -10,16 +10,8 @@ from typing import TYPE_CHECKING, BinaryIO, cast
 
 from meshpacs.archive.files.blob_store import BlobName, RemoteBlob
 from meshpacs.archive.index.reader import StoredContent
+from meshpacs.archive.s3 import encryption
 from meshpacs.archive.s3.client import S3Client
-from meshpacs.archive.s3.encryption import (
-    SEALED_BYTES,
-    SEGMENT_BYTES,
-    BucketKey,
-    ObjectId,
-    Segment,
-    file_size,
-    segment_count,
-)
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import LeafDigests
@@ -45,14 +37,14 @@ class FileDamaged(Exception):
     """A local file is not what its name says, so it was not uploaded."""
 
 
-def object_id(name: BlobName) -> ObjectId:
-    return ObjectId(name.root, name.transfer_syntax)
+def object_id(name: BlobName) -> encryption.ObjectId:
+    return encryption.ObjectId(name.root, name.transfer_syntax)
 
 
 class Bucket:
     """The objects of one archive. All methods raise `BucketUnavailable` if a request fails."""
 
-    def __init__(self, client: S3Client, key: BucketKey) -> None:
+    def __init__(self, client: S3Client, key: encryption.BucketKey) -> None:
         self._client = client
         self._key = key
         self.abort_uploads = client.abort_uploads
@@ -92,26 +84,28 @@ class Bucket:
                 "The S3 store does not return or delete what it was given.", "Use another one."
             )
 
-    def segment(self, content: ObjectId, number: int) -> Segment:
+    def segment(self, content: encryption.ObjectId, number: int) -> encryption.Segment:
         """Download and verify a segment.
 
         Raises:
             ObjectLost: the segment is missing or damaged, also at a second attempt.
         """
         for _ in range(2):
-            found = self._client.get(self._key.name(content), number * SEALED_BYTES, SEALED_BYTES)
+            found = self._client.get(
+                self._key.name(content), number * encryption.SEALED_BYTES, encryption.SEALED_BYTES
+            )
             if found and (segment := self._key.unseal(content, number, *found)):
                 return segment
             self.require_marked()
         raise ObjectLost
 
-    def segments(self, content: ObjectId) -> Iterator[Segment]:
+    def segments(self, content: encryption.ObjectId) -> Iterator[encryption.Segment]:
         """All segments of an object, in order."""
         yield (first := self.segment(content, 0))
-        for number in range(1, segment_count(first.file_bytes)):
+        for number in range(1, encryption.segment_count(first.file_bytes)):
             yield self.segment(content, number)
 
-    def open(self, content: ObjectId) -> BinaryIO:
+    def open(self, content: encryption.ObjectId) -> BinaryIO:
         """Read an object like its file."""
         return object_file(partial(self.segment, content))
 
@@ -136,31 +130,35 @@ class Bucket:
 
     def _sealed(self, found: StoredContent, file: BinaryIO) -> Iterator[bytes]:
         content, size = object_id(found.name), found.offset + found.content.size_bytes
-        digests, last = LeafDigests(), segment_count(size) - 1
+        digests, last = LeafDigests(), encryption.segment_count(size) - 1
         for number in range(last + 1):
-            data = file.read(SEGMENT_BYTES)
-            digests.update(memoryview(data)[max(found.offset - number * SEGMENT_BYTES, 0) :])
+            data = file.read(encryption.SEGMENT_BYTES)
+            digests.update(
+                memoryview(data)[max(found.offset - number * encryption.SEGMENT_BYTES, 0) :]
+            )
             if number == last and digests.finish()[1] != content.root:
                 raise FileDamaged
-            yield self._key.seal(content, number, Segment(data, size, found.name.fetched))
+            yield self._key.seal(
+                content, number, encryption.Segment(data, size, found.name.fetched)
+            )
 
-    def delete(self, content: ObjectId) -> None:
+    def delete(self, content: encryption.ObjectId) -> None:
         self._client.delete(self._key.name(content))
 
-    def listing(self) -> Iterator[tuple[ObjectId, int, float]]:
+    def listing(self) -> Iterator[tuple[encryption.ObjectId, int, float]]:
         """All objects of this key: the content, the size of its file, and its time of upload."""
         for name, size, uploaded in self._client.objects():
             if content := self._key.content(name):
-                yield content, file_size(size), uploaded.timestamp()
+                yield content, encryption.file_size(size), uploaded.timestamp()
 
 
-def object_file(segment: Callable[[int], Segment]) -> BinaryIO:
+def object_file(segment: Callable[[int], encryption.Segment]) -> BinaryIO:
     """A file that gets each segment when it is read, and the first one at once."""
     return cast("BinaryIO", _ObjectFile(segment))
 
 
 class _ObjectFile(RemoteBlob):
-    def __init__(self, segment: Callable[[int], Segment]) -> None:
+    def __init__(self, segment: Callable[[int], encryption.Segment]) -> None:
         self._segment = segment
         self._number, self._present = 0, segment(0)
         self._position = 0
@@ -174,7 +172,7 @@ class _ObjectFile(RemoteBlob):
         view = memoryview(buffer)
         wanted, count = min(len(view), self.size_bytes - self._position), 0
         while count < wanted:
-            number, start = divmod(self._position, SEGMENT_BYTES)
+            number, start = divmod(self._position, encryption.SEGMENT_BYTES)
             if number != self._number:
                 self._number, self._present = number, self._segment(number)
             if self._present.file_bytes != self.size_bytes:

@@ -26,13 +26,7 @@ from meshpacs.dataset.attributes import CHARACTER_SET
 from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, UNCOMPRESSED_SYNTAXES
-from meshpacs.transcoding.corrections import (
-    RECORDS_OF_CREATION,
-    is_correctable,
-    is_same_image,
-    new_values,
-    texts_beyond_ascii,
-)
+from meshpacs.transcoding import corrections
 from meshpacs.transcoding.transfer_syntax import PIXEL_DATA
 from meshpacs.transcoding.value_digest import value_digests
 
@@ -131,7 +125,7 @@ def differing_elements(storage: Storage, conflict: Conflict) -> frozenset[int] |
     if differing is None or CHARACTER_SET not in differing:
         return differing
     # The same bytes may be another text, such as a name whose character set was declared wrongly.
-    work = partial(texts_beyond_ascii, default=storage.codec)
+    work = partial(corrections.texts_beyond_ascii, default=storage.codec)
     texts = [_with_data(storage, each, work) for each in versions]
     changed = _differing(*texts)
     if changed is None:
@@ -177,7 +171,7 @@ def redescription(
     storage: Storage, conflict: Conflict, differing: frozenset[int]
 ) -> Redescription | None:
     """How the inactive version describes the image; None if it is another image."""
-    if not is_same_image(differing):
+    if not corrections.is_same_image(differing):
         return None
     visible = read_version(storage, conflict, conflict.visible)
     if visible is None:
@@ -185,7 +179,9 @@ def redescription(
     with storage.index.reading() as con:
         correction = stored_correction(con, conflict.study_uid)
     known = find_rule(correction, visible.record)
-    tags = frozenset(filter(is_correctable, differing)) | (known.tags if known else frozenset())
+    tags = frozenset(filter(corrections.is_correctable, differing)) | (
+        known.tags if known else frozenset()
+    )
     old, new = (
         _with_data(storage, stored, partial(_values, tags=wanted, codec=storage.codec))
         for stored, wanted in ((conflict.visible, conditions(tags)), (conflict.aside, tags))
@@ -199,7 +195,7 @@ def redescription(
         known=is_known,
         complete=bool(tags)
         and (
-            not differing & RECORDS_OF_CREATION
+            not differing & corrections.RECORDS_OF_CREATION
             or (is_known and _was_delivered(storage, conflict, correction))
         ),
     )
@@ -231,7 +227,7 @@ def read_version(storage: Storage, conflict: Conflict, version: StoredVersion) -
 
 
 def _values(data: memoryview, syntax: str, *, tags: Collection[int], codec: str) -> bytes:
-    return new_values(data, syntax, tags, codec)
+    return corrections.new_values(data, syntax, tags, codec)
 
 
 def source_of(storage: Storage, name: BlobName, offset: int) -> str:

@@ -29,23 +29,11 @@ from meshpacs.archive.index.writer import (
 from meshpacs.archive.versions.conflicts import settle
 from meshpacs.common.disk import disk_fault, disk_faults, remove_file, write_all
 from meshpacs.common.errors import Reason, Refused, Unavailable
-from meshpacs.common.instances import (
-    DIGEST_BYTES,
-    Content,
-    InstanceEntry,
-    LeafDigests,
-)
+from meshpacs.common.instances import DIGEST_BYTES, Content, InstanceEntry, LeafDigests
 from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_INSTANCE_BYTES
 from meshpacs.common.structs import Frozen, replace
+from meshpacs.dataset import part10
 from meshpacs.dataset.byte_stream import Read, file_reader, memory_reader
-from meshpacs.dataset.part10 import (
-    FileMeta,
-    check_syntax,
-    check_uid,
-    file_meta_of,
-    make_file_meta,
-    read_file_meta,
-)
 
 Buffer = bytes | bytearray | memoryview
 
@@ -140,7 +128,7 @@ class InstanceWriter:
         if self._head:
             self._head += view
             view = memoryview(self._head)
-        preface = read_file_meta(view, whole=False)
+        preface = part10.read_file_meta(view, whole=False)
         if preface is not None:
             self._begin_data(preface, view)
         elif not self._head:
@@ -161,7 +149,7 @@ class InstanceWriter:
         """Hash what `write_held` has written."""
         self._digests.update(self._in_memory[self._digests.size :])
 
-    def _begin_data(self, preface: FileMeta, head: memoryview) -> None:
+    def _begin_data(self, preface: part10.FileMeta, head: memoryview) -> None:
         self._head = None
         self._transfer_syntax = preface.transfer_syntax
         self._preface = preface.made or (head[: preface.offset] if preface.usable else b"")
@@ -255,7 +243,7 @@ class InstanceWriter:
     def _examine(self) -> WrittenInstance:
         """Read the header of what was written, and check it."""
         if self._head is not None:
-            preface = file_meta_of(self._head)
+            preface = part10.file_meta_of(self._head)
             self._begin_data(preface, memoryview(self._head))
         self.hash_held()
         leaves, root = self._digests.finish()
@@ -277,7 +265,9 @@ class InstanceWriter:
         if self._study_uid not in ("", header.study_uid):
             raise Refused(Reason.MISMATCH, "It belongs to another study than the request names.")
         if self._offset == 0:
-            self._prepend(make_file_meta(header.sop_class, header.sop_uid, self._transfer_syntax))
+            self._prepend(
+                part10.make_file_meta(header.sop_class, header.sop_uid, self._transfer_syntax)
+            )
         written = WrittenInstance(
             header, content, leaves, self._offset, self._path, self._own, self._came_from
         )
@@ -402,7 +392,7 @@ def _set_damaged_aside(storage: Storage, content: Content) -> None:
     digests = LeafDigests()
     try:
         with storage.blobs.open_local(found.name) as file:
-            meta = read_file_meta(file.read(MAX_FILE_META_BYTES), whole=True)
+            meta = part10.read_file_meta(file.read(MAX_FILE_META_BYTES), whole=True)
             file.seek(found.offset)
             while piece := file.read(COPY_BYTES):
                 digests.update(memoryview(piece))
@@ -443,10 +433,10 @@ def announced_preface(announced: AnnouncedInstance, *, own: bool = False) -> byt
     Raises:
         Refused: a UID is missing or malformed.
     """
-    return make_file_meta(
-        check_uid(announced.sop_class, "SOP Class UID"),
-        check_uid(announced.sop_uid, "SOP Instance UID"),
-        check_syntax(announced.transfer_syntax),
+    return part10.make_file_meta(
+        part10.check_uid(announced.sop_class, "SOP Class UID"),
+        part10.check_uid(announced.sop_uid, "SOP Instance UID"),
+        part10.check_syntax(announced.transfer_syntax),
         announced.calling_ae,
         private=bytes(DIGEST_BYTES) if own else b"",
     )

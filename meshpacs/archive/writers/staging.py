@@ -23,23 +23,12 @@ from typing import BinaryIO
 from meshpacs.archive.context import Storage
 from meshpacs.archive.deletion import remove_unused_contents
 from meshpacs.archive.files.blob_store import BlobName
+from meshpacs.archive.index import writer
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, header_of, pack, unpack
-from meshpacs.archive.index.writer import (
-    StoreOutcome,
-    WrittenInstance,
-    add_content,
-    add_row,
-    entry_of,
-)
 from meshpacs.archive.versions.conflicts import settle
-from meshpacs.archive.writers.instance_writer import (
-    AnnouncedInstance,
-    Buffer,
-    announced_preface,
-    scan_data,
-    scan_file,
-)
+from meshpacs.archive.writers import instance_writer
+from meshpacs.archive.writers.instance_writer import scan_file
 from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import disk_fault, disk_faults, open_private, remove_file, write_all
 from meshpacs.common.errors import PeerFault, Reason, Refused
@@ -70,7 +59,7 @@ class ReceivedLeaf(Frozen):
     """One leaf of an instance, received from a member and not verified."""
 
     entry: InstanceEntry
-    data: Buffer
+    data: instance_writer.Buffer
     came_from: str
     """The name of the member that has sent the chunk."""
     index: int = 0
@@ -107,7 +96,7 @@ class Stage:
         self.folder = stage_folder(storage, selection)
         self.storage = storage
         self._incomplete: dict[Digest, PartialInstance] = {}
-        self._complete: list[tuple[PartialInstance, WrittenInstance]] = []
+        self._complete: list[tuple[PartialInstance, writer.WrittenInstance]] = []
         """Instances that are written and not durable yet."""
         self._lock = Lock()
         """Protects `_complete`."""
@@ -130,7 +119,7 @@ class Stage:
             self.selection,
         )
         return tuple(
-            entry_of(header_of(unpack(record)), Content(syntax, size, Digest(root)))
+            writer.entry_of(header_of(unpack(record)), Content(syntax, size, Digest(root)))
             for record, syntax, size, root in rows
         )
 
@@ -208,9 +197,9 @@ class Stage:
             _close(instance for instance, _ in complete)
             raise
 
-    def _add(self, tx: IndexTransaction, written: WrittenInstance) -> None:
+    def _add(self, tx: IndexTransaction, written: writer.WrittenInstance) -> None:
         header = written.header
-        content = add_content(tx, self.storage.blobs, written, staged=True)
+        content = writer.add_content(tx, self.storage.blobs, written, staged=True)
         tx.con.execute(
             "INSERT OR IGNORE INTO staged (selection, sop_uid, content, came_from, record)"
             " VALUES (?, ?, ?, ?, ?)",
@@ -230,7 +219,7 @@ class Stage:
             incomplete, self._incomplete = self._incomplete, {}
             _close([*incomplete.values(), *(instance for instance, _ in self._take_complete())])
 
-    def _take_complete(self) -> list[tuple["PartialInstance", WrittenInstance]]:
+    def _take_complete(self) -> list[tuple["PartialInstance", writer.WrittenInstance]]:
         with self._lock:
             complete, self._complete = self._complete, []
         return complete
@@ -261,8 +250,10 @@ class PartialInstance:
         self._stage, self._entry, self._came_from = stage, entry, came_from
         self._blobs = stage.storage.blobs
         self._count = leaf_count(entry.size_bytes)
-        self._announced = AnnouncedInstance(entry.sop_class, entry.sop_uid, entry.transfer_syntax)
-        self._preface = announced_preface(self._announced)
+        self._announced = instance_writer.AnnouncedInstance(
+            entry.sop_class, entry.sop_uid, entry.transfer_syntax
+        )
+        self._preface = instance_writer.announced_preface(self._announced)
         if self._count > 1 and (
             len(leaves) != self._count * DIGEST_BYTES
             or content_root(entry.size_bytes, leaves) != entry.root
@@ -297,10 +288,10 @@ class PartialInstance:
         self._missing = set(range(present, self._count))
         return present
 
-    def _is_leaf(self, index: int, data: Buffer) -> bool:
+    def _is_leaf(self, index: int, data: instance_writer.Buffer) -> bool:
         return is_leaf(self._entry.content, self._leaves, index, data)
 
-    def write_leaf(self, index: int, data: Buffer) -> bool:
+    def write_leaf(self, index: int, data: instance_writer.Buffer) -> bool:
         """Verify one leaf and write it; returns whether the instance is complete.
 
         Several threads may write leaves of one instance.
@@ -331,7 +322,7 @@ class PartialInstance:
             return open_private(self._path, "x+b")
         return open_private(self._path, "r+b")
 
-    def finish(self, last: Buffer) -> WrittenInstance:
+    def finish(self, last: instance_writer.Buffer) -> writer.WrittenInstance:
         """Read the header of a complete instance, and check it against the entry.
 
         `last` is the leaf written last. If it is the only one, the header is read from it and not
@@ -344,7 +335,9 @@ class PartialInstance:
         storage, content, offset = self._stage.storage, self._entry.content, len(self._preface)
         try:
             if self._count == 1:
-                header = scan_data(storage, memory_reader(last), content, self._announced)
+                header = instance_writer.scan_data(
+                    storage, memory_reader(last), content, self._announced
+                )
             else:
                 header = scan_file(storage, self._file, offset, content, self._announced)
             self._check(header)
@@ -356,7 +349,7 @@ class PartialInstance:
             self.close()
             raise disk_fault(error, self._blobs.folder) from error
         self._blobs.start_writeback(self._file)
-        return WrittenInstance(
+        return writer.WrittenInstance(
             header, content, self._leaves, offset, self._path, own=False, came_from=self._came_from
         )
 
@@ -398,7 +391,7 @@ def adopt_selection(storage: Storage, selection: str, *, partial: bool) -> Adopt
     `partial`: the selection is not the whole study; `Archive.partial_studies` lists it.
     """
 
-    def adopt(tx: IndexTransaction) -> list[tuple[StoreOutcome, InstanceEntry, str]]:
+    def adopt(tx: IndexTransaction) -> list[tuple[writer.StoreOutcome, InstanceEntry, str]]:
         rows = tx.con.execute(
             "SELECT record, content, came_from, root, transfer_syntax, size_bytes"
             " FROM staged JOIN contents USING (content) WHERE selection = ? ORDER BY staged",
@@ -412,8 +405,8 @@ def adopt_selection(storage: Storage, selection: str, *, partial: bool) -> Adopt
             tx.folders[storage.blobs.path(name).parent] = None
         for record, content, came_from, root, syntax, size in rows:
             header = header_of(unpack(record))
-            outcome = add_row(tx, header, content, own=False, came_from=came_from)
-            entry = entry_of(header, Content(syntax, size, Digest(root)))
+            outcome = writer.add_row(tx, header, content, own=False, came_from=came_from)
+            entry = writer.entry_of(header, Content(syntax, size, Digest(root)))
             adopted.append((outcome, entry, header.study_uid))
         tx.con.execute("DELETE FROM staged WHERE selection = ?", (selection,))
         tx.con.execute("DELETE FROM stages WHERE selection = ?", (selection,))
@@ -426,9 +419,9 @@ def adopt_selection(storage: Storage, selection: str, *, partial: bool) -> Adopt
 
     adopted = storage.index.write(adopt)
     shutil.rmtree(stage_folder(storage, selection), ignore_errors=True)
-    conflicts = [entry for outcome, entry, _ in adopted if outcome is StoreOutcome.CONFLICT]
+    conflicts = [entry for outcome, entry, _ in adopted if outcome is writer.StoreOutcome.CONFLICT]
     equal = settle(storage, [(entry.sop_uid, entry.content) for entry in conflicts])
-    stored = [entry for outcome, entry, _ in adopted if outcome is StoreOutcome.STORED]
+    stored = [entry for outcome, entry, _ in adopted if outcome is writer.StoreOutcome.STORED]
     return AdoptReport(
         len(stored),
         len(adopted) - len(stored) - len(conflicts) + len(equal),

@@ -14,16 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from meshpacs.common.limits import MAX_PDU_BYTES
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset import uids
-from meshpacs.dicom.protocol.pdu import (
-    AssociateAccept,
-    AssociateRequest,
-    ContextResult,
-    ExtendedNegotiation,
-    ProposedContext,
-    Result,
-    RoleSelection,
-    UserInformation,
-)
+from meshpacs.dicom.protocol import pdu
 from meshpacs.query.query import Rules
 
 IMPLEMENTATION_VERSION = "MESHPACS"
@@ -91,19 +82,19 @@ class Agreement(Frozen):
 
 
 def negotiate(
-    request: AssociateRequest,
+    request: pdu.AssociateRequest,
     offer: Callable[[str], Capability | None],
     extends: Callable[[str], bool],
-) -> tuple[AssociateAccept, Agreement]:
+) -> tuple[pdu.AssociateAccept, Agreement]:
     """Answer a request for an association.
 
     `offer` returns what is supported for an abstract syntax, or None. `extends` tells whether a SOP
     class has the extended negotiation of PS3.4 C.5.
     """
     proposed_roles = {role.sop_class: role for role in request.user.roles}
-    results: list[ContextResult] = []
+    results: list[pdu.ContextResult] = []
     contexts: dict[int, Context] = {}
-    roles: dict[str, RoleSelection] = {}
+    roles: dict[str, pdu.RoleSelection] = {}
     for proposed in request.contexts:
         uid = proposed.abstract_syntax
         offered = offer(uid)
@@ -117,22 +108,22 @@ def negotiate(
             and (offered.assumes_scp if role is None else role.scp)
         )
         if offered is None or not (scu or scp):
-            results.append(_refused(proposed, Result.ABSTRACT_SYNTAX_NOT_SUPPORTED))
+            results.append(_refused(proposed, pdu.Result.ABSTRACT_SYNTAX_NOT_SUPPORTED))
             continue
         syntax = _choose(
             proposed.transfer_syntaxes, offered.transfer_syntaxes, offered.sends if scp else ()
         )
         if syntax is None:
-            results.append(_refused(proposed, Result.TRANSFER_SYNTAXES_NOT_SUPPORTED))
+            results.append(_refused(proposed, pdu.Result.TRANSFER_SYNTAXES_NOT_SUPPORTED))
             continue
-        results.append(ContextResult(proposed.id, Result.ACCEPTED, syntax))
+        results.append(pdu.ContextResult(proposed.id, pdu.Result.ACCEPTED, syntax))
         if role is not None:
-            roles[uid] = RoleSelection(uid, scu=scu, scp=scp)
+            roles[uid] = pdu.RoleSelection(uid, scu=scu, scp=scp)
         contexts[proposed.id] = Context(proposed.id, uid, syntax, scu=scu, scp=scp)
     extended = [one for one in request.user.extended if extends(one.sop_class)]
     rules = {one.sop_class: read_rules(one.information) for one in extended}
     fuzzy = frozenset(one.sop_class for one in extended if one.information[2:3] == b"\1")
-    user = UserInformation(
+    user = pdu.UserInformation(
         max_length=MAX_PDU_BYTES,
         implementation_class=uids.IMPLEMENTATION_CLASS,
         implementation_version=IMPLEMENTATION_VERSION,
@@ -140,7 +131,7 @@ def negotiate(
         async_operations=None if request.user.async_operations is None else (1, 1),
         roles=tuple(roles.values()),
         extended=tuple(
-            ExtendedNegotiation(
+            pdu.ExtendedNegotiation(
                 one.sop_class,
                 write_rules(
                     rules[one.sop_class], len(one.information), fuzzy=one.sop_class in fuzzy
@@ -149,13 +140,13 @@ def negotiate(
             for one in extended
         ),
     )
-    accept = AssociateAccept(request.called, request.calling, tuple(results), user)
+    accept = pdu.AssociateAccept(request.called, request.calling, tuple(results), user)
     return accept, Agreement(contexts, request.user.max_length, rules, fuzzy)
 
 
-def _refused(proposed: ProposedContext, result: Result) -> ContextResult:
+def _refused(proposed: pdu.ProposedContext, result: pdu.Result) -> pdu.ContextResult:
     # The transfer syntax is not significant here, but some peers require one.
-    return ContextResult(proposed.id, result, proposed.transfer_syntaxes[0])
+    return pdu.ContextResult(proposed.id, result, proposed.transfer_syntaxes[0])
 
 
 def _choose(
@@ -179,18 +170,18 @@ def _is_standard(syntax: str) -> bool:
 # ---------------------------------------------------------------- requestor
 
 
-def propose(pairs: Iterable[tuple[str, tuple[str, ...]]]) -> tuple[ProposedContext, ...]:
+def propose(pairs: Iterable[tuple[str, tuple[str, ...]]]) -> tuple[pdu.ProposedContext, ...]:
     """Propose a presentation context for each abstract syntax and its transfer syntaxes.
 
     There can be at most 128, because IDs are odd numbers below 256 (PS3.8 9.3.2.2).
     """
     return tuple(
-        ProposedContext(2 * number + 1, abstract, transfer)
+        pdu.ProposedContext(2 * number + 1, abstract, transfer)
         for number, (abstract, transfer) in enumerate(pairs)
     )
 
 
-def read_acceptance(request: AssociateRequest, answer: AssociateAccept) -> Agreement:
+def read_acceptance(request: pdu.AssociateRequest, answer: pdu.AssociateAccept) -> Agreement:
     """Read the acceptor's answer; contexts and roles that were not proposed are ignored."""
     proposed = {context.id: context.abstract_syntax for context in request.contexts}
     proposed_roles = {role.sop_class for role in request.user.roles}
@@ -198,9 +189,9 @@ def read_acceptance(request: AssociateRequest, answer: AssociateAccept) -> Agree
     contexts: dict[int, Context] = {}
     for result in answer.contexts:
         uid = proposed.get(result.id)
-        if uid is None or result.result != Result.ACCEPTED:
+        if uid is None or result.result != pdu.Result.ACCEPTED:
             continue
-        role = roles.get(uid, RoleSelection(uid, scu=True, scp=False))
+        role = roles.get(uid, pdu.RoleSelection(uid, scu=True, scp=False))
         contexts[result.id] = Context(
             result.id, uid, result.transfer_syntax, scu=role.scu, scp=role.scp
         )

@@ -15,25 +15,10 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.encoding import MalformedIdentifier
 from meshpacs.dataset.uids import QUERY_RETRIEVE
 from meshpacs.dicom.association_driver import encode_message
+from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.identifiers import FindIdentifier, read_find_identifier, write_match
 from meshpacs.dicom.protocol.messages import FindRequest, FindResponse
-from meshpacs.dicom.protocol.statuses import (
-    CANCELLED,
-    IDENTIFIER_MISMATCH,
-    INCOMPLETE,
-    OUT_OF_RESOURCES,
-    PENDING,
-    PENDING_IGNORED_KEYS,
-    SUCCESS,
-    UNABLE_TO_PROCESS,
-    IdentifierMismatch,
-)
-from meshpacs.dicom.scp.accepted_association import (
-    AcceptedAssociation,
-    Operation,
-    ReceivedQuery,
-    error_comment,
-)
+from meshpacs.dicom.scp import accepted_association
 from meshpacs.node.core.init_join import is_default_issuer
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import universal
@@ -53,13 +38,13 @@ ONLINE, NEARLINE = "ONLINE", "NEARLINE"
 member."""
 
 
-async def serve_find(received: ReceivedQuery, request: FindRequest) -> None:
+async def serve_find(received: accepted_association.ReceivedQuery, request: FindRequest) -> None:
     """Answer a C-FIND."""
     association, context, operation = received.association, received.context, received.operation
     final = FindResponse(responded_id=request.message_id, sop_class=context.abstract_syntax)
     levels = QUERY_RETRIEVE[context.abstract_syntax].levels
     rules = association.connection.agreement.rules.get(context.abstract_syntax, Rules())
-    unsent, status, comment = b"", SUCCESS, ""
+    unsent, status, comment = b"", statuses.SUCCESS, ""
     try:
         asked = read_find_identifier(received.identifier(), levels, rules)
         query, selects = asked.query, None
@@ -75,7 +60,7 @@ async def serve_find(received: ReceivedQuery, request: FindRequest) -> None:
 
         await _search(association, query, operation, send)
         if operation.cancelled:
-            status, comment = CANCELLED, ""
+            status, comment = statuses.CANCELLED, ""
         final = replace(final, status=status, comment=comment)
     except MeshError as fault:
         final = find_failure(final, fault, association.calling_title)
@@ -89,9 +74,9 @@ async def serve_find(received: ReceivedQuery, request: FindRequest) -> None:
 
 
 async def _search(
-    association: AcceptedAssociation,
+    association: accepted_association.AcceptedAssociation,
     asked: Query,
-    operation: Operation,
+    operation: accepted_association.Operation,
     send: Callable[[QueryResult], Awaitable[None]],
 ) -> None:
     """Send the matches, until it is cancelled. The last page says how complete they are."""
@@ -116,12 +101,14 @@ async def _search(
             await send(page)
 
 
-def has_default_issuer(association: AcceptedAssociation) -> bool:
+def has_default_issuer(association: accepted_association.AcceptedAssociation) -> bool:
     """Whether a request without an issuer also finds local patients with an outside one."""
     return is_default_issuer(association.issuer, association.node_service.node)
 
 
-def has_outside_issuer(association: AcceptedAssociation, record: Record) -> bool:
+def has_outside_issuer(
+    association: accepted_association.AcceptedAssociation, record: Record
+) -> bool:
     """Whether a patient has no Patient ID, or one with an issuer that is no member's.
 
     A RIS may write its own issuer into the images. Until an administrator has set that one instead
@@ -136,15 +123,18 @@ def has_outside_issuer(association: AcceptedAssociation, record: Record) -> bool
 def find_failure(response: FindResponse, fault: MeshError, calling_title: str) -> FindResponse:
     """The only response to a C-FIND that cannot be answered (PS3.4 table C.4-1)."""
     match fault:
-        case IdentifierMismatch():
+        case statuses.IdentifierMismatch():
             return replace(
-                response, status=IDENTIFIER_MISMATCH, comment=fault.what, offending=fault.offending
+                response,
+                status=statuses.IDENTIFIER_MISMATCH,
+                comment=fault.what,
+                offending=fault.offending,
             )
         case MalformedIdentifier():
-            return replace(response, status=UNABLE_TO_PROCESS, comment=fault.what)
+            return replace(response, status=statuses.UNABLE_TO_PROCESS, comment=fault.what)
         case _:
-            comment = error_comment(fault, calling_title)
-            return replace(response, status=OUT_OF_RESOURCES, comment=comment)
+            comment = accepted_association.error_comment(fault, calling_title)
+            return replace(response, status=statuses.OUT_OF_RESOURCES, comment=comment)
 
 
 def _with_default_issuer(query: Query, issuer: str) -> tuple[Query, bool]:
@@ -164,7 +154,7 @@ def _with_default_issuer(query: Query, issuer: str) -> tuple[Query, bool]:
 
 
 async def search(
-    association: AcceptedAssociation, query: Query, *, local_only: bool
+    association: accepted_association.AcceptedAssociation, query: Query, *, local_only: bool
 ) -> QueryResult:
     """Search the mesh, or only this archive."""
     async with association.node_service.finder.find(
@@ -174,7 +164,7 @@ async def search(
 
 
 async def _send_matches(
-    received: ReceivedQuery,
+    received: accepted_association.ReceivedQuery,
     asked: FindIdentifier,
     result: QueryResult,
     response: FindResponse,
@@ -183,7 +173,7 @@ async def _send_matches(
     """Send `before` and the matches, except for the last ones: these are returned."""
     association, context = received.association, received.context
     connection = association.connection
-    status = PENDING_IGNORED_KEYS if asked.unsupported else PENDING
+    status = statuses.PENDING_IGNORED_KEYS if asked.unsupported else statuses.PENDING
     pending = replace(response, has_data=True, status=status)
     entries = association.ae_registry.entries_for(association.calling_title, association.host)
     availability_elsewhere = ONLINE if any(entry.online for entry in entries) else NEARLINE
@@ -231,7 +221,9 @@ def own_archive_failed(result: QueryResult, own: NodeId) -> bool:
     return any(member.node == own and member.status is Status.FAILED for member in members)
 
 
-def _final_status(association: AcceptedAssociation, result: QueryResult) -> tuple[int, str]:
+def _final_status(
+    association: accepted_association.AcceptedAssociation, result: QueryResult
+) -> tuple[int, str]:
     """Status and Error Comment of the final response: whether matches may be missing.
 
     The status is success with a comment: after a failure some viewers drop all matches (Orthanc
@@ -240,14 +232,20 @@ def _final_status(association: AcceptedAssociation, result: QueryResult) -> tupl
     """
     if result.complete or (result.report is None and not (result.truncated or result.unindexed)):
         members = () if result.report is None else result.report.members
-        return SUCCESS, "LOST STUDIES MAY MATCH" if any(each.lost for each in members) else ""
+        return statuses.SUCCESS, "LOST STUDIES MAY MATCH" if any(
+            each.lost for each in members
+        ) else ""
     entries = association.ae_registry.entries_for(association.calling_title, association.host)
-    status = INCOMPLETE if any(entry.incomplete_fails for entry in entries) else SUCCESS
+    status = (
+        statuses.INCOMPLETE
+        if any(entry.incomplete_fails for entry in entries)
+        else statuses.SUCCESS
+    )
     if result.truncated:
         return status, "MORE MATCHES EXIST THAN ARE LISTED"
     members = () if result.report is None else result.report.asked
     if own_archive_failed(result, association.node_service.node):
-        return INCOMPLETE, "THIS NODE CANNOT SEARCH ITS OWN ARCHIVE"
+        return statuses.INCOMPLETE, "THIS NODE CANNOT SEARCH ITS OWN ARCHIVE"
     answered = sum(m.status in (Status.ANSWERED, Status.TRUNCATED) for m in members)
     if answered == len(members):
         return (

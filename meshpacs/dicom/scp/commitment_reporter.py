@@ -20,15 +20,10 @@ from meshpacs.common.structs import Component, Mutable, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.dataset.uids import STORAGE_COMMITMENT, Service, service_of
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
-from meshpacs.dicom.protocol import statuses
+from meshpacs.dicom.protocol import statuses, storage_commitment
 from meshpacs.dicom.protocol.messages import Response
 from meshpacs.dicom.protocol.pdu import RoleSelection
 from meshpacs.dicom.protocol.statuses import is_warning
-from meshpacs.dicom.protocol.storage_commitment import (
-    CommitmentReport,
-    event_report_request,
-    write_commitment_report,
-)
 from meshpacs.dicom.scu.requestor import Requestor, endpoint_of, open_association
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.service import NodeService
@@ -65,7 +60,7 @@ FAILURE_REASONS: Mapping[CommitmentResult, int] = {
 SCP_ROLE = RoleSelection(STORAGE_COMMITMENT, scu=False, scp=True)
 """The AE that opens an association to report is the SCP on it (PS3.4 J.3.3, PS3.7 D.3.3.4)."""
 
-SendReport = Callable[[CommitmentReport], Awaitable[None]]
+SendReport = Callable[[storage_commitment.CommitmentReport], Awaitable[None]]
 """Sends a report on the association of its request, until it is acknowledged.
 
 Raises `Unavailable` or `PeerFault`."""
@@ -238,7 +233,7 @@ class CommitmentReporter(Component):
         return given_up
 
     async def _reported(
-        self, current: _OpenTransaction, report: CommitmentReport, how: str
+        self, current: _OpenTransaction, report: storage_commitment.CommitmentReport, how: str
     ) -> None:
         await self._node_service.commitments.reported(current.transaction)
         log.info(
@@ -251,7 +246,7 @@ class CommitmentReporter(Component):
             took_s=round(trio.current_time() - current.began_s, 3),
         )
 
-    async def _check(self, current: _OpenTransaction) -> CommitmentReport | None:
+    async def _check(self, current: _OpenTransaction) -> storage_commitment.CommitmentReport | None:
         """Check every instance: its bytes once, the index each time.
 
         None if the transaction has ended.
@@ -279,7 +274,7 @@ class CommitmentReporter(Component):
                 else:
                     failed.append((reference, self._failure_reason(commitment_result, reference)))
         current.hashed = True
-        return CommitmentReport(
+        return storage_commitment.CommitmentReport(
             transaction.uid, tuple(committed), tuple(failed), transaction.called
         )
 
@@ -317,7 +312,7 @@ class CommitmentReporter(Component):
 async def deliver_report(
     entry: RemoteAe,
     calling_title: str,
-    report: CommitmentReport,
+    report: storage_commitment.CommitmentReport,
     credentials: TlsCredentials | None = None,
 ) -> None:
     """Send a report on a new association.
@@ -344,12 +339,12 @@ async def deliver_report(
     ).format(title=entry.title)
 
 
-async def _send_report(requestor: Requestor, report: CommitmentReport) -> None:
+async def _send_report(requestor: Requestor, report: storage_commitment.CommitmentReport) -> None:
     context = requestor.agreement.of(STORAGE_COMMITMENT)[0]
     data = await trio.to_thread.run_sync(
-        partial(write_commitment_report, report, explicit=context.explicit)
+        partial(storage_commitment.write_commitment_report, report, explicit=context.explicit)
     )
-    request = event_report_request(requestor.next_id(), report.event_type)
+    request = storage_commitment.event_report_request(requestor.next_id(), report.event_type)
     response: Response | None = None
     with trio.move_on_after(RESPONSE_S):
         response = await requestor.ask(context.id, request, data)

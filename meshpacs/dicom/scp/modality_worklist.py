@@ -24,24 +24,12 @@ from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, Mutable, field, replace
 from meshpacs.dataset.encoding import MalformedIdentifier
-from meshpacs.dicom.protocol.identifiers import (
-    SCHEDULED_STEPS,
-    WorklistIdentifier,
-    read_worklist_identifier,
-    write_worklist_match,
-)
+from meshpacs.dicom.protocol import identifiers
 from meshpacs.dicom.protocol.messages import FindRequest, FindResponse
 from meshpacs.dicom.protocol.statuses import CANCELLED, PENDING, PENDING_IGNORED_KEYS
+from meshpacs.dicom.scp import worklist_files
 from meshpacs.dicom.scp.accepted_association import ReceivedQuery
 from meshpacs.dicom.scp.c_find import find_failure
-from meshpacs.dicom.scp.worklist_files import (
-    START_DATE,
-    START_TIME,
-    Step,
-    dictionary_entry,
-    read_steps,
-    vr_of,
-)
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 from meshpacs.node.worklist.mpps_status import Progress, State, read_progress
@@ -98,10 +86,10 @@ async def serve_worklist_find(
             if operation.cancelled:
                 final = replace(final, status=CANCELLED)
                 break
-            row = write_worklist_match(
+            row = identifiers.write_worklist_match(
                 wanted,
                 step.record,
-                dictionary_entry,
+                worklist_files.dictionary_entry,
                 explicit=context.explicit,
                 charset=association.default_charset,
             )
@@ -121,9 +109,13 @@ async def with_timeout(search: Callable[[], T]) -> T:
     ).format(seconds=SEARCH_S)
 
 
-def _search(worklist: "Worklist", received: ReceivedQuery) -> tuple[WorklistIdentifier, list[Step]]:
-    wanted = read_worklist_identifier(received.identifier(vr_of), dictionary_entry)
-    matches = flat_matcher(wanted.keys, RULES, dictionary_entry)
+def _search(
+    worklist: "Worklist", received: ReceivedQuery
+) -> tuple[identifiers.WorklistIdentifier, list[worklist_files.Step]]:
+    wanted = identifiers.read_worklist_identifier(
+        received.identifier(worklist_files.vr_of), worklist_files.dictionary_entry
+    )
+    matches = flat_matcher(wanted.keys, RULES, worklist_files.dictionary_entry)
     steps = worklist.to_do(worklist.listing(received.association.called_title).steps)
     return wanted, [step for step in steps if matches(step.record)]
 
@@ -141,7 +133,7 @@ class Unusable(Frozen):
 class Listing(Frozen):
     """The content of a worklist."""
 
-    steps: tuple[Step, ...] = ()
+    steps: tuple[worklist_files.Step, ...] = ()
     """The scheduled steps, sorted by date, time and file."""
     unusable: tuple[Unusable, ...] = ()
 
@@ -168,13 +160,13 @@ class Worklist(Mutable):
         folder = config.worklist_folder(home.folder)
         return cls(folder, config.default_charset, home.scheduled, home.performed_steps)
 
-    def progress(self, steps: Sequence[Step]) -> list[Progress]:
+    def progress(self, steps: Sequence[worklist_files.Step]) -> list[Progress]:
         """The progress of each step, as modalities have reported it by MPPS."""
         if self.performed_file is None or not self.performed_file.exists():
             return [Progress()] * len(steps)
         return read_progress(self.performed_file, [step.scheduled for step in steps])
 
-    def to_do(self, steps: Sequence[Step]) -> list[Step]:
+    def to_do(self, steps: Sequence[worklist_files.Step]) -> list[worklist_files.Step]:
         """The given steps that have not ended, with their status (PS3.3 C.4.10)."""
         found = []
         for step, progress in zip(steps, self.progress(steps), strict=True):
@@ -182,7 +174,9 @@ class Worklist(Mutable):
                 status = step.item.get(STEP_STATUS) or ("SCHEDULED",)
                 started = progress.state is State.IN_PROGRESS
                 item = step.item | {STEP_STATUS: ("STARTED",) if started else status}
-                found.append(replace(step, record=step.record | {SCHEDULED_STEPS: (item,)}))
+                found.append(
+                    replace(step, record=step.record | {identifiers.SCHEDULED_STEPS: (item,)})
+                )
         return found
 
     def listing(self, title: str) -> Listing:
@@ -209,7 +203,7 @@ class Worklist(Mutable):
         return (Problem(Health.DEGRADED, what, "`meshpacs dicom worklist` says which, and why."),)
 
     def _read(self, folders: tuple[Path, ...]) -> Listing:
-        steps: list[Step] = []
+        steps: list[worklist_files.Step] = []
         unusable: list[Unusable] = []
         present = set()
         if self.entries_folder is not None and self.entries_folder not in folders:
@@ -237,7 +231,7 @@ class Worklist(Mutable):
         if cached is not None and cached[0] == stamp:
             return cached[1]
         try:
-            steps, faults = read_steps(file, self.charset)
+            steps, faults = worklist_files.read_steps(file, self.charset)
         except FileNotFoundError:
             return Listing()  # removed since the folder was listed
         except (OSError, MalformedIdentifier, LocalFault) as error:
@@ -252,8 +246,11 @@ class Worklist(Mutable):
         return found
 
 
-def _order(step: Step) -> tuple[str, str, str]:
-    date, start = (str(next(iter(step.item.get(tag, ())), "")) for tag in (START_DATE, START_TIME))
+def _order(step: worklist_files.Step) -> tuple[str, str, str]:
+    date, start = (
+        str(next(iter(step.item.get(tag, ())), ""))
+        for tag in (worklist_files.START_DATE, worklist_files.START_TIME)
+    )
     return date, start, str(step.file)
 
 

@@ -15,6 +15,7 @@ from meshpacs.common.logger import log
 from meshpacs.dataset.encoding import MalformedIdentifier, OversizedIdentifier
 from meshpacs.dataset.uids import STORAGE_COMMITMENT
 from meshpacs.dicom.association_driver import COMMITMENT_DECODERS
+from meshpacs.dicom.protocol import storage_commitment
 from meshpacs.dicom.protocol.messages import ActionRequest, ActionResponse, EventReportRequest
 from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.statuses import (
@@ -23,15 +24,7 @@ from meshpacs.dicom.protocol.statuses import (
     RESOURCE_LIMITATION,
     SUCCESS,
 )
-from meshpacs.dicom.protocol.storage_commitment import (
-    PUSH_MODEL_INSTANCE,
-    CommitmentReport,
-    CommitmentRequest,
-    check_action,
-    event_report_request,
-    read_commitment_request,
-    write_commitment_report,
-)
+from meshpacs.dicom.protocol.storage_commitment import read_commitment_request
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, error_comment
 from meshpacs.dicom.scp.commitment_reporter import RESPONSE_S, CommitmentReporter, check_response
 from meshpacs.dicom.scu.storage_commitment import (
@@ -89,7 +82,7 @@ async def serve_commitment_request(
         status=status,
         comment=comment,
         sop_class=STORAGE_COMMITMENT,
-        sop_uid=PUSH_MODEL_INSTANCE,
+        sop_uid=storage_commitment.PUSH_MODEL_INSTANCE,
         action_type=request.action_type,
     )
     try:
@@ -102,11 +95,11 @@ async def serve_commitment_request(
 
 async def _read_request(
     association: AcceptedAssociation, context: Context, request: ActionRequest
-) -> tuple[int, str, CommitmentRequest | None]:
+) -> tuple[int, str, storage_commitment.CommitmentRequest | None]:
     """Status, Error Comment and, if the request is valid, its content."""
     try:
         data = await association.receive_data_set(MAX_COMMITMENT_BYTES) if request.has_data else b""
-        refused = check_action(request, context.abstract_syntax)
+        refused = storage_commitment.check_action(request, context.abstract_syntax)
         if refused is not None:
             return refused, "", None
         read = partial(read_commitment_request, data, explicit=context.explicit)
@@ -118,7 +111,7 @@ async def _read_request(
 
 
 async def _report_on(
-    association: AcceptedAssociation, context: Context, report: CommitmentReport
+    association: AcceptedAssociation, context: Context, report: storage_commitment.CommitmentReport
 ) -> None:
     """Report on the association that the request came on, as soon as it is idle (PS3.4 J.3.3).
 
@@ -126,12 +119,12 @@ async def _report_on(
         Unavailable: it has ended or stays in use, or the report was not acknowledged.
     """
     data = await trio.to_thread.run_sync(
-        partial(write_commitment_report, report, explicit=context.explicit)
+        partial(storage_commitment.write_commitment_report, report, explicit=context.explicit)
     )
     reports = association.event_reports
     async with reports.lock:
         await _until_idle(association)
-        request = event_report_request(reports.next_id(), report.event_type)
+        request = storage_commitment.event_report_request(reports.next_id(), report.event_type)
         await association.connection.send(context.id, request, data)
         with trio.move_on_after(RESPONSE_S):
             await reports.responded.wait()

@@ -9,15 +9,9 @@ import trio
 from meshpacs.common.structs import Frozen, asdict
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, first_text, stripped_text, tag_of
 from meshpacs.dataset.dates import parse_da
+from meshpacs.dicom.scp import worklist_files
 from meshpacs.dicom.scp.modality_worklist import STEP_STATUS, Worklist, with_timeout
 from meshpacs.dicom.scp.worklist_entries import Entry, entry_of, json_entry
-from meshpacs.dicom.scp.worklist_files import (
-    ACCESSION_NUMBER,
-    STUDY_UID,
-    Step,
-    json_record,
-    read_moment,
-)
 from meshpacs.node.patients.person import PERSON_TAGS
 from meshpacs.node.prefetch.appointments import DESCRIBING, Appointment
 from meshpacs.node.prefetch.views import PriorsView
@@ -33,7 +27,7 @@ ENDED = frozenset({"CANCELED", "CANCELLED", "COMPLETED", "DISCONTINUED", "DEPART
 class Examination(Frozen):
     """A scheduled step with its performed ones, or a performed step without an entry."""
 
-    step: Step
+    step: worklist_files.Step
     progress: Progress
     has_entry: bool = True
 
@@ -73,9 +67,9 @@ async def read_day(worklist: Worklist, performed: PerformedSteps, day: str) -> D
     return await trio.to_thread.run_sync(work)
 
 
-def as_study(step: Step, node: NodeService) -> Match:
+def as_study(step: worklist_files.Step, node: NodeService) -> Match:
     """The study that a step will become."""
-    tags = (*PERSON_TAGS, STUDY_UID, ACCESSION_NUMBER, *DESCRIBING)
+    tags = (*PERSON_TAGS, worklist_files.STUDY_UID, worklist_files.ACCESSION_NUMBER, *DESCRIBING)
     record = {tag: step.record.get(tag, ()) for tag in tags}
     record[tag_of("StudyDescription")] = (entry_of(step).description,)
     if not stripped_text(record, ISSUER_OF_PATIENT_ID):
@@ -98,7 +92,9 @@ async def appointments(worklist: Worklist, node: NodeService) -> list[Appointmen
 
 async def day_json(worklist: Worklist, node: NodeService, typed: str) -> dict[str, object]:
     """A day's examinations as the admin API returns them, for a typed date or today."""
-    day = read_moment("DA", typed or f"{datetime.now(UTC).astimezone():%Y%m%d}", "The date")
+    day = worklist_files.read_moment(
+        "DA", typed or f"{datetime.now(UTC).astimezone():%Y%m%d}", "The date"
+    )
     performed = node.performed_steps
     found = await read_day(worklist, performed, day.replace(".", ""))
     await node.prefetch.catch_up()
@@ -116,7 +112,7 @@ async def day_json(worklist: Worklist, node: NodeService, typed: str) -> dict[st
     return {"examinations": examinations, "unusable": found.unusable}
 
 
-def _day_of(step: Step) -> str:
+def _day_of(step: worklist_files.Step) -> str:
     day = entry_of(step).date
     return day.replace(".", "") if parse_da(day) else ""
 
@@ -127,5 +123,7 @@ def _without_entry(step: PerformedStep) -> Examination:
         patient.patient_name, patient.number, patient.birth_date, step.sex, step.start_date,
         step.start_time, step.modality, step.station, step.description, order.accession,
     )  # fmt: skip
-    record = json_record(json_entry(entry, order.study_uid))
-    return Examination(Step(Path(), record), Progress(step.state, (step,)), has_entry=False)
+    record = worklist_files.json_record(json_entry(entry, order.study_uid))
+    return Examination(
+        worklist_files.Step(Path(), record), Progress(step.state, (step,)), has_entry=False
+    )

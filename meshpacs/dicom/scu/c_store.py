@@ -17,12 +17,7 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_PRESENTATION_CONTEXTS
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.uids import (
-    DECODABLE_SYNTAXES,
-    UNCOMPRESSED_SYNTAXES,
-    syntax_keyword,
-    syntax_uid,
-)
+from meshpacs.dataset import uids
 from meshpacs.dicom.association_driver import DicomConnection
 from meshpacs.dicom.protocol import messages
 from meshpacs.dicom.protocol.negotiation import Agreement, Context
@@ -87,7 +82,7 @@ class InstanceSender:
         self._priority, self._originator = priority, originator
         self._stack = stack
         self._decodable = decodable
-        self._prefer = syntax_uid(endpoint.prefer)
+        self._prefer = uids.syntax_uid(endpoint.prefer)
         pairs = pairs_for(entries, decodable, self._prefer)
         size = MAX_PRESENTATION_CONTEXTS
         self._batches = [pairs[at : at + size] for at in range(0, len(pairs), size)]
@@ -196,7 +191,9 @@ def syntaxes_for(
     """The transfer syntaxes that an instance can be sent in, the best first."""
     stored = entry.transfer_syntax
     converted = (
-        UNCOMPRESSED_SYNTAXES if stored in UNCOMPRESSED_SYNTAXES or stored in decodable else ()
+        uids.UNCOMPRESSED_SYNTAXES
+        if stored in uids.UNCOMPRESSED_SYNTAXES or stored in decodable
+        else ()
     )
     syntaxes = (stored, *converted)
     return tuple(dict.fromkeys((prefer, *syntaxes) if prefer and prefer in syntaxes else syntaxes))
@@ -226,7 +223,7 @@ def _pairs_of(
     syntaxes = syntaxes_for(entry, decodable, prefer)
     proposed: list[tuple[str, ...]] = [(syntaxes[0],), (entry.transfer_syntax,)]
     if len(syntaxes) > 1:
-        proposed.append(UNCOMPRESSED_SYNTAXES)
+        proposed.append(uids.UNCOMPRESSED_SYNTAXES)
     return tuple((entry.sop_class, choice) for choice in dict.fromkeys(proposed))
 
 
@@ -250,12 +247,12 @@ def context_for(
         for context in usable:
             if context.transfer_syntax == syntax:
                 return context
-    accepted = sorted({syntax_keyword(context.transfer_syntax) for context in usable})
+    accepted = sorted({uids.syntax_keyword(context.transfer_syntax) for context in usable})
     reason = (
-        f"It is stored in {syntax_keyword(entry.transfer_syntax)}; for its SOP class "
+        f"It is stored in {uids.syntax_keyword(entry.transfer_syntax)}; for its SOP class "
         f"{entry.sop_class} {', '.join(accepted) or 'nothing'} was accepted."
     )
-    if not decodable and entry.transfer_syntax in DECODABLE_SYNTAXES:
+    if not decodable and entry.transfer_syntax in uids.DECODABLE_SYNTAXES:
         reason += " `pip install 'meshpacs[pixel]'` enables this node to decode such images."
     raise CannotSend(reason)
 

@@ -20,26 +20,7 @@ from meshpacs.common.structs import Frozen, Mutable
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, LITTLE_ENDIAN_SYNTAXES, VERIFICATION
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.association_driver import DicomConnection
-from meshpacs.dicom.protocol import messages
-from meshpacs.dicom.protocol.negotiation import (
-    IMPLEMENTATION_VERSION,
-    Agreement,
-    Context,
-    propose,
-    read_acceptance,
-)
-from meshpacs.dicom.protocol.pdu import (
-    CALLED_TITLE_NOT_RECOGNIZED,
-    CALLING_TITLE_NOT_RECOGNIZED,
-    AssociateAccept,
-    AssociateReject,
-    AssociateRequest,
-    PdvFragment,
-    RoleSelection,
-    UserInformation,
-    describe_reject,
-    encode,
-)
+from meshpacs.dicom.protocol import messages, negotiation, pdu
 from meshpacs.dicom.protocol.statuses import SUCCESS, MalformedMessage, UnexpectedTls
 from meshpacs.dicom.tcp_transport import TcpTransport
 from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
@@ -113,11 +94,11 @@ class Requestor(Mutable):
     """Message ID of the last request."""
 
     @property
-    def agreement(self) -> Agreement:
+    def agreement(self) -> negotiation.Agreement:
         """The result of the negotiation."""
         return self.connection.agreement
 
-    def context_for(self, sop_class: str, operation: str) -> Context:
+    def context_for(self, sop_class: str, operation: str) -> negotiation.Context:
         """The presentation context for an operation. Raises `Unavailable` if none was accepted."""
         for context in self.agreement.of(sop_class):
             return context
@@ -140,7 +121,7 @@ class Requestor(Mutable):
         """
         while True:
             received = await self.connection.receive()
-            if not isinstance(received, PdvFragment):
+            if not isinstance(received, pdu.PdvFragment):
                 fault = self.connection.fault
                 raise fault or Unavailable("The other side has ended the association.")
             if (found := self.connection.messages.take(received)) is not None:
@@ -198,7 +179,7 @@ class Requestor(Mutable):
 
 @asynccontextmanager
 async def open_association(
-    endpoint: AeEndpoint, *contexts: Pair | str, roles: tuple[RoleSelection, ...] = ()
+    endpoint: AeEndpoint, *contexts: Pair | str, roles: tuple[pdu.RoleSelection, ...] = ()
 ) -> AsyncIterator[Requestor]:
     """Open an association; release it at the end of the context, or abort it after an error.
 
@@ -285,30 +266,32 @@ async def _handshake(
 
 
 def _request(
-    endpoint: AeEndpoint, *contexts: Pair | str, roles: tuple[RoleSelection, ...] = ()
-) -> AssociateRequest:
+    endpoint: AeEndpoint, *contexts: Pair | str, roles: tuple[pdu.RoleSelection, ...] = ()
+) -> pdu.AssociateRequest:
     pairs = ((each, LITTLE_ENDIAN_SYNTAXES) if isinstance(each, str) else each for each in contexts)
-    user = UserInformation(MAX_PDU_BYTES, IMPLEMENTATION_CLASS, IMPLEMENTATION_VERSION, roles=roles)
-    return AssociateRequest(endpoint.called, endpoint.calling, propose(pairs), user)
+    user = pdu.UserInformation(
+        MAX_PDU_BYTES, IMPLEMENTATION_CLASS, negotiation.IMPLEMENTATION_VERSION, roles=roles
+    )
+    return pdu.AssociateRequest(endpoint.called, endpoint.calling, negotiation.propose(pairs), user)
 
 
-async def _associate(connection: DicomConnection, request: AssociateRequest) -> None:
+async def _associate(connection: DicomConnection, request: pdu.AssociateRequest) -> None:
     """Send the A-ASSOCIATE-RQ and set what was negotiated."""
     await connection.request(request)
     with trio.move_on_after(ANSWER_S):
         answer = await connection.receive()
-        if isinstance(answer, AssociateAccept):
+        if isinstance(answer, pdu.AssociateAccept):
             if 0 < answer.user.max_length < MIN_PDU_BYTES:
                 raise Unavailable(
                     "{called} takes {length} bytes in a PDU, too few.",
                     "Set its maximum PDU length to at least {bytes}, or 0 for no limit.",
                 ).format(called=request.called, length=answer.user.max_length, bytes=MIN_PDU_BYTES)
-            connection.agree(read_acceptance(request, answer))
+            connection.agree(negotiation.read_acceptance(request, answer))
             return
-        if isinstance(answer, AssociateReject):
+        if isinstance(answer, pdu.AssociateReject):
             raise Unavailable(
                 "{called} rejects the association: {reject}.", _rejection_remedy(answer, request)
-            ).format(called=request.called, reject=describe_reject(answer))
+            ).format(called=request.called, reject=pdu.describe_reject(answer))
         if isinstance(connection.fault, UnexpectedTls):
             raise _speaks_tls(request.called)
         if connection.fault is not None:
@@ -327,13 +310,13 @@ async def _associate(connection: DicomConnection, request: AssociateRequest) -> 
     ).format(called=request.called, seconds=ANSWER_S)
 
 
-def _rejection_remedy(answer: AssociateReject, request: AssociateRequest) -> str:
-    if answer == CALLED_TITLE_NOT_RECOGNIZED:
+def _rejection_remedy(answer: pdu.AssociateReject, request: pdu.AssociateRequest) -> str:
+    if answer == pdu.CALLED_TITLE_NOT_RECOGNIZED:
         return phrase(
             "The title of that AE is not {called}. Upper and lower case matter.",
             called=request.called,
         )
-    if answer == CALLING_TITLE_NOT_RECOGNIZED:
+    if answer == pdu.CALLING_TITLE_NOT_RECOGNIZED:
         return phrase(
             "That AE must be told that {calling} may call, and from which address.",
             calling=request.calling,
@@ -376,7 +359,7 @@ async def verify(requestor: Requestor) -> None:
 async def explain_missing_answer(fault: NotAnswered, endpoint: AeEndpoint) -> Unavailable:
     """A better explanation of `fault`, if the AE expects TLS or does not know it."""
     if endpoint.tls is not None:
-        request = encode(_request(endpoint, VERIFICATION))
+        request = pdu.encode(_request(endpoint, VERIFICATION))
         if await _first_byte(endpoint, request) in ASSOCIATION_PDU_TYPES:
             return Unavailable(
                 "{called} speaks DICOM without TLS on that port.",

@@ -19,18 +19,10 @@ from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.encoding import MalformedIdentifier
 from meshpacs.dataset.uids import STORAGE_COMMITMENT, new_uid
 from meshpacs.dicom.association_driver import COMMITMENT_DECODERS
+from meshpacs.dicom.protocol import storage_commitment
 from meshpacs.dicom.protocol.messages import EventReportRequest, EventReportResponse, Response
 from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.statuses import INVALID_ARGUMENT, SUCCESS, MalformedMessage, is_warning
-from meshpacs.dicom.protocol.storage_commitment import (
-    PUSH_MODEL_INSTANCE,
-    CommitmentReport,
-    CommitmentRequest,
-    action_request,
-    check_event_report,
-    read_commitment_report,
-    write_commitment_request,
-)
 from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, open_association
 
 RESPONSE_S = 60.0
@@ -52,7 +44,7 @@ class Awaited(Mutable):
 
     uid: str
     """Transaction UID."""
-    report: CommitmentReport | None = None
+    report: storage_commitment.CommitmentReport | None = None
     reported: trio.Event = field(default_factory=trio.Event)
 
 
@@ -76,7 +68,7 @@ class CommitmentRequests:
             if awaited.uid in self._requests:
                 self._requests[awaited.uid] = None
 
-    def take(self, report: CommitmentReport, calling_title: str) -> bool:
+    def take(self, report: storage_commitment.CommitmentReport, calling_title: str) -> bool:
         """Pass a report to the task that awaits it. Returns whether this node sent the request."""
         known = report.transaction_uid in self._requests
         log.info(
@@ -100,7 +92,7 @@ async def request_commitment(
     references: tuple[InstanceReference, ...],
     *,
     wait_s: float,
-) -> tuple[str, CommitmentReport | None]:
+) -> tuple[str, storage_commitment.CommitmentReport | None]:
     """Send a request and wait for the report, on any association.
 
     Returns the Transaction UID, and None if no report came in time.
@@ -113,7 +105,9 @@ async def request_commitment(
     with requests.begin() as awaited:
         async with open_association(endpoint, STORAGE_COMMITMENT) as requestor:
             context = requestor.context_for(STORAGE_COMMITMENT, "storage commitment")
-            await _send_request(requestor, context, CommitmentRequest(awaited.uid, references))
+            await _send_request(
+                requestor, context, storage_commitment.CommitmentRequest(awaited.uid, references)
+            )
             with trio.move_on_at(min(until_s, trio.current_time() + SAME_ASSOCIATION_S)):
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(_receive_reports, requests, requestor, context)
@@ -124,13 +118,17 @@ async def request_commitment(
         return awaited.uid, awaited.report
 
 
-async def _send_request(requestor: Requestor, context: Context, asked: CommitmentRequest) -> None:
+async def _send_request(
+    requestor: Requestor, context: Context, asked: storage_commitment.CommitmentRequest
+) -> None:
     data = await trio.to_thread.run_sync(
-        partial(write_commitment_request, asked, explicit=context.explicit)
+        partial(storage_commitment.write_commitment_request, asked, explicit=context.explicit)
     )
     response: Response | None = None
     with trio.move_on_after(RESPONSE_S):
-        response = await requestor.ask(context.id, action_request(requestor.next_id()), data)
+        response = await requestor.ask(
+            context.id, storage_commitment.action_request(requestor.next_id()), data
+        )
     if response is None:
         raise Unavailable(f"It has not answered the request within {RESPONSE_S:.0f} s.")
     if response.status != SUCCESS and not is_warning(response.status):
@@ -163,10 +161,10 @@ async def take_report(
     calling_title: str,
 ) -> EventReportResponse:
     """Pass on what an N-EVENT-REPORT reports, and return the response (PS3.7 10.1.1.1.8)."""
-    refused = check_event_report(request, context.abstract_syntax)
+    refused = storage_commitment.check_event_report(request, context.abstract_syntax)
     if refused is not None:
         return event_report_response(request, refused, "")
-    read = partial(read_commitment_report, data, explicit=context.explicit)
+    read = partial(storage_commitment.read_commitment_report, data, explicit=context.explicit)
     try:
         report = await trio.to_thread.run_sync(read, limiter=COMMITMENT_DECODERS)
     except MalformedIdentifier as fault:
@@ -186,6 +184,6 @@ def event_report_response(
         status=status,
         comment=comment,
         sop_class=STORAGE_COMMITMENT,
-        sop_uid=PUSH_MODEL_INSTANCE,
+        sop_uid=storage_commitment.PUSH_MODEL_INSTANCE,
         event_type=request.event_type,
     )

@@ -15,14 +15,10 @@ from typing import Any, Protocol
 import trio
 
 from meshpacs.archive.index.search import Position
+from meshpacs.common import limits
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable, ungrouped
 from meshpacs.common.ids import Digest, NodeId, short
-from meshpacs.common.limits import (
-    LEAF_BYTES,
-    MAX_BULK_LINKS,
-    MAX_BULK_LINKS_PER_MEMBER,
-    MAX_WANTS_PER_REQUEST,
-)
+from meshpacs.common.limits import MAX_BULK_LINKS
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member, Role
 from meshpacs.common.structs import Component, Frozen, Mutable, field
@@ -59,7 +55,7 @@ REQUESTS_WAITING = 16
 READ_BATCH_CHUNKS = 256
 """Chunks read from the disk at once, if instances are tiny."""
 
-MAX_PACKED_ROWS_BYTES = 2 * LEAF_BYTES
+MAX_PACKED_ROWS_BYTES = 2 * limits.LEAF_BYTES
 """Maximum bytes of rows in one message, so that they fit into a frame with its other fields."""
 
 MOST_CODECS = 32
@@ -156,7 +152,7 @@ class BulkServer(Component):
             log.warning("bulk_refused", peer=short(peer), reason="not of role member")
             return
         served = self._served[link.purpose]
-        if served.total() >= MAX_BULK_LINKS or served[peer] >= MAX_BULK_LINKS_PER_MEMBER:
+        if served.total() >= MAX_BULK_LINKS or served[peer] >= limits.MAX_BULK_LINKS_PER_MEMBER:
             log.warning("bulk_refused", peer=short(peer), reason="too many at once")
             return
         served[peer] += 1
@@ -230,10 +226,10 @@ def _check(message: Message, others: _Others) -> None:
         case WantChunks(codecs=codecs) if len(codecs) > MOST_CODECS:
             raise PeerFault(f"A request names {len(codecs)} codecs; {MOST_CODECS} are allowed.")
         case WantManifests(studies=wanted) | WantLeaves(roots=wanted) | WantChunks(ranges=wanted):
-            if not 0 < len(wanted) <= MAX_WANTS_PER_REQUEST:
+            if not 0 < len(wanted) <= limits.MAX_WANTS_PER_REQUEST:
                 raise PeerFault(
                     f"A request has {len(wanted)} elements; "
-                    f"1 to {MAX_WANTS_PER_REQUEST} are allowed."
+                    f"1 to {limits.MAX_WANTS_PER_REQUEST} are allowed."
                 )
         case WantRows() | WantMetadata():
             pass
@@ -285,9 +281,11 @@ async def _read_answers(
             case WantMetadata(request, study, series, user):
                 source.user = user
                 data = await source.metadata(study, series)
-                for at in range(0, len(data), LEAF_BYTES):
-                    more = at + LEAF_BYTES < len(data)
-                    await answers.send([FoundMetadata(request, data[at : at + LEAF_BYTES], more)])
+                for at in range(0, len(data), limits.LEAF_BYTES):
+                    more = at + limits.LEAF_BYTES < len(data)
+                    await answers.send(
+                        [FoundMetadata(request, data[at : at + limits.LEAF_BYTES], more)]
+                    )
             case _:
                 await answers.send([await others[type(message)](message)])
         await answers.send([])  # the end of a request
@@ -312,14 +310,14 @@ def _row_messages(request: int, page: PackedPage) -> list[Message]:
 def _manifest_messages(request: int, study: str, known: StudyManifests) -> Iterator[Manifests]:
     """The manifests in messages that fit into a frame. The last one has `held`."""
     ready: list[bytes] = []
-    free = LEAF_BYTES
+    free = limits.LEAF_BYTES
     for signed in known.signed:
         at = 0
         while len(signed) - at > free:
             yield Manifests(
                 request, study, (*ready, signed[at : at + free]), more=True, unfinished=True
             )
-            ready, at, free = [], at + free, LEAF_BYTES
+            ready, at, free = [], at + free, limits.LEAF_BYTES
         ready.append(signed[at:])
         free -= len(signed) - at
     yield Manifests(request, study, tuple(ready), more=False, held=known.held)

@@ -18,33 +18,14 @@ from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
 from meshpacs.common.members import Member
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.mesh.membership.founder_chains import (
-    Add,
-    ApproveGrant,
-    EntryBody,
-    Fork,
-    Founder,
-    FounderChains,
-    FounderEntry,
-    Genesis,
-    Remove,
-    added_node,
-    can_start_chain,
-    read_entry,
-)
+from meshpacs.mesh.membership import founder_chains, roster_state
 from meshpacs.mesh.membership.grants import Admission, Grant, read_admission, verify_grant
 from meshpacs.mesh.membership.keys import Keys, SignedBody, fingerprint
 from meshpacs.mesh.membership.node_record import KnownRecord, read_record
-from meshpacs.mesh.membership.roster_state import (
-    RosterEvaluation,
-    RosterState,
-    StoredItems,
-    founders_of,
-)
 from meshpacs.mesh.protocol.codec import pack, unpack
 from meshpacs.mesh.protocol.messages import Digests, Heads, RosterItems
 
-T = TypeVar("T", FounderEntry, Admission, KnownRecord)
+T = TypeVar("T", founder_chains.FounderEntry, Admission, KnownRecord)
 
 
 class Roster:
@@ -58,8 +39,8 @@ class Roster:
         """
         self.mesh = mesh
         self._allow_gaps = allow_gaps
-        self._items = StoredItems()
-        self._chains = FounderChains()
+        self._items = roster_state.StoredItems()
+        self._chains = founder_chains.FounderChains()
         self._founders: dict[bytes, None] = {}
         """All present and former founders. Their items are stored even if they have no effect."""
         self._added: dict[NodeId, None] = {}
@@ -68,19 +49,23 @@ class Roster:
         """Issuers of Patient ID, of nodes that have one. Replaced, but never changed, as
         threads read it."""
         self._keys: dict[NodeId, Keys] = {}
-        self._evaluation: RosterEvaluation | None = None
-        self._state: RosterState | None = None
+        self._evaluation: roster_state.RosterEvaluation | None = None
+        self._state: roster_state.RosterState | None = None
         self._heads: Heads | None = None
 
     # ------------------------------------------------------------ members
 
     @property
-    def state(self) -> RosterState:
+    def state(self) -> roster_state.RosterState:
         """Founders and members, evaluated once after each change."""
         if self._state is None:
             genesis = self._items.genesis
-            self._evaluation = RosterEvaluation(self._items, genesis) if genesis else None
-            self._state = self._evaluation.state() if self._evaluation else RosterState()
+            self._evaluation = (
+                roster_state.RosterEvaluation(self._items, genesis) if genesis else None
+            )
+            self._state = (
+                self._evaluation.state() if self._evaluation else roster_state.RosterState()
+            )
         return self._state
 
     @property
@@ -137,7 +122,7 @@ class Roster:
         """The admissions of one node, packed."""
         return tuple(admission.packed for admission in self._items.admissions.of(node))
 
-    def forks(self) -> tuple[Fork, ...]:
+    def forks(self) -> tuple[founder_chains.Fork, ...]:
         """Every number with which a founder has signed more than one entry."""
         return self._chains.forks()
 
@@ -211,7 +196,7 @@ class Roster:
             head = theirs.get(founder)
             if head is None:
                 # A node that has reached the limit of founders would refuse the entries each time.
-                can_add = can_start_chain(founder, theirs, self._items.genesis)
+                can_add = founder_chains.can_start_chain(founder, theirs, self._items.genesis)
                 known[founder] = set() if can_add else None
             elif (head.length, head.last) == (chain.count, chain.last):
                 known[founder] = None
@@ -275,8 +260,17 @@ class Roster:
             tuple(
                 entry.packed
                 for entry in self._items.entries.values()
-                if isinstance(entry.terms, Genesis | Founder | Remove | ApproveGrant)
-                or (isinstance(entry.terms, Add) and added_node(entry.terms) in nodes)
+                if isinstance(
+                    entry.terms,
+                    founder_chains.Genesis
+                    | founder_chains.Founder
+                    | founder_chains.Remove
+                    | founder_chains.ApproveGrant,
+                )
+                or (
+                    isinstance(entry.terms, founder_chains.Add)
+                    and founder_chains.added_node(entry.terms) in nodes
+                )
             ),
             tuple(
                 admission.packed
@@ -302,7 +296,7 @@ class Roster:
         added: tuple[list[bytes], list[bytes], list[bytes]] = ([], [], [])
         refused: list[str] = []
         waiting = [
-            *self._read(entries, read_entry, self._add_entry, added[0], refused),
+            *self._read(entries, founder_chains.read_entry, self._add_entry, added[0], refused),
             *self._read(admissions, read_admission, self._add_admission, added[1], refused),
             *self._read(records, read_record, self._add_record, added[2], refused),
         ]
@@ -341,11 +335,11 @@ class Roster:
 
     # Each of these adds an item and returns None, or returns why not, or "" if it is known.
 
-    def _add_entry(self, entry: FounderEntry) -> str | None:
+    def _add_entry(self, entry: founder_chains.FounderEntry) -> str | None:
         items, body = self._items, entry.body
         if entry.digest in items.entries:
             return ""
-        if isinstance(entry.terms, Genesis):
+        if isinstance(entry.terms, founder_chains.Genesis):
             items.genesis = entry.terms
         else:
             if body.founder not in self._founders:
@@ -358,12 +352,12 @@ class Roster:
                 self._update_keys(entry.keys)
                 self._added[entry.keys.node] = None
         items.add_entry(entry)
-        if isinstance(entry.terms, Genesis | Founder):
-            self._founders = founders_of(items)
+        if isinstance(entry.terms, founder_chains.Genesis | founder_chains.Founder):
+            self._founders = roster_state.founders_of(items)
         self._chains.add(entry)
         return None
 
-    def _follows(self, body: EntryBody) -> bool:
+    def _follows(self, body: founder_chains.EntryBody) -> bool:
         if body.number == 1:
             return body.previous == Digest(self.mesh)
         previous = self._items.entries.get(body.previous)

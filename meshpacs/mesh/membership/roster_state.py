@@ -11,25 +11,12 @@ from typing import TypeVar
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.members import Member, Role
 from meshpacs.common.structs import Frozen, Mutable, field
-from meshpacs.mesh.membership.founder_chains import (
-    Add,
-    ApproveGrant,
-    Assign,
-    Close,
-    Founder,
-    FounderEntry,
-    Genesis,
-    Remove,
-    Retire,
-    Revoke,
-    Terms,
-    added_node,
-)
+from meshpacs.mesh.membership import founder_chains
 from meshpacs.mesh.membership.grants import Admissions, Grant
 from meshpacs.mesh.membership.keys import fingerprint
 from meshpacs.mesh.membership.node_record import KnownRecord
 
-K = TypeVar("K", bound=Terms)
+K = TypeVar("K", bound=founder_chains.Terms)
 
 ROLES = (Role.OBSERVER, Role.RESEARCHER, Role.RELAY, Role.CUSTODIAN, Role.MEMBER)
 """The roles, from the least privileged to the most."""
@@ -38,14 +25,14 @@ ROLES = (Role.OBSERVER, Role.RESEARCHER, Role.RELAY, Role.CUSTODIAN, Role.MEMBER
 class StoredItems(Mutable):
     """All verified items. Merging them in the order of these collections gives the same roster."""
 
-    genesis: Genesis | None = None
-    entries: dict[Digest, FounderEntry] = field(default_factory=dict)
+    genesis: founder_chains.Genesis | None = None
+    entries: dict[Digest, founder_chains.FounderEntry] = field(default_factory=dict)
     admissions: Admissions = field(default_factory=Admissions)
     records: dict[NodeId, KnownRecord] = field(default_factory=dict)
-    signers: dict[Terms, dict[bytes, int]] = field(default_factory=dict)
+    signers: dict[founder_chains.Terms, dict[bytes, int]] = field(default_factory=dict)
     """By terms: each founder that signed them, and the lowest number of its entries with them."""
 
-    def add_entry(self, entry: FounderEntry) -> None:
+    def add_entry(self, entry: founder_chains.FounderEntry) -> None:
         """Add an entry, and its founder to the signers of its terms."""
         self.entries[entry.digest] = entry
         if entry.terms is not None:
@@ -90,7 +77,7 @@ def founders_of(
     while True:
         added = [
             terms.key
-            for terms in _approved(items, Founder, founders, removed or {})
+            for terms in _approved(items, founder_chains.Founder, founders, removed or {})
             if terms.key not in founders
         ]
         if not added:
@@ -112,7 +99,10 @@ def _approved(
 
 
 def _signers(
-    items: StoredItems, terms: Terms, founders: Collection[bytes], removed: Mapping[bytes, int]
+    items: StoredItems,
+    terms: founder_chains.Terms,
+    founders: Collection[bytes],
+    removed: Mapping[bytes, int],
 ) -> list[bytes]:
     return [
         founder
@@ -124,7 +114,7 @@ def _signers(
 class RosterEvaluation:
     """One evaluation: removals first, then founders, then members."""
 
-    def __init__(self, items: StoredItems, genesis: Genesis) -> None:
+    def __init__(self, items: StoredItems, genesis: founder_chains.Genesis) -> None:
         """Evaluate removals and founders. The result is valid until items are added."""
         self._items = items
         self._genesis = genesis
@@ -133,12 +123,18 @@ class RosterEvaluation:
         ever = founders_of(items)
         self._removed: dict[bytes, int] = {}
         """Removed founders, and how many of their entries are valid."""
-        for terms in _approved(items, Remove, ever, {}):
+        for terms in _approved(items, founder_chains.Remove, ever, {}):
             length = self._removed.get(terms.key, terms.length)
             self._removed[terms.key] = min(terms.length, length)
-        self._revoked = {terms.node: None for terms in _approved(items, Revoke, ever, {})}
-        self._retired = {terms.node: None for terms in _approved(items, Retire, ever, {})}
-        self._closed = {terms.invite: None for terms in _approved(items, Close, ever, {})}
+        self._revoked = {
+            terms.node: None for terms in _approved(items, founder_chains.Revoke, ever, {})
+        }
+        self._retired = {
+            terms.node: None for terms in _approved(items, founder_chains.Retire, ever, {})
+        }
+        self._closed = {
+            terms.invite: None for terms in _approved(items, founder_chains.Close, ever, {})
+        }
         self._signers = founders_of(items, self._removed)
         """Present and removed founders, whose valid entries count."""
         self._founders = {
@@ -150,8 +146,8 @@ class RosterEvaluation:
         added: dict[NodeId, list[Role]] = {}
         invited: dict[NodeId, list[Role]] = {}
         reasons: dict[NodeId, str] = {}
-        for add in _approved(self._items, Add, self._signers, self._removed):
-            added.setdefault(added_node(add), []).append(_role(add.role))
+        for add in _approved(self._items, founder_chains.Add, self._signers, self._removed):
+            added.setdefault(founder_chains.added_node(add), []).append(_role(add.role))
         redeemers = self._redeemers(reasons)
         suspended: dict[NodeId, bytes] = {}
         for invite, nodes in redeemers.items():
@@ -204,7 +200,7 @@ class RosterEvaluation:
         founder = self._founders.get(grant.founder)
         if founder is None:
             return "The founder who granted the invite was removed."
-        approval = ApproveGrant(grant.digest)
+        approval = founder_chains.ApproveGrant(grant.digest)
         approving = _signers(self._items, approval, self._signers, self._removed)
         if len({founder, *approving}) < self._genesis.threshold:
             return "Not enough founders have approved the invite."
@@ -220,7 +216,7 @@ class RosterEvaluation:
         for entry in self._items.entries.values():
             founder, number = entry.body.founder, entry.body.number
             if (
-                not isinstance(entry.terms, Assign)
+                not isinstance(entry.terms, founder_chains.Assign)
                 or founder not in self._signers
                 or number > self._removed.get(founder, number)
             ):

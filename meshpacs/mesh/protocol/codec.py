@@ -16,15 +16,7 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 from functools import cache
 from inspect import get_annotations
-from typing import (
-    Any,
-    NewType,
-    TypeVar,
-    Union,
-    cast,
-    get_args,
-    get_origin,
-)
+from typing import Any, NewType, TypeVar, Union, cast, get_args, get_origin
 
 import msgpack
 from msgspec.structs import astuple

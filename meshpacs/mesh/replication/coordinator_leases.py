@@ -9,12 +9,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_UNKNOWN_STUDIES_PER_MEMBER
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import LeasedStudy
-from meshpacs.mesh.replication.lease_rows import (
-    LEASE_S,
-    STILL_KEPT_S,
-    LeaseRows,
-    StudyHolders,
-)
+from meshpacs.mesh.replication.lease_rows import LEASE_S, STILL_KEPT_S, LeaseRows, StudyHolders
 from meshpacs.mesh.replication.lease_schema import EXCLUDED
 
 

@@ -11,13 +11,8 @@ from heapq import nlargest
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_COPIES_PER_MESSAGE
 from meshpacs.common.structs import Frozen
-from meshpacs.mesh.replication.copy_count import (
-    KEPT_DAYS,
-    CopyPolicy,
-    DailyLimit,
-    demand,
-    wanted_copies,
-)
+from meshpacs.mesh.replication import copy_count
+from meshpacs.mesh.replication.copy_count import demand
 from meshpacs.mesh.replication.lease_schema import EXCLUDED
 from meshpacs.mesh.replication.lease_table import LeaseTable
 from meshpacs.mesh.replication.placement import choose_surplus
@@ -47,7 +42,7 @@ class DemandTable:
         self._con = con
         self._node = node
         self._table = table
-        self._reported = DailyLimit()
+        self._reported = copy_count.DailyLimit()
 
     def note_uses(
         self,
@@ -66,7 +61,10 @@ class DemandTable:
             uses = uses[: self._reported.take(reporter, today, len(uses))]
         noted: dict[str, None] = {}
         for study_uid, clinic, day in uses:
-            if not today - KEPT_DAYS <= day <= today + 1 or self._wanted(study_uid) is None:
+            if (
+                not today - copy_count.KEPT_DAYS <= day <= today + 1
+                or self._wanted(study_uid) is None
+            ):
                 continue
             use = study_uid, clinic, day
             self._con.execute("INSERT OR IGNORE INTO retrievals VALUES (?, ?, ?)", use)
@@ -100,7 +98,7 @@ class DemandTable:
         self._con.execute(  # a later day than tomorrow comes from a wrong clock
             "DELETE FROM retrievals WHERE day NOT BETWEEN ? AND ?"
             " OR study_uid NOT IN (SELECT study_uid FROM studies)",
-            (today - KEPT_DAYS, today + 1),
+            (today - copy_count.KEPT_DAYS, today + 1),
         )
         self._con.execute(
             "DELETE FROM cached_at WHERE NOT EXISTS (SELECT 1 FROM retrievals"
@@ -132,7 +130,7 @@ class DemandTable:
         before = max(found[0], least)
         uses = self._con.execute(_LATEST.format("study_uid = ?"), (study_uid,))
         now = demand(today - day for _, day in uses)
-        wanted = wanted_copies(CopyPolicy(least, most), now, before)
+        wanted = copy_count.wanted_copies(copy_count.CopyPolicy(least, most), now, before)
         stored = wanted if wanted > least else 0  # so that it follows a lower `least`
         if stored != found[0]:
             self._table.set_wanted(study_uid, stored)

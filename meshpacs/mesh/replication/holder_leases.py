@@ -4,12 +4,7 @@ from collections.abc import Callable, Collection, Iterable
 
 from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.messages import LeasedStudy
-from meshpacs.mesh.replication.lease_rows import (
-    LEASE_S,
-    STILL_KEPT_S,
-    LeaseRows,
-    StudyHolders,
-)
+from meshpacs.mesh.replication.lease_rows import LEASE_S, STILL_KEPT_S, LeaseRows, StudyHolders
 
 GROUP_STUDIES = 32
 """Approximate number of studies per group; each group is compared by one digest."""

@@ -7,14 +7,7 @@ from functools import cache
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
-from meshpacs.mesh.replication.weekly_hours import (
-    DAY_MINUTES,
-    EVERY_DAY,
-    HOURS,
-    days_of,
-    minutes_of,
-    with_plain_dashes,
-)
+from meshpacs.mesh.replication import weekly_hours
 
 LEAST_BIT_S = 100_000
 """The lowest limit. Below it peers would take the links for lost (`COPY_STALL_S` in
@@ -47,7 +40,7 @@ class SpeedLimit(Frozen):
         """Whether the limit applies in this minute of this day."""
         if weekday in self.days and self.begin <= minute < self.end:
             return True
-        return (weekday - 1) % 7 in self.days and minute + DAY_MINUTES < self.end
+        return (weekday - 1) % 7 in self.days and minute + weekly_hours.DAY_MINUTES < self.end
 
 
 def speed_at(limits: Iterable[SpeedLimit], weekday: int, minute: int) -> float:
@@ -64,7 +57,10 @@ def read_limits(texts: tuple[str, ...]) -> tuple[SpeedLimit, ...]:
     """
     limits = tuple(map(_read, texts))
     for position, limit in enumerate(limits[:-1]):
-        if limit.days == EVERY_DAY and limit.end - limit.begin == DAY_MINUTES:
+        if (
+            limit.days == weekly_hours.EVERY_DAY
+            and limit.end - limit.begin == weekly_hours.DAY_MINUTES
+        ):
             raise LocalFault(
                 "{text!r} never applies, because {other!r} comes before it and applies always.",
                 "The first limit that fits applies: put the general one last.",
@@ -73,17 +69,17 @@ def read_limits(texts: tuple[str, ...]) -> tuple[SpeedLimit, ...]:
 
 
 def _read(text: str) -> SpeedLimit:
-    rest = with_plain_dashes(text)
+    rest = weekly_hours.with_plain_dashes(text)
     speed = _SPEED.search(rest)
     if speed is None:
         raise LocalFault("{text!r} has no speed.", EXAMPLES).format(text=text)
     rest = rest[: speed.start()] + rest[speed.end() :]
-    begin, end = 0, DAY_MINUTES
+    begin, end = 0, weekly_hours.DAY_MINUTES
     try:
-        if hours := HOURS.search(rest):
+        if hours := weekly_hours.HOURS.search(rest):
             rest = rest[: hours.start()] + rest[hours.end() :]
-            begin, end = minutes_of(hours)
-        days = days_of(rest) or EVERY_DAY
+            begin, end = weekly_hours.minutes_of(hours)
+        days = weekly_hours.days_of(rest) or weekly_hours.EVERY_DAY
     except ValueError as error:
         raise LocalFault("{text!r}: {error}.", EXAMPLES).format(text=text, error=error) from error
     return SpeedLimit(days, begin, end, _bytes_s(text, speed))

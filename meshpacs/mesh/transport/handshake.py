@@ -13,20 +13,8 @@ from meshpacs.common import limits
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.structs import Mutable
-from meshpacs.mesh.membership.authentication import (
-    INVITE_KEY_BYTES,
-    JOIN_CONTEXT,
-    JOIN_OPENING,
-    MEMBER_OPENING,
-    OPENING_BYTES,
-    Authenticator,
-    HandshakeCredentials,
-    HandshakeRefused,
-    JoinClaim,
-    Proof,
-    join_tag,
-    prologue,
-)
+from meshpacs.mesh.membership import authentication
+from meshpacs.mesh.membership.authentication import join_tag
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.membership.invite import Invite
 from meshpacs.mesh.membership.keys import Identity, KeyPair, read_chain, sign
@@ -100,7 +88,7 @@ def _set_limits(channel: EncryptedStream, purpose: LinkPurpose) -> None:
         channel.limit(limits.MAX_CONTROL_FRAME_BYTES)
 
 
-def _own_hello(authenticator: Authenticator, purpose: int) -> Hello:
+def _own_hello(authenticator: authentication.Authenticator, purpose: int) -> Hello:
     roster = heads_digest(authenticator.roster.heads())
     return Hello(int(purpose), authenticator.boot, authenticator.version, is_aes_faster(), roster)
 
@@ -119,7 +107,7 @@ async def _receive_hello(channel: EncryptedStream) -> Hello:
 
 async def member_handshake(
     stream: trio.abc.Stream,
-    authenticator: Authenticator,
+    authenticator: authentication.Authenticator,
     target: NodeId,
     purpose: LinkPurpose,
     address: str,
@@ -138,10 +126,10 @@ async def member_handshake(
         static=authenticator.identity.link,
         ephemeral=ephemeral,
         psk=authenticator.psk,
-        prologue=prologue(authenticator.mesh, MEMBER_OPENING),
+        prologue=authentication.prologue(authenticator.mesh, authentication.MEMBER_OPENING),
     )
     claim = authenticator.claim(target, ephemeral.public)
-    await messages.write(handshake.write(claim), opening=MEMBER_OPENING)
+    await messages.write(handshake.write(claim), opening=authentication.MEMBER_OPENING)
     credentials = handshake.read(await messages.read())
     authenticator.verify_credentials(credentials, handshake.remote_static, target)
     await messages.write(handshake.write(authenticator.credentials()))
@@ -161,36 +149,38 @@ async def joiner_handshake(
     """
     messages = _HandshakeStream(stream)
     public, ephemeral = invite.public, _ephemeral()
-    opening = JOIN_OPENING + public
+    opening = authentication.JOIN_OPENING + public
     handshake = Handshake(
         initiator=True,
         static=identity.link,
         ephemeral=ephemeral,
         psk=invite.psk,
-        prologue=prologue(invite.mesh, opening),
+        prologue=authentication.prologue(invite.mesh, opening),
     )
     tag = join_tag(public, identity.node)
-    proof = sign(invite.key, JOIN_CONTEXT, invite.mesh, ephemeral.public + tag)
-    claim = pack(JoinClaim(pack(invite.granted), tag, proof))
+    proof = sign(invite.key, authentication.JOIN_CONTEXT, invite.mesh, ephemeral.public + tag)
+    claim = pack(authentication.JoinClaim(pack(invite.granted), tag, proof))
     await messages.write(handshake.write(claim), opening=opening)
     # Message 3 has this node's id, so it is sent only to a proven member.
     member = _verify_member(invite, handshake.read(await messages.read()), handshake.remote_static)
-    await messages.write(handshake.write(pack(HandshakeCredentials(identity.chain))))
+    await messages.write(handshake.write(pack(authentication.HandshakeCredentials(identity.chain))))
     hello = Hello(int(LinkPurpose.JOIN), 0, version, is_aes_faster())
     return await _send_hello(messages.encrypted(handshake), member, hello, address)
 
 
 def _verify_member(invite: Invite, payload: bytes, static: bytes) -> NodeId:
     """Verify the proof that the node with this static key is a member of the invite's mesh."""
-    proof = unpack(Proof, payload)
+    proof = unpack(authentication.Proof, payload)
     keys = read_chain(proof.chain)
     roster = Roster(invite.mesh, allow_gaps=True)
     roster.merge(proof.entries, proof.admissions, proof.records)
     known = roster.keys(keys.node)
     if keys.link != static or known is None or known.signing not in keys.signers:
-        raise HandshakeRefused("The node that answered does not have the keys that it sent.")
+        raise authentication.HandshakeRefused(
+            "The node that answered does not have the keys that it sent."
+        )
     if keys.node not in roster.members() or roster.founder(invite.founder) is None:
-        raise HandshakeRefused(
+        raise authentication.HandshakeRefused(
             "The node that answered cannot prove that it is a member of that mesh."
         )
     return keys.node
@@ -237,7 +227,7 @@ def _link(
 
 async def answer(
     stream: trio.abc.Stream,
-    authenticator: Authenticator,
+    authenticator: authentication.Authenticator,
     address: str,
     on_valid: Callable[[], None],
 ) -> Link:
@@ -250,11 +240,11 @@ async def answer(
         Unavailable: the dialer has closed the connection.
     """
     messages = _HandshakeStream(stream)
-    opening = await messages.read_exactly(OPENING_BYTES)
-    if opening == JOIN_OPENING:
+    opening = await messages.read_exactly(authentication.OPENING_BYTES)
+    if opening == authentication.JOIN_OPENING:
         return await _answer_joiner(messages, authenticator, address, on_valid)
-    if opening != MEMBER_OPENING:
-        raise HandshakeRefused("The dialer does not use this protocol.")
+    if opening != authentication.MEMBER_OPENING:
+        raise authentication.HandshakeRefused("The dialer does not use this protocol.")
     handshake = _responder(authenticator, authenticator.psk, opening)
     payload = _read_first(handshake, await messages.read(limits.MAX_HANDSHAKE_BYTES))
     claim = authenticator.check_claim(payload, handshake.remote_ephemeral)
@@ -282,12 +272,14 @@ async def answer(
 
 async def _answer_joiner(
     messages: _HandshakeStream,
-    authenticator: Authenticator,
+    authenticator: authentication.Authenticator,
     address: str,
     on_valid: Callable[[], None],
 ) -> Link:
-    invite = await messages.read_exactly(INVITE_KEY_BYTES)
-    handshake = _responder(authenticator, authenticator.invite_psk(invite), JOIN_OPENING + invite)
+    invite = await messages.read_exactly(authentication.INVITE_KEY_BYTES)
+    handshake = _responder(
+        authenticator, authenticator.invite_psk(invite), authentication.JOIN_OPENING + invite
+    )
     payload = _read_first(handshake, await messages.read(limits.MAX_HANDSHAKE_BYTES))
     claim = authenticator.check_join_claim(invite, payload, handshake.remote_ephemeral)
     on_valid()
@@ -301,13 +293,15 @@ async def _answer_joiner(
     return await _answer_hello(channel, authenticator, keys.node, hello, address, invite)
 
 
-def _responder(authenticator: Authenticator, psk: bytes, opening: bytes) -> Handshake:
+def _responder(
+    authenticator: authentication.Authenticator, psk: bytes, opening: bytes
+) -> Handshake:
     return Handshake(
         initiator=False,
         static=authenticator.identity.link,
         ephemeral=_ephemeral(),
         psk=psk,
-        prologue=prologue(authenticator.mesh, opening),
+        prologue=authentication.prologue(authenticator.mesh, opening),
     )
 
 
@@ -315,14 +309,14 @@ def _read_first(handshake: Handshake, message: bytes) -> bytes:
     try:
         return handshake.read(message)
     except Forged as error:
-        raise HandshakeRefused(
+        raise authentication.HandshakeRefused(
             "The dialer does not have this mesh's secret, or its message was changed."
         ) from error
 
 
 async def _answer_hello(
     channel: EncryptedStream,
-    authenticator: Authenticator,
+    authenticator: authentication.Authenticator,
     peer: NodeId,
     hello: Hello,
     address: str,

@@ -17,14 +17,7 @@ from meshpacs.dataset.dicom_json import dicom_json
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import tag_of, text_in
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
-from meshpacs.node.attachments.instances import (
-    PATIENT,
-    STUDY,
-    Attachment,
-    new_study,
-    pdf_file,
-    photo_file,
-)
+from meshpacs.node.attachments import instances
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.incoming.receiver import InstanceReceiver
@@ -37,7 +30,9 @@ from meshpacs.query.query import Query
 from meshpacs.transcoding.jobs import Photo
 from meshpacs.transcoding.worker_pool import Transcoder
 
-COPIED = tuple(map(tag_of, (*PATIENT, *STUDY, "IssuerOfPatientID", "StudyDescription")))
+COPIED = tuple(
+    map(tag_of, (*instances.PATIENT, *instances.STUDY, "IssuerOfPatientID", "StudyDescription"))
+)
 
 STUDY_DATE = int(tag_of("StudyDate"), 16)
 
@@ -136,11 +131,13 @@ class Attachments(Component):
             )
         if not as_new_study:
             await self._learn_owners(study_uid)
-        attachment = Attachment(title, new_study(study, title, now) if as_new_study else study, now)
+        attachment = instances.Attachment(
+            title, instances.new_study(study, title, now) if as_new_study else study, now
+        )
         if is_pdf:
-            pieces = pdf_file(attachment, content)
+            pieces = instances.pdf_file(attachment, content)
         else:
-            pieces = photo_file(attachment, photo, compressed=is_jpeg)
+            pieces = instances.photo_file(attachment, photo, compressed=is_jpeg)
         came_from = f"attached by {acting_user().name}"
         async with InstanceReceiver(self._executor, None, came_from=came_from) as receiver:
             for piece in pieces:

@@ -33,17 +33,8 @@ from meshpacs.archive.files.blob_store import (
 )
 from meshpacs.archive.index.database import S3_SCHEMA_VERSION
 from meshpacs.archive.index.reader import is_uploaded
-from meshpacs.common.disk import (
-    disk_fault,
-    open_private,
-    remove_file,
-    replace_file,
-    sqlite_uri,
-    sync_file,
-    sync_folder,
-    write_all,
-    write_durably,
-)
+from meshpacs.common import disk
+from meshpacs.common.disk import sync_file, sync_folder, write_all, write_durably
 from meshpacs.common.errors import Damaged, LocalFault, Refused, Unavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import LeafDigests
@@ -122,7 +113,7 @@ class BackupFolder:
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:
-            raise disk_fault(error, self.folder) from error
+            raise disk.disk_fault(error, self.folder) from error
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise Damaged("{path} cannot be read.", "Use another backup.").format(
                 path=path
@@ -191,16 +182,16 @@ class BackupFolder:
     def add_file(self, write: Callable[[Path], None]) -> str:
         """Store the file that `write` creates; return its digest. Equal files are stored once."""
         temporary = self.files / "unfinished"
-        remove_file(temporary, missing_ok=True)
+        disk.remove_file(temporary, missing_ok=True)
         write(temporary)
         name = file_digest(temporary)
         if self.is_intact(name):
-            remove_file(temporary)
+            disk.remove_file(temporary)
             return name
         make_durable(temporary)
         if file_digest(temporary) != name:
             raise _written_wrongly(self.folder)
-        replace_file(temporary, self.files / name)
+        disk.replace_file(temporary, self.files / name)
         sync_folder(self.files)
         return name
 
@@ -216,9 +207,9 @@ class BackupFolder:
         listed = {*record.files.values(), record.retained}
         for file in self.files.iterdir():
             if file.name not in listed:
-                remove_file(file)
+                disk.remove_file(file)
         for each in self.images(create=True).arriving.iterdir():
-            remove_file(each)
+            disk.remove_file(each)
 
 
 def _is_in_home(path: str) -> bool:
@@ -232,7 +223,7 @@ def file_digest(path: Path) -> str:
 
 def copy_file(source: Path, target: Path) -> None:
     """Copy a file to a new one that only its owner can read."""
-    with source.open("rb") as reading, open_private(target, "xb") as copy:
+    with source.open("rb") as reading, disk.open_private(target, "xb") as copy:
         while piece := reading.read(COPY_BYTES):
             write_all(copy, piece)
 
@@ -261,13 +252,13 @@ def _written_wrongly(folder: Path) -> Unavailable:
 
 def open_index(path: Path) -> sqlite3.Connection:
     """Open a copy of the index, which nobody changes, without creating files beside it."""
-    return sqlite3.connect(sqlite_uri(path, "immutable=1"), uri=True, check_same_thread=False)
+    return sqlite3.connect(disk.sqlite_uri(path, "immutable=1"), uri=True, check_same_thread=False)
 
 
 def create_database(path: Path) -> sqlite3.Connection:
     """Create a database without a journal, and without locks, which SMB mounts refuse."""
-    open_private(path, "xb").close()
-    con = sqlite3.connect(sqlite_uri(path, "nolock=1"), uri=True)
+    disk.open_private(path, "xb").close()
+    con = sqlite3.connect(disk.sqlite_uri(path, "nolock=1"), uri=True)
     con.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
     return con
 
@@ -312,7 +303,7 @@ def lacking(store: BlobStore, index: sqlite3.Connection) -> Iterator[BlobName]:
 def is_image_intact(path: Path, name: BlobName) -> bool:
     """Read an image, and compare it with its name."""
     try:
-        with open_private(path, "rb") as file:
+        with disk.open_private(path, "rb") as file:
             return _read_image(file) == name.root
     except (OSError, Refused):
         return False
@@ -351,7 +342,7 @@ def copy_images(
         for name in group:
             path, problem = _copy_image(source, target, name)
             if problem:
-                remove_file(path)
+                disk.remove_file(path)
                 unreadable[name] = problem
             else:
                 written.append((name, path))

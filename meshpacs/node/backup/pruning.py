@@ -23,17 +23,7 @@ from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND
 from meshpacs.common.structs import Frozen, Mutable, field, replace
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, ErasureState
-from meshpacs.node.backup.catalog import (
-    SCHEMA,
-    Catalog,
-    Decisions,
-    ImageState,
-    Key,
-    SavedImage,
-    SavedStudy,
-    as_inactive,
-    write_study,
-)
+from meshpacs.node.backup import catalog
 from meshpacs.node.backup.folder import BackupFolder, BackupRecord, create_database, listed_images
 
 DAY_S = 24 * 3600
@@ -83,11 +73,11 @@ class Review(Mutable):
     """
 
     backup: BackupFolder
-    previous: Catalog
+    previous: catalog.Catalog
     index: sqlite3.Connection
     """The new copy of the index."""
-    decisions: Decisions
-    hidden: Mapping[Key, str]
+    decisions: catalog.Decisions
+    hidden: Mapping[catalog.Key, str]
     """The paths of the images in the archive's folder `hidden/`."""
     now_s: int
     """`BackupRecord.counted_s` of this run."""
@@ -101,9 +91,9 @@ class Review(Mutable):
         """Write the database of retained images."""
         found = self._by_study()
         with closing(create_database(path)) as con:
-            con.executescript(SCHEMA)
+            con.executescript(catalog.SCHEMA)
             for uid in sorted({*found, *self._lost_manifests()}):
-                write_study(con, self._review(uid, found.get(uid, {})))
+                catalog.write_study(con, self._review(uid, found.get(uid, {})))
             con.commit()
 
     def _unlisted(self) -> Iterator[tuple[BlobName, Path]]:
@@ -117,9 +107,9 @@ class Review(Mutable):
                     yield name, subfolder / file
         yield from self.backup.removed_images()
 
-    def _by_study(self) -> dict[str, dict[Key, tuple[BlobName, Path]]]:
+    def _by_study(self) -> dict[str, dict[catalog.Key, tuple[BlobName, Path]]]:
         store = self.backup.images(create=False)
-        found: dict[str, dict[Key, tuple[BlobName, Path]]] = {}
+        found: dict[str, dict[catalog.Key, tuple[BlobName, Path]]] = {}
         for name, path in self._unlisted():
             key = name.root, name.transfer_syntax
             row = self._row("SELECT fetched FROM contents", key)
@@ -136,7 +126,7 @@ class Review(Mutable):
                 self.removable.append(path)  # the backup has it twice
         return found
 
-    def _row(self, select: str, key: Key) -> tuple[int] | None:
+    def _row(self, select: str, key: catalog.Key) -> tuple[int] | None:
         query = f"{select} WHERE root = ? AND transfer_syntax = ?"
         row: tuple[int] | None = self.index.execute(query, key).fetchone()
         return row
@@ -151,7 +141,9 @@ class Review(Mutable):
             ):
                 yield uid
 
-    def _review(self, uid: str, files: Mapping[Key, tuple[BlobName, Path]]) -> SavedStudy:
+    def _review(
+        self, uid: str, files: Mapping[catalog.Key, tuple[BlobName, Path]]
+    ) -> catalog.SavedStudy:
         """The retained part of a study. Its expired images are added to `removable`."""
         study = self.previous.study(uid)
         study.add_manifests(
@@ -170,26 +162,28 @@ class Review(Mutable):
                 del study.images[key]
                 continue
             study.images[key] = image
-            is_missing = image.state is ImageState.MISSING
+            is_missing = image.state is catalog.ImageState.MISSING
             if is_missing and not self._is_replaced(image):
                 self.missing.append(MissingImage(uid, name.fetched))
-            self.recoverable += image.state is ImageState.DELETED
+            self.recoverable += image.state is catalog.ImageState.DELETED
             if not is_missing and path != self.backup.removed_path(name):
                 self.moves[path] = self.backup.removed_path(name)
         return study
 
-    def _updated(self, image: SavedImage, name: BlobName, *, is_erased: bool) -> SavedImage:
+    def _updated(
+        self, image: catalog.SavedImage, name: BlobName, *, is_erased: bool
+    ) -> catalog.SavedImage:
         """An image with its present state."""
         deleted = image.deleted
         if image.key in self.hidden:
-            state = ImageState.HIDDEN
+            state = catalog.ImageState.HIDDEN
         elif is_erased:
-            state = ImageState.ERASED
+            state = catalog.ImageState.ERASED
         else:
             deleted = deleted or self._is_deleted(image.key)
-            state = ImageState.DELETED if deleted else ImageState.MISSING
-        if state is ImageState.DELETED and self._is_replaced(image):
-            image = as_inactive(image)
+            state = catalog.ImageState.DELETED if deleted else catalog.ImageState.MISSING
+        if state is catalog.ImageState.DELETED and self._is_replaced(image):
+            image = catalog.as_inactive(image)
         return replace(
             image,
             instance=replace(image.instance, name=name),
@@ -199,22 +193,22 @@ class Review(Mutable):
             hidden=self.hidden.get(image.key, image.hidden),
         )
 
-    def _is_replaced(self, image: SavedImage) -> bool:
+    def _is_replaced(self, image: catalog.SavedImage) -> bool:
         query = "SELECT 1 FROM instances WHERE sop_uid = ?"
         return bool(self.index.execute(query, (image.instance.sop_uid,)).fetchone())
 
-    def _is_deleted(self, key: Key) -> bool:
+    def _is_deleted(self, key: catalog.Key) -> bool:
         # An index that release 0.2.0 opened last records deletions only until the next start.
         query = "SELECT 1 FROM sqlite_master WHERE name = 'deletions'"
         table = "deletions" if self.index.execute(query).fetchone() else "removed"
         is_lost = self._row("SELECT 1 FROM losses", key)
         return bool(self._row(f"SELECT 1 FROM {table}", key)) and not is_lost  # noqa: S608
 
-    def _has_expired(self, uid: str, image: SavedImage) -> bool:
+    def _has_expired(self, uid: str, image: catalog.SavedImage) -> bool:
         passed_s = self.now_s - image.since_s
-        if image.state is ImageState.DELETED:
+        if image.state is catalog.ImageState.DELETED:
             return passed_s >= RECOVERABLE_S
-        if image.state is not ImageState.ERASED:
+        if image.state is not catalog.ImageState.ERASED:
             return False
         # A node that has lost its disk signs the same receipt, but has not recorded a deletion.
         notes, node = self.decisions.notes, self.decisions.node
@@ -229,13 +223,13 @@ class Review(Mutable):
         return passed_s >= period_s or (is_final and self._is_deleted(image.key))
 
 
-def _described(name: BlobName, path: Path) -> SavedImage | None:
+def _described(name: BlobName, path: Path) -> catalog.SavedImage | None:
     """An image that no index of the backup has listed, such as one of an interrupted run."""
     header = _header(path)
     if header is None:
         return None
     arrived_us = path.stat().st_mtime_ns // 1000
-    return SavedImage(SavedInstance(name, header.sop_uid, not name.fetched, arrived_us))
+    return catalog.SavedImage(SavedInstance(name, header.sop_uid, not name.fetched, arrived_us))
 
 
 def _header(path: Path) -> Header | None:

@@ -10,16 +10,8 @@ from typing import Annotated, Literal
 from urllib.parse import SplitResult, quote, urlsplit
 
 from meshpacs.archive.context import CorrectionPolicy
-from meshpacs.common.limits import (
-    KEEP_FREE_BYTES,
-    MAX_LINKS,
-    MAX_MEMBERS,
-    MAX_PREFETCH_DAYS,
-    MAX_PREFETCH_PRIORS,
-    MIN_KEEP_FREE_BYTES,
-    PREFETCH_DAYS,
-    PREFETCH_PRIORS,
-)
+from meshpacs.common import limits
+from meshpacs.common.limits import MAX_LINKS, MAX_MEMBERS
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
 
@@ -45,9 +37,9 @@ MAX_SPACE_GIB = 1_000_000
 WEEKDAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 
 MIB = 1024 * 1024
-KEEP_FREE_MIB = KEEP_FREE_BYTES // MIB
+KEEP_FREE_MIB = limits.KEEP_FREE_BYTES // MIB
 CHECK_DAYS = 90
-KEEP_FREE_LEAST_MIB = MIN_KEEP_FREE_BYTES // MIB
+KEEP_FREE_LEAST_MIB = limits.MIN_KEEP_FREE_BYTES // MIB
 
 Value = str | float | tuple[str, ...]
 """The value of a setting; booleans and integers count as `float`."""
@@ -259,12 +251,12 @@ class Config(Frozen):
     prefetch_priors: Annotated[int, Setting(
         "prefetch.priors", "5",
         "How many priors of each examination: those of its body region first, then the newest.",
-        range=(1, MAX_PREFETCH_PRIORS),
-    )] = PREFETCH_PRIORS
+        range=(1, limits.MAX_PREFETCH_PRIORS),
+    )] = limits.PREFETCH_PRIORS
     prefetch_days: Annotated[int, Setting(
         "prefetch.days", "1", "For how many days after today the worklist's entries count.",
-        range=(0, MAX_PREFETCH_DAYS),
-    )] = PREFETCH_DAYS
+        range=(0, limits.MAX_PREFETCH_DAYS),
+    )] = limits.PREFETCH_DAYS
     relay_connections: Annotated[int, Setting(
         "relay.connections", "0",
         "How many connections this node relays at once for members behind routers; one member gets "

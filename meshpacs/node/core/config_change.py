@@ -11,13 +11,8 @@ from meshpacs.common.disk import disk_faults, locked, write_durably
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
 from meshpacs.common.text_files import parse_toml, read_text
+from meshpacs.node.core import config_file
 from meshpacs.node.core.config import DEFAULTS, SETTINGS, Config, Value, see_example, shown_value
-from meshpacs.node.core.config_file import (
-    field_of,
-    parse_config,
-    setting_lines,
-    toml_value,
-)
 from meshpacs.node.core.pending_changes import record_change
 
 Prepare = Callable[[Config], None]
@@ -37,19 +32,19 @@ def change_settings(
     Raises:
         LocalFault: a key is unknown, or the file would be invalid. It is unchanged then.
     """
-    fields = {key: field_of(key, file.name) for key in values}
+    fields = {key: config_file.field_of(key, file.name) for key in values}
     with disk_faults(file), locked(file):
         text = read_text(file)
         before: Config | None = None
         with suppress(LocalFault):  # the change may correct the mistake
-            before = parse_config(text, file.name)
+            before = config_file.parse_config(text, file.name)
         changes = {
             key: value
             for key, value in values.items()
             if before is None or getattr(before, fields[key]) != value
         }
         text = _with_values(text, changes, file.name)
-        config = parse_config(text, file.name)
+        config = config_file.parse_config(text, file.name)
         if prepare is not None:
             prepare(config)
         if changes:
@@ -57,7 +52,7 @@ def change_settings(
     for key, value in changes.items():
         # The address of a webhook is often its password, too.
         shown = "***" if value and key == "notify.webhook" else shown_value(key, value)
-        record_change(file.parent, f"setting {key} = {toml_value(shown)}")
+        record_change(file.parent, f"setting {key} = {config_file.toml_value(shown)}")
     return tuple(changes)
 
 
@@ -67,7 +62,7 @@ def typed_value(key: str, text: str) -> Value:
     Raises:
         LocalFault: the key is unknown, or the text is not of its type.
     """
-    default, text = getattr(DEFAULTS, field_of(key, "config.toml")), text.strip()
+    default, text = getattr(DEFAULTS, config_file.field_of(key, "config.toml")), text.strip()
     if isinstance(default, tuple):
         with suppress(tomllib.TOMLDecodeError):
             if isinstance(listed := tomllib.loads(f"list = {text}")["list"], list):
@@ -125,7 +120,7 @@ class _Statement(Frozen):
 def _with_value(text: str, key: str, value: Value) -> str:
     lines = text.removesuffix("\n").split("\n")
     statements = list(_statements(lines))
-    setting = SETTINGS[field_of(key, "")]
+    setting = SETTINGS[config_file.field_of(key, "")]
     if old := next((each for each in statements if each.key == key), None):
         name, _, written = "\n".join(lines[old.start : old.end]).partition("=")
         comments = [each["comment"] for each in _TOKEN.finditer(written) if each["comment"]]
@@ -133,10 +128,10 @@ def _with_value(text: str, key: str, value: Value) -> str:
         after = comments.pop() if comments and written.endswith(comments[-1]) else ""
         lines[old.start : old.end] = [
             *(comment.lstrip() for comment in comments),
-            f"{name}= {toml_value(value)}{after}",
+            f"{name}= {config_file.toml_value(value)}{after}",
         ]
         return "\n".join(lines) + "\n"
-    new = setting_lines(setting, value)
+    new = config_file.setting_lines(setting, value)
     dotted = [e for e in statements if not e.table and e.key.startswith(f"{setting.table}.")]
     in_table = [each for each in statements if each.table == setting.table]
     if dotted:

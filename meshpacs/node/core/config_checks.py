@@ -8,6 +8,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from meshpacs.archive.s3.location import Location
+from meshpacs.common import limits
 from meshpacs.common.addresses import (
     AE_TITLE_RULE,
     is_ae_title,
@@ -16,12 +17,7 @@ from meshpacs.common.addresses import (
     parse_address,
 )
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.limits import (
-    MAX_ADDRESSES,
-    MAX_MEMBERS,
-    MAX_NAME_CHARACTERS,
-    MAX_WEB_ADDRESS_CHARACTERS,
-)
+from meshpacs.common.limits import MAX_MEMBERS
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.mesh.replication.speed_limits import read_limits
 from meshpacs.node.core.config import (
@@ -49,13 +45,13 @@ def check_config(config: Config, file: str) -> None:
     """
     if (
         not config.name.strip()
-        or len(config.name) > MAX_NAME_CHARACTERS
+        or len(config.name) > limits.MAX_NAME_CHARACTERS
         or not config.name.isprintable()
     ):
         raise LocalFault(
             "{file}: name must be 1 to {limit} printable characters.",
             "The other clinics see it. No-break spaces do not count as printable.",
-        ).format(file=file, limit=MAX_NAME_CHARACTERS)
+        ).format(file=file, limit=limits.MAX_NAME_CHARACTERS)
     for field, setting in SETTINGS.items():
         value = getattr(config, field)
         if setting.range is not None and value != getattr(DEFAULTS, field):
@@ -112,9 +108,9 @@ def _check_kind(file: str, setting: Setting, texts: tuple[str, ...]) -> None:
             file=file, key=key, n=len(texts)
         )
     addresses = texts if kind in ("listen", "address") else ()
-    if len(addresses) > MAX_ADDRESSES:
+    if len(addresses) > limits.MAX_ADDRESSES:
         raise LocalFault("{file}: {key} has {n} addresses.", "Use at most {limit}.").format(
-            file=file, key=key, n=len(addresses), limit=MAX_ADDRESSES
+            file=file, key=key, n=len(addresses), limit=limits.MAX_ADDRESSES
         )
     try:
         for address in addresses:
@@ -245,7 +241,7 @@ def _check_sharing(file: str, config: Config) -> None:
                 "{file}: sharing.meeting_place is not the address of a web site.",
                 see_example("sharing.meeting_place"),
             ).format(file=file)
-        if len(config.sharing_meeting_place) > MAX_WEB_ADDRESS_CHARACTERS:
+        if len(config.sharing_meeting_place) > limits.MAX_WEB_ADDRESS_CHARACTERS:
             raise LocalFault(
                 "{file}: sharing.meeting_place is too long.", "Use a shorter name."
             ).format(file=file)

@@ -28,26 +28,14 @@ from meshpacs.node.corrections.views import (
     PatientCorrectionView,
     UncorrectableView,
 )
-from meshpacs.node.patients.identity import (
-    Patients,
-    Search,
-    has_same_name,
-    may_be,
-    parse_patient_id,
-)
+from meshpacs.node.patients import identity
 from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, patient_id_in
 from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.query import typed_patient
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.order import STUDY_DATE
 from meshpacs.query.query import Query
-from meshpacs.query.typed_patient import (
-    MOST_CHARACTERS,
-    check_characters,
-    read_birth_date,
-    read_name,
-    read_sex,
-)
 
 DESCRIPTION, SEX = (
     attribute.tag
@@ -95,8 +83,8 @@ class PatientCorrections(Component):
     _context: NodeContext
     _corrections: Corrections
     _audit: AuditLog
-    _search: Search
-    _patients: Patients
+    _search: identity.Search
+    _patients: identity.Patients
     _restrictions: Restrictions
 
     async def correct(
@@ -116,7 +104,9 @@ class PatientCorrections(Component):
             LocalFault: there is no such study, only others can correct it, two people would be
                 shown as one, or others would get a restricted patient's study.
         """
-        patient_id = parse_patient_id(patient, self._patients.own_issuer) if patient else None
+        patient_id = (
+            identity.parse_patient_id(patient, self._patients.own_issuer) if patient else None
+        )
         if study_uid:
             one_patient = values is not None
             found = await self._studies_here(study_uid, patient_id, part, one_patient=one_patient)
@@ -213,7 +203,7 @@ class PatientCorrections(Component):
         matches = tuple(
             match
             for match in in_study
-            if patient_id is None or may_be(patient_id_in(match.record), patient_id)
+            if patient_id is None or identity.may_be(patient_id_in(match.record), patient_id)
         )
         if not matches or (one_patient and len(matches) > 1):
             patients = "; ".join(describe_patient(match.record) for match in found.matches)
@@ -299,7 +289,7 @@ class PatientCorrections(Component):
                 uid = first_text(other.record, attributes.STUDY_INSTANCE_UID)
                 if uid in studies or patient_id_in(other.record) != patient_id:
                     continue
-                same = has_same_name(other.record, after) and not _differ(
+                same = identity.has_same_name(other.record, after) and not _differ(
                     BIRTH_DATE, other.record, after
                 )
                 if not same and (patient_id != before or are_two(other.record, after)):
@@ -336,20 +326,22 @@ def typed_values(
     """
     values: dict[int, str] = {}
     if name is not None:
-        values[attributes.PATIENT_NAME] = read_name(name)
+        values[attributes.PATIENT_NAME] = typed_patient.read_name(name)
     if patient_id is not None:
-        typed = parse_patient_id(patient_id)
-        values[attributes.PATIENT_ID] = check_characters(typed.number)
+        typed = identity.parse_patient_id(patient_id)
+        values[attributes.PATIENT_ID] = typed_patient.check_characters(typed.number)
         if typed.issuer:
-            values[attributes.ISSUER_OF_PATIENT_ID] = check_characters(typed.issuer)
-        if max(map(len, (typed.number, typed.issuer))) > MOST_CHARACTERS:
+            values[attributes.ISSUER_OF_PATIENT_ID] = typed_patient.check_characters(typed.issuer)
+        if max(map(len, (typed.number, typed.issuer))) > typed_patient.MOST_CHARACTERS:
             raise LocalFault(
                 "The Patient ID is too long.", "Write up to {limit} characters."
-            ).format(limit=MOST_CHARACTERS)
+            ).format(limit=typed_patient.MOST_CHARACTERS)
     if birth_date is not None:
-        values[BIRTH_DATE] = read_birth_date(birth_date, datetime.now(UTC).astimezone().date())
+        values[BIRTH_DATE] = typed_patient.read_birth_date(
+            birth_date, datetime.now(UTC).astimezone().date()
+        )
     if sex is not None:
-        values[SEX] = read_sex(sex)
+        values[SEX] = typed_patient.read_sex(sex)
     if not values:
         raise LocalFault(
             "No value to correct is given.",
@@ -368,7 +360,9 @@ def _is_selected(patient_id: PatientId | None, part: StudyPart, record: Record) 
         first_text(record, attributes.SERIES_INSTANCE_UID),
         first_text(record, attributes.SOP_INSTANCE_UID),
     )
-    return part.has(*uids) and (not patient_id or may_be(patient_id_in(record), patient_id))
+    return part.has(*uids) and (
+        not patient_id or identity.may_be(patient_id_in(record), patient_id)
+    )
 
 
 def _differ(tag: int, one: Record, other: Record) -> bool:
@@ -382,7 +376,7 @@ def are_two(one: Record, other: Record) -> bool:
 
     A wrong letter in the name, or a wrong birth date, can be a typing error.
     """
-    return not has_same_name(one, other) and _differ(BIRTH_DATE, one, other)
+    return not identity.has_same_name(one, other) and _differ(BIRTH_DATE, one, other)
 
 
 def _person(record: Record) -> str:

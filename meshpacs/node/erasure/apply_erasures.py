@@ -23,16 +23,7 @@ from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
-from meshpacs.mesh.signed_notes.erasure_steps import (
-    DELETE_OFFSET_S,
-    ERASE_OFFSET_S,
-    UNCONFIRMED_HOURS,
-    HiddenStep,
-    delete_s,
-    due_receipts,
-    hidden_step,
-    is_clock_right,
-)
+from meshpacs.mesh.signed_notes import erasure_steps
 from meshpacs.mesh.signed_notes.study_notes import (
     ALL_VERSIONS,
     AUTOMATIC,
@@ -104,7 +95,7 @@ class ErasedCopies(Component):
         store = self._store
         if store.table.last_learnt_s > store.now_s + HOUR_S:
             offsets = await self._offsets()
-            if offsets and is_clock_right(offsets, ERASE_OFFSET_S):
+            if offsets and erasure_steps.is_clock_right(offsets, erasure_steps.ERASE_OFFSET_S):
                 await store.do(lambda _: store.table.correct_times(store.now_s))
 
     async def _hide_arrived(self, study_uids: Changed) -> None:
@@ -277,10 +268,12 @@ class ErasedCopies(Component):
         """
         hidden, name = self._context.archive.hidden, study.hex()
         is_current = self._exchange.is_current
-        step = hidden_step(self._store.table, study, self._store.now_s, is_current=is_current)
+        step = erasure_steps.hidden_step(
+            self._store.table, study, self._store.now_s, is_current=is_current
+        )
         if (
             study_uid
-            and step is not HiddenStep.RESTORE
+            and step is not erasure_steps.HiddenStep.RESTORE
             and not await self._context.executor.read(hidden.manifests, name)
             and not await self._has_manifests(study_uid)
         ):
@@ -291,7 +284,7 @@ class ErasedCopies(Component):
                 with suppress(PeerFault):  # the file is damaged
                     store = self._services.manifest_store
                     store.keep(study_uid, [hidden.manifests(name)], withdrawn=True)
-            if step is HiddenStep.RESTORE:
+            if step is erasure_steps.HiddenStep.RESTORE:
                 return hidden.restore(name)
             # Only some of the erasures may be stopped, or another clinic owns the instances, too.
             listed = {entry.root for entry in self._listed(study_uid)} if study_uid else set()
@@ -304,7 +297,7 @@ class ErasedCopies(Component):
             log.info("study_restored", erasure=name[:8], instances=count)
             if study_uid:
                 await self._context.events.restored.tell(study_uid)
-        if step is HiddenStep.DELETE and await self._has_waited(study):
+        if step is erasure_steps.HiddenStep.DELETE and await self._has_waited(study):
             spared = await self._unconfirmed(study, study_uid)
             if not self._store.table.notes.holds(study):  # a legal hold may have arrived
                 delete = partial(self._delete, study, study_uid, spared)
@@ -314,9 +307,9 @@ class ErasedCopies(Component):
     async def _has_waited(self, study: Digest) -> bool:
         """Whether the neighbours' clocks, or else this node's uptime, confirm the week is over."""
         if await self._offsets():
-            return await self.is_clock_right(DELETE_OFFSET_S)
+            return await self.is_clock_right(erasure_steps.DELETE_OFFSET_S)
         hours = await self._store.call(self._store.table.hidden_hours, study)
-        return hours >= UNCONFIRMED_HOURS
+        return hours >= erasure_steps.UNCONFIRMED_HOURS
 
     async def _unconfirmed(self, study: Digest, study_uid: str) -> set[Digest]:
         """The hidden contents that are only restricted, and that no owner confirms having."""
@@ -346,7 +339,7 @@ class ErasedCopies(Component):
     async def is_clock_right(self, within_s: int) -> bool:
         """Whether this node's clock agrees with those of its neighbours, if it has any."""
         found = await self._offsets()
-        if is_clock_right(found, within_s):
+        if erasure_steps.is_clock_right(found, within_s):
             return True
         log.warning("clock_differs", neighbours=len(found))
         return False
@@ -378,7 +371,7 @@ class ErasedCopies(Component):
             with disk_faults(path):
                 written_s = path.stat().st_mtime
                 if any(
-                    written_s < delete_s(table, [each], now_s) <= now_s
+                    written_s < erasure_steps.delete_s(table, [each], now_s) <= now_s
                     for act in WITHDRAWALS
                     for each in table.notes.all(act)
                     if table.notes.hides(each) and not table.notes.holds(each.note.about)
@@ -389,7 +382,9 @@ class ErasedCopies(Component):
         """Sign receipts for the copies here, and send them to the erasing members."""
         node = self._context.node
         due = await self._context.executor.read(
-            lambda: due_receipts(self._store.table.notes, node, postponed, self._hidden())
+            lambda: erasure_steps.due_receipts(
+                self._store.table.notes, node, postponed, self._hidden()
+            )
         )
         for each in due:
             last = self._store.table.notes.receipt(each.erasure, node)

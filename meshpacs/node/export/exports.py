@@ -22,13 +22,7 @@ from meshpacs.node.export.medium import Medium, SelectedStudy
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor, LocalUser, Recipient, noted_as
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.patients.identity import Patients, parse_patient_id
-from meshpacs.node.research.reviews.reviews import (
-    CASE_REVIEW,
-    INTERRUPTED,
-    Reviews,
-    Subject,
-    no_review,
-)
+from meshpacs.node.research.reviews import reviews
 from meshpacs.query.query import Query, Status
 from meshpacs.transcoding.worker_pool import Transcoder
 
@@ -44,7 +38,7 @@ class Exports(Component):
     _retrievals: Retrievals
     _patients: Patients
     _transcoder: Transcoder
-    _reviews: Reviews
+    _reviews: reviews.Reviews
     _opted_out: Callable[[], Collection[str]]
     """Returns, in a thread, the studies of patients who object to research."""
 
@@ -76,14 +70,14 @@ class Exports(Component):
         key = secrets.token_bytes(KEY_BYTES)
         if await self._reviews.role(name):
             key, _ = await self._reviews.subjects(name)
-        subjects = [Subject(uid, PatientId(name, "")) for uid in missing]
+        subjects = [reviews.Subject(uid, PatientId(name, "")) for uid in missing]
         await self._reviews.start(name, key, subjects, LocalUser(), "staff")
         return name
 
     async def continued_review(self, name: str) -> ReviewView:
         """The review of an export. It goes on if its preparation has stopped."""
         view = await self._reviews.view(_own(name))
-        if view.fault == INTERRUPTED:
+        if view.fault == reviews.INTERRUPTED:
             key, subjects = await self._reviews.subjects(name)
             await self._reviews.start(name, key, subjects, LocalUser(), "staff")
             return await self._reviews.view(name)
@@ -120,7 +114,7 @@ class Exports(Component):
         """Delete the reviews of exports and cases that are unchanged for `EXPORT_REVIEW_S`."""
         for name, changed in (await self._reviews.changed_at()).items():
             is_old = changed < time.time() - EXPORT_REVIEW_S
-            if is_old and name.startswith((REVIEW, CASE_REVIEW)):
+            if is_old and name.startswith((REVIEW, reviews.CASE_REVIEW)):
                 await self._reviews.discard(name)
 
     async def _fetch(
@@ -197,5 +191,5 @@ class Exports(Component):
 def _own(name: str) -> str:
     """Return `name` if it is an export's review: those of other features are not exported."""
     if not name.startswith(REVIEW):
-        raise no_review()
+        raise reviews.no_review()
     return name

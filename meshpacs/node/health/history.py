@@ -19,13 +19,7 @@ from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.recent_events import SHOWN, recent_events
-from meshpacs.node.health.history_views import (
-    DayView,
-    EventView,
-    HistoryView,
-    MemberHistoryView,
-    StorageView,
-)
+from meshpacs.node.health import history_views
 from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.health.views import PeerState, PeerView, StatusView
 from meshpacs.node.replication.replicator import CopyService
@@ -54,10 +48,10 @@ STOP_S = 0.3
 class _History(Mutable):
     """The history file. Days are in recording order, so that a wrong clock removes few."""
 
-    members: dict[str, dict[str, DayView]] = field(default_factory=dict)
+    members: dict[str, dict[str, history_views.DayView]] = field(default_factory=dict)
     """By day and node id."""
-    storage: dict[str, StorageView] = field(default_factory=dict)
-    events: list[EventView] = field(default_factory=list)
+    storage: dict[str, history_views.StorageView] = field(default_factory=dict)
+    events: list[history_views.EventView] = field(default_factory=list)
 
 
 class MeshHistory:
@@ -157,7 +151,7 @@ class MeshHistory:
     def note_storage(self, status: StatusView, copies: CopiesView) -> None:
         """Record today's copies and space."""
         self._counted_s, archive = trio.current_time(), status.archive
-        self._history.storage[self._today().isoformat()] = StorageView(
+        self._history.storage[self._today().isoformat()] = history_views.StorageView(
             copies.studies, copies.owed, archive.bytes, copies.held_bytes, copies.cache.bytes,
             archive.disk_free_bytes,
         )  # fmt: skip
@@ -172,7 +166,7 @@ class MeshHistory:
             fields = dict(event.fields)
             if "peer" in fields:
                 fields["peer"] = names.get(str(fields["peer"]), fields["peer"])
-            events.append(EventView(event.at_us, event.name, fields, event.user))
+            events.append(history_views.EventView(event.at_us, event.name, fields, event.user))
             same = [each for each in events if each.name == event.name]
             if len(same) > EVENTS_PER_NAME:
                 events.remove(same[0])
@@ -191,7 +185,7 @@ class MeshHistory:
 
     # ------------------------------------------------------------ the report
 
-    async def view(self) -> HistoryView:
+    async def view(self) -> history_views.HistoryView:
         """The last 30 days, and the present transfer rates."""
         await self._count_storage(MINUTE_S)
         self._take_events()
@@ -199,14 +193,19 @@ class MeshHistory:
         today, rates = self._today(), self._rates(peers)
         days = tuple((today - timedelta(ago)).isoformat() for ago in reversed(range(DAYS)))
 
-        def member(node: NodeId, name: str) -> MemberHistoryView:
-            seen = tuple(history.members.get(day, {}).get(node.hex(), DayView()) for day in days)
+        def member(node: NodeId, name: str) -> history_views.MemberHistoryView:
+            seen = tuple(
+                history.members.get(day, {}).get(node.hex(), history_views.DayView())
+                for day in days
+            )
             online, missed = sum(each.online for each in seen), sum(each.missed for each in seen)
             share = online / (online + missed) if online + missed else None
-            return MemberHistoryView(node, name, seen, share, *rates.get(node, (0, 0)))
+            return history_views.MemberHistoryView(
+                node, name, seen, share, *rates.get(node, (0, 0))
+            )
 
         own = replace(member(context.node, context.config.config.name), availability=None)
-        return HistoryView(
+        return history_views.HistoryView(
             days,
             (own, *(member(peer.node, peer.name) for peer in peers)),
             tuple(history.storage.get(day) for day in days),
@@ -214,8 +213,8 @@ class MeshHistory:
         )
 
 
-def _count(day: dict[str, DayView], node: NodeId, state: str) -> None:
-    before = day.get(node.hex(), DayView())
+def _count(day: dict[str, history_views.DayView], node: NodeId, state: str) -> None:
+    before = day.get(node.hex(), history_views.DayView())
     day[node.hex()] = replace(before, **{state: getattr(before, state) + 1})
 
 

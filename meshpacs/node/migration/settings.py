@@ -9,22 +9,15 @@ from meshpacs.common.addresses import is_ae_title
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_MIGRATION_PARALLEL
 from meshpacs.common.structs import Frozen
+from meshpacs.mesh.replication import weekly_hours
 from meshpacs.mesh.replication.speed_limits import SpeedLimit, read_limits, speed_at
-from meshpacs.mesh.replication.weekly_hours import (
-    DAY_MINUTES,
-    EVERY_DAY,
-    HOURS,
-    days_of,
-    minutes_of,
-    with_plain_dashes,
-)
 
 METHODS = ("auto", "move", "get")
 
 STEP_MINUTES = 15
 """The precision of the expected time."""
 
-WEEK_S = 7 * DAY_MINUTES * 60
+WEEK_S = 7 * weekly_hours.DAY_MINUTES * 60
 
 
 class Settings(Frozen):
@@ -111,12 +104,16 @@ def _in_week(unix_s: float) -> tuple[int, int]:
 def _read_hours(texts: tuple[str, ...]) -> tuple[SpeedLimit, ...]:
     found = []
     for text in texts:
-        rest, begin, end = with_plain_dashes(text), 0, DAY_MINUTES
+        rest, begin, end = weekly_hours.with_plain_dashes(text), 0, weekly_hours.DAY_MINUTES
         try:
-            if hours := HOURS.search(rest):
+            if hours := weekly_hours.HOURS.search(rest):
                 rest = rest[: hours.start()] + rest[hours.end() :]
-                begin, end = minutes_of(hours)
-            found.append(SpeedLimit(days_of(rest) or EVERY_DAY, begin, end, math.inf))
+                begin, end = weekly_hours.minutes_of(hours)
+            found.append(
+                SpeedLimit(
+                    weekly_hours.days_of(rest) or weekly_hours.EVERY_DAY, begin, end, math.inf
+                )
+            )
         except ValueError as error:
             raise LocalFault(
                 "{text!r}: {error}.", 'Write it like "mon-fri 19:00-06:00" or "sat,sun".'

@@ -15,12 +15,7 @@ from meshpacs.mesh.signed_notes.study_notes import ERASURES, part_name, parts_of
 from meshpacs.mesh.transport.pacer import SMALL_BYTES, TokenBucket
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.incoming.receiver import InstanceReceiver
-from meshpacs.node.migration.listing import (
-    Contents,
-    ListedStudy,
-    check_answers,
-    list_instances,
-)
+from meshpacs.node.migration.listing import Contents, ListedStudy, check_answers, list_instances
 from meshpacs.node.migration.source import Part, Session, Source
 from meshpacs.node.migration.store import Compared, Result, State
 from meshpacs.node.migration.views import Finding

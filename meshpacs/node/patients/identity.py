@@ -38,13 +38,7 @@ from meshpacs.node.patients.person import (
     patient_in,
     study_uid_of,
 )
-from meshpacs.node.patients.views import (
-    LinkView,
-    MatchView,
-    PatientLink,
-    PatientView,
-    StudyPatient,
-)
+from meshpacs.node.patients.views import LinkView, MatchView, PatientLink, PatientView, StudyPatient
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME

@@ -33,15 +33,8 @@ from meshpacs.mesh.protocol.messages import (
     WantManifests,
 )
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.replication import disk_folder
 from meshpacs.node.replication.copy_maker import CopyMaker, OfferedSpaceUsed
-from meshpacs.node.replication.disk_folder import (
-    CopyFolder,
-    OtherReceiver,
-    StoredStudy,
-    copy_folders,
-    on_disk,
-    portable_disk_fault,
-)
 from meshpacs.node.replication.disk_format import StudyReader
 from meshpacs.node.replication.hourly_contacts import CopyContacts
 from meshpacs.node.replication.views import DiskImportView, DiskProgress
@@ -143,7 +136,9 @@ class DiskImport(Component):
             LocalFault: there are none, or they are not accepted.
             MeshError: the disk has failed. Copies that were made stay.
         """
-        found = await on_disk(self._disk, lambda: self._find_folders(from_former=from_former))
+        found = await disk_folder.on_disk(
+            self._disk, lambda: self._find_folders(from_former=from_former)
+        )
         self._total = sum(len(studies) for _, studies in found)
         self._total_bytes = sum(study.size_bytes for _, studies in found for study in studies)
         for folder, studies in found:
@@ -163,18 +158,20 @@ class DiskImport(Component):
 
     # ------------------------------------------------------------ whose copies
 
-    def _find_folders(self, *, from_former: bool) -> list[tuple[CopyFolder, list[StoredStudy]]]:
+    def _find_folders(
+        self, *, from_former: bool
+    ) -> list[tuple[disk_folder.CopyFolder, list[disk_folder.StoredStudy]]]:
         context = self._context
         identity, members = context.stored_identity.identity, context.roster.members()
         crypto = RosterCrypto(identity, context.roster)
         list(self._disk.iterdir())  # raises if the folder is missing
-        found: list[CopyFolder] = []
+        found: list[disk_folder.CopyFolder] = []
         for_others: list[MeshError] = []
         unusable: list[MeshError] = []
-        for path in copy_folders(self._disk):
+        for path in disk_folder.copy_folders(self._disk):
             try:
-                folder = CopyFolder.open(path, identity, crypto, members)
-            except OtherReceiver as other:
+                folder = disk_folder.CopyFolder.open(path, identity, crypto, members)
+            except disk_folder.OtherReceiver as other:
                 for_others.append(self._for_other(other.receiver))
             except (LocalFault, Damaged) as fault:
                 unusable.append(fault)
@@ -217,7 +214,9 @@ class DiskImport(Component):
 
     # ------------------------------------------------------------ studies
 
-    async def _take_all(self, folder: CopyFolder, studies: list[StoredStudy]) -> None:
+    async def _take_all(
+        self, folder: disk_folder.CopyFolder, studies: list[disk_folder.StoredStudy]
+    ) -> None:
         rest = iter(studies)
 
         async def work() -> None:
@@ -229,7 +228,7 @@ class DiskImport(Component):
             for _ in range(AT_ONCE):
                 nursery.start_soon(work)
 
-    async def _take(self, folder: CopyFolder, stored: StoredStudy) -> str:
+    async def _take(self, folder: disk_folder.CopyFolder, stored: disk_folder.StoredStudy) -> str:
         """Import one study; return the field of `DiskImportView` that counts it."""
         try:
             study = await trio.to_thread.run_sync(StudyReader, stored.path, folder.secret)
@@ -252,12 +251,12 @@ class DiskImport(Component):
         if isinstance(error, OSError):
             self._failed_in_a_row += 1
             if self._failed_in_a_row >= FAILED_IN_A_ROW:
-                raise portable_disk_fault(error, self._disk) from error
+                raise disk_folder.portable_disk_fault(error, self._disk) from error
         cause = error.what if isinstance(error, MeshError) else error.strerror
         log.warning("disk_study_damaged", cause=cause)
         return "damaged"
 
-    async def _copy(self, folder: CopyFolder, study: StudyReader) -> str:
+    async def _copy(self, folder: disk_folder.CopyFolder, study: StudyReader) -> str:
         head, writer = study.head, folder.writer
         uid, received = head.study_uid, StudyManifests(head.manifests, head.held)
         verified = await trio.to_thread.run_sync(self._check, uid, received, writer)

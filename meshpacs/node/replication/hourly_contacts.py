@@ -19,15 +19,9 @@ from meshpacs.common.members import Member
 from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
 from meshpacs.mesh.protocol.messages import AskSpace, Space
+from meshpacs.mesh.replication import presence
 from meshpacs.mesh.replication.exchange import renew_leases
 from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate, choose_partners
-from meshpacs.mesh.replication.presence import (
-    Attendance,
-    OwnHours,
-    count_hour,
-    pack_hours,
-    unpack_hours,
-)
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.membership.membership import Membership
@@ -109,7 +103,7 @@ class CopyContacts:
         """Members that did not answer, as the roster described them then."""
         self.spaces: dict[NodeId, Space] = {}
         """The space offered by each member that was online at the last contact."""
-        self.attendance: dict[NodeId, Attendance] = {}
+        self.attendance: dict[NodeId, presence.Attendance] = {}
         """Presence of the members that take part."""
         self.gone: frozenset[NodeId] = frozenset()
         """Members whose copies count as lost."""
@@ -129,7 +123,7 @@ class CopyContacts:
     def hours(self) -> dict[NodeId, int]:
         """The usual hours of all members that take part, this node included."""
         return {
-            node: unpack_hours(member.hours)
+            node: presence.unpack_hours(member.hours)
             for node, member in self._context.roster.members().items()
             if member.hours
         }
@@ -236,7 +230,7 @@ class CopyContacts:
     async def _contact_members(self) -> None:
         memory = self._memory
         hour = int(self._context.clock.wall() / 1_000_000 / self._times.hour_s)
-        own = OwnHours(memory.shares, memory.last_hour)
+        own = presence.OwnHours(memory.shares, memory.last_hour)
         own.note(hour)
         memory.shares, memory.last_hour = own.shares, own.last_hour
         await self._publish()
@@ -248,15 +242,15 @@ class CopyContacts:
         if hour != memory.counted_hour:
             memory.counted_hour = hour
             observed = {node: self.attendance[node] for node in contacts}
-            count_hour(observed, [node for node in contacts if node in self.spaces], hour)
+            presence.count_hour(observed, [node for node in contacts if node in self.spaces], hour)
         self._full = frozenset(
             node for node, space in self.spaces.items() if _is_nearly_full(space)
         )
         await self._update_gone(partners)
 
-    def _expected(self, member: Member) -> Attendance:
-        return Attendance(
-            unpack_hours(member.hours),
+    def _expected(self, member: Member) -> presence.Attendance:
+        return presence.Attendance(
+            presence.unpack_hours(member.hours),
             int(member.away_until_s / self._times.hour_s),
             self._memory.absent.get(member.node.hex(), 0),
         )
@@ -317,8 +311,8 @@ class CopyContacts:
 
     async def _publish(self) -> None:
         memory = self._memory
-        hours = OwnHours(memory.shares, memory.last_hour).hours
-        await self._membership.publish_hours(pack_hours(hours))
+        hours = presence.OwnHours(memory.shares, memory.last_hour).hours
+        await self._membership.publish_hours(presence.pack_hours(hours))
 
     async def _keep(self) -> None:
         self._memory.absent = {

@@ -49,12 +49,7 @@ from meshpacs.node.replication.storage_proofs import CopyProofs
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.replication.takeover import StudyTakeover
 from meshpacs.node.replication.usage_reports import CopyDemand, PendingUses
-from meshpacs.node.replication.views import (
-    CopiesView,
-    DiskExportView,
-    DiskImportView,
-    DiskProgress,
-)
+from meshpacs.node.replication.views import CopiesView, DiskExportView, DiskImportView, DiskProgress
 from meshpacs.node.study_state.views import Leases
 
 CLOSE_S = 0.4

@@ -10,20 +10,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest, Micros, NodeId
 from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.authentication import RosterCrypto
+from meshpacs.mesh.signed_notes import study_notes
 from meshpacs.mesh.signed_notes.note_sync import SCHEMA, NoteTable, ReadNote
-from meshpacs.mesh.signed_notes.study_notes import (
-    WITHDRAWALS,
-    Act,
-    Erasure,
-    SignedNote,
-    StudyNote,
-    notes_key,
-    read_note,
-    seal,
-    study_digest,
-    unseal,
-    write_note,
-)
 from meshpacs.node.core.init_join import StoredIdentity
 from meshpacs.node.core.sqlite_store import SqliteStore
 
@@ -45,12 +33,12 @@ class NoteStore(SqliteStore):
         self._identity = identity
         self._borrowed = borrowed
         self._crypto = RosterCrypto(identity.identity, identity.roster)
-        self._key = notes_key(identity.secret, identity.mesh)
+        self._key = study_notes.notes_key(identity.secret, identity.mesh)
         self.table = NoteTable(self.connect(), self._spares, self.has_left)
         self.withdrawals = 0
         """Erasures and restrictions that this node has signed since its start."""
 
-    def _spares(self, restriction: StudyNote) -> bool:
+    def _spares(self, restriction: study_notes.StudyNote) -> bool:
         """Whether a restriction does not concern this node. For any thread."""
         return self._identity.identity.node in self.table.notes.line_of(restriction.by) or any(
             restriction.about == self.digest(study_uid) for study_uid in self._borrowed()
@@ -70,13 +58,15 @@ class NoteStore(SqliteStore):
 
     def digest(self, study_uid: str) -> Digest:
         """The digest by which notes refer to a study."""
-        return study_digest(self._key, study_uid)
+        return study_notes.study_digest(self._key, study_uid)
 
     async def name_study(self, study_uid: str) -> None:
         """Store the UID behind a study's digest, so that its notes can be shown to users."""
         await self.do(lambda _: self.table.name_study(self.digest(study_uid), study_uid))
 
-    def erased(self, study_uid: str, origin: NodeId, *, restricted: bool = True) -> Erasure | None:
+    def erased(
+        self, study_uid: str, origin: NodeId, *, restricted: bool = True
+    ) -> study_notes.Erasure | None:
         """The withdrawn part of an origin's manifests; see `StudyNotes.erased`. Thread-safe."""
         if not len(notes := self.table.notes):
             return None
@@ -84,11 +74,11 @@ class NoteStore(SqliteStore):
 
     def seal(self, study_uid: str, content: bytes) -> bytes:
         """Encrypt a note's details about a study."""
-        return seal(self._key, study_uid, content)
+        return study_notes.seal(self._key, study_uid, content)
 
     def unseal(self, study_uid: str, sealed: bytes) -> bytes | None:
         """Decrypt the result of `seal`; None if it is not about this study. For any thread."""
-        return unseal(self._key, study_uid, sealed)
+        return study_notes.unseal(self._key, study_uid, sealed)
 
     def reader(self) -> ReadNote:
         """The verifier of received notes, for any thread.
@@ -96,11 +86,13 @@ class NoteStore(SqliteStore):
         Notes of former members and founders count, too, so that the order of arrival is irrelevant.
         """
         mesh, founders = self._identity.mesh, tuple(self._identity.roster.ever_founders)
-        return lambda packed: read_note(packed, mesh, founders, self._crypto.ever_signed)
+        return lambda packed: study_notes.read_note(
+            packed, mesh, founders, self._crypto.ever_signed
+        )
 
     async def write(
         self,
-        act: Act,
+        act: study_notes.Act,
         about: Digest,
         *,
         number: int = 0,
@@ -109,7 +101,7 @@ class NoteStore(SqliteStore):
         at_s: int = 0,
         sealed: bytes = b"",
         as_founder: bool = False,
-    ) -> SignedNote:
+    ) -> study_notes.SignedNote:
         """Sign a note as this node or as the founder, and store it.
 
         Its time is `at_s` or the present one, and later than `after_s` whatever the clock says.
@@ -126,13 +118,13 @@ class NoteStore(SqliteStore):
             return founder.sign(context, self._identity.mesh, body)
 
         by = founder.public if as_founder and founder is not None else node
-        note = StudyNote(
+        note = study_notes.StudyNote(
             by, act, about, max(at_s or self.now_s, after_s + 1), number, reason, sealed
         )
-        signed = write_note(note, sign, by_founder=as_founder)
+        signed = study_notes.write_note(note, sign, by_founder=as_founder)
         while signed.digest in self.table.notes:  # e.g. a hold placed again within a second
             note = replace(note, at_s=note.at_s + 1)
-            signed = write_note(note, sign, by_founder=as_founder)
+            signed = study_notes.write_note(note, sign, by_founder=as_founder)
 
         def store() -> None:
             if not self.table.can_sign(by, act):
@@ -143,7 +135,7 @@ class NoteStore(SqliteStore):
                 )
             now_s = self.now_s
             self.table.add([signed], now_s)
-            if act in WITHDRAWALS:  # or members would seem to have this note already
+            if act in study_notes.WITHDRAWALS:  # or members would seem to have this note already
                 self.table.compare_again(now_s)
                 self.withdrawals += 1
 

@@ -14,14 +14,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
-from meshpacs.mesh.signed_notes.study_notes import (
-    ERASURES,
-    WITHDRAWALS,
-    Act,
-    ErasureState,
-    SignedNote,
-    parts_of,
-)
+from meshpacs.mesh.signed_notes import study_notes
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.owners import Ownership
@@ -105,7 +98,7 @@ class StudyStates:
     def restricted_by(self, node: NodeId) -> int:
         """The number of studies that a member has restricted, and that no query finds."""
         notes = self._notes.table.notes
-        own = (each for each in notes.all(Act.RESTRICT) if each.note.by == node)
+        own = (each for each in notes.all(study_notes.Act.RESTRICT) if each.note.by == node)
         return len({each.note.about for each in own if notes.ended_s(each) is None})
 
     async def of(self, study_uid: str, holdings: Holdings | None = None) -> StudyStateView:
@@ -125,8 +118,8 @@ class StudyStates:
         notes, digest = self._notes.table.notes, self._notes.digest(study_uid)
         decided = [
             each
-            for each in notes.about(digest, *WITHDRAWALS)
-            if notes.state(each) is ErasureState.APPLIES or notes.hides(each)
+            for each in notes.about(digest, *study_notes.WITHDRAWALS)
+            if notes.state(each) is study_notes.ErasureState.APPLIES or notes.hides(each)
         ]
         if not (parts or leases or decided or holdings.held or holdings.lost_at):
             silent = ", ".join(self._names(holdings.unheard))
@@ -142,7 +135,7 @@ class StudyStates:
             owners[ownership.owner_of(leases.origin)] = leases.instances
         held = {e.sop_uid: e for some in holdings.held.values() for e in some}
         entries = {e.sop_uid: e for some in parts.values() for e in some} | held
-        restricted = any(each.note.act == Act.RESTRICT for each in decided)
+        restricted = any(each.note.act == study_notes.Act.RESTRICT for each in decided)
         if restricted and leases is not None and len(owners) == 1:  # no copy counts or is made
             own = tuple(copy for copy in leases.copies if copy.node == context.node in owners)
             leases = replace(leases, copies=own, wanted=1, plan="")
@@ -174,10 +167,10 @@ class StudyStates:
             if restricted and context.node not in owners
             else max(0, instances - len(held) - sum(unseen)),
             lost_at=self._names(holdings.lost_at),
-            restricted_by=self._signers(decided, Act.RESTRICT),
-            erased_by=self._signers(decided, Act.ERASE),
-            erased=len({name for each in decided for name in parts_of(each.note)}),
-            held_by=self._signers(notes.holds(digest), Act.HOLD),
+            restricted_by=self._signers(decided, study_notes.Act.RESTRICT),
+            erased_by=self._signers(decided, study_notes.Act.ERASE),
+            erased=len({name for each in decided for name in study_notes.parts_of(each.note)}),
+            held_by=self._signers(notes.holds(digest), study_notes.Act.HOLD),
             waiting=self._names(waiting),
             kept_until=await self.kept_until(study_uid) if context.node in owners else "",
             allowed=self._names(self._allowed(leases.origin if leases else first)),
@@ -228,7 +221,7 @@ class StudyStates:
         return copies
 
     def _receipts(
-        self, decided: Iterable[SignedNote]
+        self, decided: Iterable[study_notes.SignedNote]
     ) -> tuple[dict[NodeId, CopyView], list[NodeId]]:
         """The copies that are hidden and not deleted yet, and the members that may show theirs."""
         context, hidden, waiting = self._context, {}, []
@@ -252,10 +245,16 @@ class StudyStates:
             return []
         return [*allowed_holders(self._context, origin, self._ownership.owner_of(origin))]
 
-    def _signers(self, notes: Iterable[SignedNote], act: Act) -> tuple[str, ...]:
+    def _signers(
+        self, notes: Iterable[study_notes.SignedNote], act: study_notes.Act
+    ) -> tuple[str, ...]:
         """Who has signed this act. Erasures of single instances are not about the study."""
-        acts = ERASURES if act is Act.ERASE else (act,)
-        found = (each.note for each in notes if each.note.act in acts and not parts_of(each.note))
+        acts = study_notes.ERASURES if act is study_notes.Act.ERASE else (act,)
+        found = (
+            each.note
+            for each in notes
+            if each.note.act in acts and not study_notes.parts_of(each.note)
+        )
         return self._names(note.by for note in found)
 
     def _names(self, nodes: Iterable[bytes]) -> tuple[str, ...]:

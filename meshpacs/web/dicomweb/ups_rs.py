@@ -23,36 +23,16 @@ from meshpacs.dicom.scp.worklist_files import dictionary_entry, json_record, tag
 from meshpacs.json_xml.bounds import check_json
 from meshpacs.json_xml.xml_reader import read_xml
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.work_item_rules import (
-    AFFECTED_UID,
-    SOP_UID,
-    STATE,
-    TRANSACTION_UID,
-    AlreadyThere,
-    Event,
-    Json,
-    WrongState,
-    WrongTransaction,
-    cancel_requested,
-    first_value,
-    moved,
-    shown,
-    updated,
-)
+from meshpacs.node.worklist import work_item_rules
 from meshpacs.node.worklist.work_items import FILTERED_WORKLIST, NoSuchWorkItem, WorkItemExists, now
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.matching import flat_matcher
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.callers import CALLER, Caller
+from meshpacs.web.dicomweb.http import responses
 from meshpacs.web.dicomweb.http.data_sets import ACCEPT_A_MODEL, MODELS, data_set_writer
 from meshpacs.web.dicomweb.http.media_types import parse_accept
 from meshpacs.web.dicomweb.http.multipart import MultipartReader, PartData
-from meshpacs.web.dicomweb.http.responses import (
-    NO_STORE,
-    not_acceptable,
-    root_address,
-    warning_header,
-)
 from meshpacs.web.dicomweb.operations import ACCEPT, DICOM_JSON, DICOM_XML, Operation, Parameter
 from meshpacs.web.dicomweb.qido.parameters import OPTIONS
 from meshpacs.web.error_responses import error_json
@@ -127,7 +107,7 @@ async def _answered(
         return JSONResponse(error_json(refusal), 403)
     try:
         return await endpoint(node, request)
-    except AlreadyThere as fault:
+    except work_item_rules.AlreadyThere as fault:
         # Sections 11.7.3.2 and 11.8.3.2: a warning, and the work item is as requested.
         status = 202 if endpoint is _request_cancel else 200
         return Response(status_code=status, headers=_warning(fault.what))
@@ -135,16 +115,16 @@ async def _answered(
         return JSONResponse(error_json(fault), 404)
     except WorkItemExists as fault:
         return JSONResponse(error_json(fault), 409, _warning(fault.what))
-    except WrongTransaction as fault:
+    except work_item_rules.WrongTransaction as fault:
         warning = NOT_CLAIMED if endpoint is _update else fault.what
         return JSONResponse(error_json(fault), 400, _warning(warning))
-    except WrongState as fault:
+    except work_item_rules.WrongState as fault:
         status, warning = (400, NO_UPDATE) if endpoint is _update else (409, NO_CHANGE)
         return JSONResponse(error_json(fault), status, _warning(warning))
 
 
 def _warning(text: str) -> dict[str, str]:
-    return warning_header(text) | NO_STORE
+    return responses.warning_header(text) | responses.NO_STORE
 
 
 # ---------------------------------------------------------------- work items
@@ -153,30 +133,39 @@ def _warning(text: str) -> dict[str, str]:
 async def _create(node: NodeService, request: Request) -> Response:
     item = await _read_item(request)
     named = _uid_in_query(request, "workitem", "affectedsopinstanceuid")
-    uid = named or first_value(item, SOP_UID) or first_value(item, AFFECTED_UID)
+    uid = (
+        named
+        or work_item_rules.first_value(item, work_item_rules.SOP_UID)
+        or work_item_rules.first_value(item, work_item_rules.AFFECTED_UID)
+    )
     uid = uid or new_uid()
     if not is_uid(uid):
         raise LocalFault("The work item's UID is no UID.", "Leave it out, and one is made.")
     await node.work_items.add(uid, item, matches_filter)
-    address = f"{root_address(request)}{ITEMS}/{quote(uid)}"
+    address = f"{responses.root_address(request)}{ITEMS}/{quote(uid)}"
     return Response(status_code=201, headers={"Location": address, "Content-Location": address})
 
 
 async def _update(node: NodeService, request: Request) -> Response:
     changes = await _read_item(request)
     uid = _uid_in_query(request, "transaction-uid", "transaction", "transactionuid")
-    uid = uid or first_value(changes, TRANSACTION_UID)
+    uid = uid or work_item_rules.first_value(changes, work_item_rules.TRANSACTION_UID)
     await node.work_items.change(
-        request.path_params["workitem"], lambda item: updated(item, changes, uid, now())
+        request.path_params["workitem"],
+        lambda item: work_item_rules.updated(item, changes, uid, now()),
     )
     return Response()
 
 
 async def _change_state(node: NodeService, request: Request) -> Response:
     body = await _read_item(request)
-    wanted, uid = str(first_value(body, STATE)), str(first_value(body, TRANSACTION_UID))
+    wanted, uid = (
+        str(work_item_rules.first_value(body, work_item_rules.STATE)),
+        str(work_item_rules.first_value(body, work_item_rules.TRANSACTION_UID)),
+    )
     await node.work_items.change(
-        request.path_params["workitem"], lambda item: moved(item, wanted, uid, now())
+        request.path_params["workitem"],
+        lambda item: work_item_rules.moved(item, wanted, uid, now()),
     )
     return Response()
 
@@ -187,7 +176,7 @@ async def _request_cancel(node: NodeService, request: Request) -> Response:
     requestor = named if is_ae_title(named) else request.scope[CALLER].name[:16]
     await node.work_items.change(
         request.path_params["workitem"],
-        lambda item: cancel_requested(item, reasons, requestor, now()),
+        lambda item: work_item_rules.cancel_requested(item, reasons, requestor, now()),
     )
     return Response(status_code=202)
 
@@ -214,18 +203,20 @@ async def _search(node: NodeService, request: Request) -> Response:
     warnings = [FUZZY] if "fuzzymatching" in on else []
     if more:
         warnings.append(f"There are {more} additional results that can be requested.")
-    response.headers.update(warning_header(*warnings))
+    response.headers.update(responses.warning_header(*warnings))
     return response
 
 
-def _items_response(request: Request, items: Sequence[Json]) -> Response:
+def _items_response(request: Request, items: Sequence[work_item_rules.Json]) -> Response:
     writer = data_set_writer(request)
     if writer is None:
-        return not_acceptable(ACCEPT_A_MODEL)
+        return responses.not_acceptable(ACCEPT_A_MODEL)
     if not items:
-        return Response(status_code=204, headers=NO_STORE)
-    body = b"".join(writer.write(msgspec.json.encode(shown(item))) for item in items)
-    return Response(body + writer.end(), headers=NO_STORE, media_type=writer.content_type)
+        return Response(status_code=204, headers=responses.NO_STORE)
+    body = b"".join(
+        writer.write(msgspec.json.encode(work_item_rules.shown(item))) for item in items
+    )
+    return Response(body + writer.end(), headers=responses.NO_STORE, media_type=writer.content_type)
 
 
 def _number(request: Request, name: str, default: int) -> int:
@@ -303,7 +294,7 @@ def read_filter(pairs: Iterable[tuple[str, str]]) -> Record:
     return record
 
 
-def matches_filter(words: str, item: Json) -> bool:
+def matches_filter(words: str, item: work_item_rules.Json) -> bool:
     """Whether a work item matches the filter of a subscription."""
     pairs = [(name, value) for name, _, value in (word.partition("=") for word in words.split(","))]
     return flat_matcher(read_filter(pairs), RULES, dictionary_entry)(json_record(item))
@@ -321,7 +312,7 @@ async def _subscribe(node: NodeService, request: Request) -> Response:
         matches_filter(words, {})  # an error is for this caller, not for later ones
     lock = request.query_params.get("deletionlock", "").lower() == "true"
     await node.work_items.subscribe(title, uid, lock=lock, words=words, matches=matches_filter)
-    address = f"{root_address(request)}{EVENTS.format(aetitle=quote(title))}"
+    address = f"{responses.root_address(request)}{EVENTS.format(aetitle=quote(title))}"
     return Response(status_code=201, headers={"Content-Location": f"ws{address[4:]}"})
 
 
@@ -366,7 +357,7 @@ async def _cancel_when_closed(socket: WebSocket, scope: trio.CancelScope) -> Non
         scope.cancel()
 
 
-def event_report(uid: str, event: Event, number: int) -> Json:
+def event_report(uid: str, event: work_item_rules.Event, number: int) -> work_item_rules.Json:
     """One event report as DICOM JSON (PS3.18 11.13)."""
     head = {
         "00000002": {"vr": "UI", "Value": [UPS_EVENT]},

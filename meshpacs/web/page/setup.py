@@ -23,17 +23,11 @@ from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.disk import disk_faults, write_durably
 from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.common.limits import GIB
+from meshpacs.node.core import init_join
 from meshpacs.node.core.config import COPIES_LEAST, SETTINGS, Value
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import (
-    found,
-    join,
-    new_config,
-    read_identity,
-    read_stored_identity,
-)
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.callers import cookie_name, is_from_other_site
 from meshpacs.web.listeners import EVERY_NETWORK, THIS_HOST, ensure_certificate, page_addresses
@@ -139,12 +133,12 @@ class Setup:
         template = "setup_user.html"
         if step is Step.CLINIC:
             template = "setup_clinic.html"
-            space = new_config(home, "-").copies_space_gib * GIB
+            space = init_join.new_config(home, "-").copies_space_gib * GIB
             values |= {"ports": self._ports, "space": space, "home": home.folder}
             values["fields"] = form or {"mesh": "found", "copies": "on"}
         elif step is Step.RECOVERY_KEY:
             template = "setup_recovery_key.html"
-            founder = read_stored_identity(home).founder
+            founder = init_join.read_stored_identity(home).founder
             values["recovery_key"] = founder and founder.paper()
         else:
             values["mesh_name"] = home.facts().get("mesh_name", "")
@@ -184,7 +178,7 @@ class Setup:
             "mesh_listen": (listen("mesh"),),
             "http_listen": f"{THIS_HOST}:{self._ports['http']}",
         }
-        config = new_config(home, name, copies, None, **chosen)
+        config = init_join.new_config(home, name, copies, None, **chosen)
         # First, so that no interruption leaves a node that cannot start.
         await trio.to_thread.run_sync(ensure_certificate, home, config)
         if form.get("mesh") == "join":
@@ -192,12 +186,12 @@ class Setup:
             text = form.get("invite", "")
             home.unconfirmed_key.unlink(missing_ok=True)  # left by an interrupted founding
             quoted = re.search(r"['\"](meshpacs:[^'\"]+)['\"]", text)
-            await join(home, quoted[1] if quoted else text, config)
+            await init_join.join(home, quoted[1] if quoted else text, config)
         else:
             with disk_faults(home.folder):
                 write_durably(home.unconfirmed_key, b"")
             mesh_name = form.get("mesh_name", "").strip() or name
-            await trio.to_thread.run_sync(found, home, config, mesh_name)
+            await trio.to_thread.run_sync(init_join.found, home, config, mesh_name)
         # `init` and `join` keep an existing `config.toml`, such as of an interrupted attempt.
         chosen |= {"name": name, "copies_least": copies, "prefetch_enabled": "prefetch" in form}
         values = {SETTINGS[field].key: value for field, value in chosen.items()}
@@ -225,7 +219,7 @@ class Setup:
         response = HTMLResponse(page, 200, HEADERS)
         secret = self.sessions.begin(user.name, user.password)
         response.set_cookie(
-            cookie_name(read_identity(home).node), secret, httponly=True, samesite="lax"
+            cookie_name(init_join.read_identity(home).node), secret, httponly=True, samesite="lax"
         )
         self.finished.set()
         return response

@@ -18,15 +18,8 @@ from msgspec import Meta
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.structs import Frozen, Mutable, field
+from meshpacs.web.sharing import presentation_states
 from meshpacs.web.sharing.http_tunnel import Json, SendMessage, pack_event
-from meshpacs.web.sharing.presentation_states import (
-    MOST_ANNOTATIONS,
-    Annotation,
-    Frame,
-    Name,
-    Point,
-    Uid,
-)
 from meshpacs.web.sharing.shared_study import Viewing
 
 EVENT = "together"
@@ -54,28 +47,34 @@ class Window(Frozen):
 class View(Frozen):
     """The leader's view."""
 
-    image: Uid
+    image: presentation_states.Uid
     """SOP Instance UID."""
-    frame: Frame = 1
+    frame: presentation_states.Frame = 1
     window: Window | None = None
     """The window; None for the image's default."""
     inverted: bool = False
     zoom: Annotated[float, Meta(ge=0.1, le=100)] = 1
-    pan: Point = (0, 0)
+    pan: presentation_states.Point = (0, 0)
     """How far the image is moved, in heights of the whole image."""
     mirrored: bool = False
     turns: Annotated[int, Meta(ge=0, le=3)] = 0
     """Quarter turns to the right, after left and right have changed places if it is `mirrored`."""
-    pointer: Point | None = None
+    pointer: presentation_states.Point | None = None
 
 
 class _Event(Frozen):
     """An event from a browser. Fields that are None stay unchanged."""
 
-    name: Name | None = None
+    name: presentation_states.Name | None = None
     leads: bool | None = None
     view: View | None = None
-    marks: Annotated[tuple[Annotation, ...], Meta(max_length=MOST_ANNOTATIONS)] | None = None
+    marks: (
+        Annotated[
+            tuple[presentation_states.Annotation, ...],
+            Meta(max_length=presentation_states.MOST_ANNOTATIONS),
+        ]
+        | None
+    ) = None
 
 
 class _Connect(Frozen):
@@ -92,7 +91,7 @@ class _Session(Mutable, eq=False):
     people: dict[int, "_Person"] = field(default_factory=dict)
     leader: int | None = None
     view: View | None = None
-    marks: tuple[Annotation, ...] = ()
+    marks: tuple[presentation_states.Annotation, ...] = ()
 
     def tell(self, *what: str, but: "_Person | None" = None) -> None:
         for person in self.people.values():

@@ -6,12 +6,7 @@ from typing import TYPE_CHECKING
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.commands.dicom.remote_ae import (
-    TypedAe,
-    find_remote_ae,
-    remote_ae_options,
-    shared_by_others,
-)
+from meshpacs.cli.commands.dicom import remote_ae
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json
 from meshpacs.cli.wording import milliseconds
@@ -27,7 +22,7 @@ SHARED_CHECK_S = 60.0
 
 
 @node_command()
-@remote_ae_options
+@remote_ae.remote_ae_options
 @click.option(
     "--times",
     type=click.IntRange(1, 1000),
@@ -35,12 +30,12 @@ SHARED_CHECK_S = 60.0
     show_default=True,
     help="How often to measure.",
 )
-def echo(ae: TypedAe, times: int, home: Home) -> Output:
+def echo(ae: remote_ae.TypedAe, times: int, home: Home) -> Output:
     """Measure how quickly an AE answers (C-ECHO).
 
     AE is a title from `meshpacs dicom ae list`, or TITLE@HOST:PORT.
     """
-    remote = find_remote_ae(ae, home)
+    remote = remote_ae.find_remote_ae(ae, home)
     answers = _measure(remote, times)
     yield Answer({**_connection(remote, answers.tls), "took_us": answers.took_us})
     for each_us in answers.took_us:
@@ -48,8 +43,8 @@ def echo(ae: TypedAe, times: int, home: Home) -> Output:
 
 
 @node_command()
-@remote_ae_options
-def check(ae: TypedAe, home: Home) -> Output:
+@remote_ae.remote_ae_options
+def check(ae: remote_ae.TypedAe, home: Home) -> Output:
     """Test the connection to an AE.
 
         meshpacs dicom check VIEWER
@@ -61,7 +56,7 @@ def check(ae: TypedAe, home: Home) -> Output:
     if _only_shared(ae.name, home):
         yield from _check_shared(ae.name, home)
         return
-    remote = find_remote_ae(ae, home)
+    remote = remote_ae.find_remote_ae(ae, home)
     answers = _measure(remote, 1)
     (took_us,) = answers.took_us
     yield Answer({**_connection(remote, answers.tls), "took_us": took_us})
@@ -95,7 +90,7 @@ def _only_shared(title: str, home: Home) -> bool:
         entry.title == title and entry.port for entry in read_ae_registry(home.ae_registry_file)
     ):
         return False
-    return any(shared["title"] == title for shared in shared_by_others(home) or ())
+    return any(shared["title"] == title for shared in remote_ae.shared_by_others(home) or ())
 
 
 def _check_shared(title: str, home: Home) -> Output:

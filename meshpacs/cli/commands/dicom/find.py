@@ -2,12 +2,7 @@
 
 import click
 
-from meshpacs.cli.commands.dicom.remote_ae import (
-    TypedAe,
-    find_remote_ae,
-    remote_ae_options,
-    status_text,
-)
+from meshpacs.cli.commands.dicom import remote_ae
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import LEVELS
 from meshpacs.cli.tables import Table
@@ -23,7 +18,7 @@ DEFAULT_KEYS = {
 
 
 @node_command()
-@remote_ae_options
+@remote_ae.remote_ae_options
 @click.argument("keys", nargs=-1, metavar="[KEY=VALUE]…")
 @click.option("--level", type=LEVELS, default="study", show_default=True, help="What to list.")
 @click.option(
@@ -33,7 +28,9 @@ DEFAULT_KEYS = {
     show_default=True,
     help="Most matches to show.",
 )
-def find(ae: TypedAe, keys: tuple[str, ...], level: str, limit: int, home: Home) -> Output:
+def find(
+    ae: remote_ae.TypedAe, keys: tuple[str, ...], level: str, limit: int, home: Home
+) -> Output:
     """Search another DICOM archive, as a workstation does (C-FIND).
 
         meshpacs dicom find PACS 'PatientName=Meier*'
@@ -51,7 +48,7 @@ def find(ae: TypedAe, keys: tuple[str, ...], level: str, limit: int, home: Home)
     from meshpacs.dicom.scu.requestor import open_association
     from meshpacs.query.parser import parse_keys
 
-    remote = find_remote_ae(ae, home)
+    remote = remote_ae.find_remote_ae(ae, home)
     query_level = Level(level.upper())
     query_keys = parse_keys(keys or DEFAULT_KEYS[level.lower()], query_level)
     sop_class = PATIENT_ROOT_FIND if query_level is Level.PATIENT else STUDY_ROOT_FIND
@@ -80,4 +77,4 @@ def find(ae: TypedAe, keys: tuple[str, ...], level: str, limit: int, home: Home)
         yield listing
         yield ""
     more = ", and there are more" if answer.cut else ""
-    yield f"{len(rows)} found{more}. {status_text(answer.status, answer.comment)}"
+    yield f"{len(rows)} found{more}. {remote_ae.status_text(answer.status, answer.comment)}"

@@ -8,14 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
-from meshpacs.cli.commands.dicom.remote_ae import (
-    TypedAe,
-    check_title,
-    find_remote_ae,
-    own_title,
-    remote_ae_options,
-    status_text,
-)
+from meshpacs.cli.commands.dicom import remote_ae
 from meshpacs.cli.main import INTERRUPTED
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import FOLDER, LEVELS, Command, add_options
@@ -47,7 +40,7 @@ def selection_options(command: Command) -> Command:
 
 
 @home_command()
-@remote_ae_options
+@remote_ae.remote_ae_options
 @selection_options
 @click.option(
     "--out",
@@ -55,7 +48,7 @@ def selection_options(command: Command) -> Command:
     help="Write the files to this folder instead of the archive, as SERIES/INSTANCE.dcm.",
 )
 def get(
-    ae: TypedAe, keys: tuple[str, ...], level: str | None, out: Path | None, home: Home
+    ae: remote_ae.TypedAe, keys: tuple[str, ...], level: str | None, out: Path | None, home: Home
 ) -> Output:
     """Copy a study from another DICOM archive (C-GET).
 
@@ -77,7 +70,7 @@ def get(
     from meshpacs.dicom.scu.c_get_move import get as c_get
     from meshpacs.node.incoming.receiver import TEMPORARY, open_temporary_archive
 
-    remote = find_remote_ae(ae, home)
+    remote = remote_ae.find_remote_ae(ae, home)
     order = _order(keys, level)
     if out is not None:
         out.mkdir(parents=True, exist_ok=True)
@@ -118,7 +111,7 @@ def get(
 
 
 @node_command()
-@remote_ae_options
+@remote_ae.remote_ae_options
 @selection_options
 @click.option(
     "--to",
@@ -126,7 +119,7 @@ def get(
     help="The AE title of the receiver. Default: this node, which must be running.",
 )
 def move(
-    ae: TypedAe, keys: tuple[str, ...], level: str | None, to: str | None, home: Home
+    ae: remote_ae.TypedAe, keys: tuple[str, ...], level: str | None, to: str | None, home: Home
 ) -> Output:
     """Have another DICOM archive send a study (C-MOVE).
 
@@ -142,15 +135,15 @@ def move(
     from meshpacs.dicom.scu.c_get_move import RetrieveResult
     from meshpacs.dicom.scu.c_get_move import move as c_move
 
-    remote = find_remote_ae(ae, home)
+    remote = remote_ae.find_remote_ae(ae, home)
     order = _order(keys, level)
     if to is None and not (home.running() or {}).get("dicom"):
         raise LocalFault(
             "This node is not running, or accepts no DICOM, so it cannot receive anything.",
             "Start it with `meshpacs up`, or name another receiver with --to.",
         )
-    destination = own_title(home) if to is None else to
-    check_title(destination)
+    destination = remote_ae.own_title(home) if to is None else to
+    remote_ae.check_title(destination)
 
     with _progress() as show_progress:
 
@@ -261,7 +254,7 @@ def _counts(delivered: "RetrieveResult") -> Json:
 def _counts_text(delivered: "RetrieveResult") -> str:
     counts = f"{delivered.completed} sent, {delivered.failed} failed"
     warnings = f", {delivered.warning} with a warning" if delivered.warning else ""
-    return f"{counts}{warnings}. {status_text(delivered.status, delivered.comment)}"
+    return f"{counts}{warnings}. {remote_ae.status_text(delivered.status, delivered.comment)}"
 
 
 def _received_lines(delivered: "RetrieveResult", stored: Json, not_stored: list[Json]) -> Lines:

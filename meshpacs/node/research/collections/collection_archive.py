@@ -41,12 +41,7 @@ from meshpacs.node.outgoing.gate import (
     Withheld,
     noted_as,
 )
-from meshpacs.node.research.collections.documents import (
-    OfferedStudy,
-    SignedRelease,
-    read_definition,
-    read_release,
-)
+from meshpacs.node.research.collections import documents
 from meshpacs.node.research.collections.state import Original, State
 from meshpacs.transcoding.worker_pool import Transcoder
 
@@ -72,7 +67,7 @@ class Collection:
     ) -> None:
         context = self._context = shared.context
         self.state, self.signed, self._store = state, state.signed, store
-        self.id, self.definition = read_definition(state.signed)
+        self.id, self.definition = documents.read_definition(state.signed)
         self.is_source = context.node in self.definition.sources
         self.is_reader = context.node in self.definition.readers
         self.folder: Path = context.home.collections / self.id
@@ -86,8 +81,8 @@ class Collection:
             context.connections.report_fault, context.names, codecs=shared.codecs,
         )  # fmt: skip
         self.fetcher = FetchManager(context.node, self.archive, services)
-        self.releases: dict[NodeId, SignedRelease] = {}
-        self.offered: dict[str, tuple[NodeId, OfferedStudy]] = {}
+        self.releases: dict[NodeId, documents.SignedRelease] = {}
+        self.offered: dict[str, tuple[NodeId, documents.OfferedStudy]] = {}
         """Each study with the source from which it is taken."""
         self.withdrawn: frozenset[str] = frozenset()
         self.applied: dict[NodeId, bytes] = {}
@@ -113,7 +108,7 @@ class Collection:
         """False after a failed or cancelled `save`. The next round tries again."""
         self.progress, self.failure = (0, 0), ""
         """The progress of the release being written; why the last work or fetch failed."""
-        self.use_releases(map(read_release, state.releases.values()))
+        self.use_releases(map(documents.read_release, state.releases.values()))
 
     @property
     def pseudonyms(self) -> Pseudonyms | None:
@@ -124,7 +119,7 @@ class Collection:
         """Whether this node, as a reader, may read the collection: a community must be accepted."""
         return not self.definition.community or self.state.decision == "accepted"
 
-    def use_releases(self, releases: Iterable[SignedRelease]) -> None:
+    def use_releases(self, releases: Iterable[documents.SignedRelease]) -> None:
         """Choose each study's source: of two, the one with more. Either can withdraw it."""
         self.releases |= {each.source: each for each in releases}
         self.state.releases = {node.hex(): each.packed for node, each in self.releases.items()}

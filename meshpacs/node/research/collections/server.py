@@ -13,11 +13,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_WAITING_COLLECTIONS
 from meshpacs.common.members import Role
 from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S, IDLE_S, answer_requests
-from meshpacs.mesh.protocol.messages import (
-    CollectionState,
-    CollectionStatus,
-    OpenCollection,
-)
+from meshpacs.mesh.protocol.messages import CollectionState, CollectionStatus, OpenCollection
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.member_source import MemberSources

@@ -13,20 +13,17 @@ from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dicom.scp.c_find import FIND_WAIT_S, NEARLINE, ONLINE, own_archive_failed, with_issuer
 from meshpacs.node.patients.person import Person
 from meshpacs.query.matching import universal
+from meshpacs.web.dicomweb.qido import parameters
 from meshpacs.web.dicomweb.qido.page_cache import SearchAnswer, pack_match, unpack_match
-from meshpacs.web.dicomweb.qido.parameters import (
-    STUDY_DATE,
-    SearchRequest,
-    missing_answers,
-    order_key,
-)
 from meshpacs.web.dicomweb.served import Served
 
 NEWEST_STUDIES = 500
 """Studies of this clinic that are searched at first: five pages of OHIF."""
 
 
-async def search_newest(node: Served, asked: SearchRequest, person: Person | None) -> SearchAnswer:
+async def search_newest(
+    node: Served, asked: parameters.SearchRequest, person: Person | None
+) -> SearchAnswer:
     """Search only the newest studies, if these are enough, or else all.
 
     Raises:
@@ -37,7 +34,7 @@ async def search_newest(node: Served, asked: SearchRequest, person: Person | Non
     if asked.query.level is Level.STUDY and of_all_patients and asked.limit < NEWEST_STUDIES:
         since = await node.date_of_newest(NEWEST_STUDIES)
         if since:
-            keys[STUDY_DATE] = (f"{since}-",)
+            keys[parameters.STUDY_DATE] = (f"{since}-",)
             query = replace(asked.query, keys=tuple(sorted(keys.items())))
             answer = await search_all(node, replace(asked, query=query), None)
             if len(answer.matches) >= asked.limit:
@@ -57,7 +54,9 @@ def continued(newest: SearchAnswer, answer: SearchAnswer) -> SearchAnswer:
     return SearchAnswer(matches, answer.total - len(answer.matches) + len(matches), answer.missing)
 
 
-async def search_all(node: Served, asked: SearchRequest, person: Person | None) -> SearchAnswer:
+async def search_all(
+    node: Served, asked: parameters.SearchRequest, person: Person | None
+) -> SearchAnswer:
     """Search the archives of all members, only for studies of `person` if one is given.
 
     Raises:
@@ -84,13 +83,13 @@ async def search_all(node: Served, asked: SearchRequest, person: Person | None) 
             if asked.selects is not None:
                 matches = [m for m in matches if asked.selects(m.record)]
             total += len(matches)
-            missing = missing_answers(page)
+            missing = parameters.missing_answers(page)
             for match in matches:
                 local = own in match.holders
                 online = local and own not in match.partial
                 record = with_issuer(match, page, own)
                 packed = pack_match(record, ONLINE if online else NEARLINE)
-                found.append((order_key(record), packed))
+                found.append((parameters.order_key(record), packed))
             if len(found) > most + MAX_WEB_MATCHES:  # the others cannot be requested
                 found = sorted(found)[:most]
     return SearchAnswer([match for _, match in sorted(found)[:most]], total, missing)

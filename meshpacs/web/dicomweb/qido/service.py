@@ -13,18 +13,7 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.web.admin_json import cancel_on_disconnect
 from meshpacs.web.callers import CALLER
-from meshpacs.web.dicomweb.http.data_sets import (
-    ACCEPT_A_MODEL,
-    DataSetWriter,
-    XmlParts,
-    data_set_writer,
-)
-from meshpacs.web.dicomweb.http.responses import (
-    NO_STORE,
-    not_acceptable,
-    root_address,
-    warning_header,
-)
+from meshpacs.web.dicomweb.http import data_sets, responses
 from meshpacs.web.dicomweb.patient_root import person_in
 from meshpacs.web.dicomweb.qido.mesh_search import continued, search_all, search_newest
 from meshpacs.web.dicomweb.qido.page_cache import KeptSearches, SearchAnswer, unpack_match
@@ -40,9 +29,9 @@ PATH_LEVELS = {"study": Level.STUDY, "series": Level.SERIES, "instance": Level.I
 
 async def search(level: Level, node: Served, request: Request) -> Response:
     """Answer a search for studies, series or instances."""
-    writer = data_set_writer(request)
+    writer = data_sets.data_set_writer(request)
     if writer is None:
-        return not_acceptable(ACCEPT_A_MODEL)
+        return responses.not_acceptable(data_sets.ACCEPT_A_MODEL)
     path = {
         UNIQUE_KEYS[of]: request.path_params[name]
         for name, of in PATH_LEVELS.items()
@@ -58,10 +47,10 @@ async def search(level: Level, node: Served, request: Request) -> Response:
         warnings.append("There are additional results that can be requested.")
     elif remaining > 0:  # the wording of PS3.18
         warnings.append(f"There are {remaining} additional results that can be requested.")
-    headers = NO_STORE | warning_header(*warnings, answer.missing)
-    if not answer.matches and isinstance(writer, XmlParts):
+    headers = responses.NO_STORE | responses.warning_header(*warnings, answer.missing)
+    if not answer.matches and isinstance(writer, data_sets.XmlParts):
         return Response(None, 204, headers)  # there is no body without parts
-    body = _write_matches(writer, asked, answer.matches, root_address(request))
+    body = _write_matches(writer, asked, answer.matches, responses.root_address(request))
     if len(answer.matches) <= MATCHES_PER_WRITE:  # in one piece, which is faster
         return Response(
             b"".join([piece async for piece in body]), 200, headers, writer.content_type
@@ -111,7 +100,7 @@ async def _until_disconnect(
 
 
 async def _write_matches(
-    writer: DataSetWriter, asked: SearchRequest, matches: Sequence[bytes], root: str
+    writer: data_sets.DataSetWriter, asked: SearchRequest, matches: Sequence[bytes], root: str
 ) -> AsyncIterator[bytes]:
     for start in range(0, len(matches), MATCHES_PER_WRITE):
         yield b"".join(

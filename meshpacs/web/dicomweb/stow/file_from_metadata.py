@@ -19,12 +19,7 @@ from meshpacs.dataset.uids import EXPLICIT_LITTLE, SYNTAX_KEYWORDS, UNCOMPRESSED
 from meshpacs.json_xml.json_reader import BulkElement, read_json
 from meshpacs.json_xml.keywords import attributes, tag_of
 from meshpacs.transcoding.jobs import PHOTO_SIZE
-from meshpacs.web.dicomweb.stow.pictures import (
-    SIGNATURES,
-    Picture,
-    is_transport_stream,
-    read_picture,
-)
+from meshpacs.web.dicomweb.stow import pictures
 from meshpacs.web.dicomweb.wado.frames import MEDIA_TYPES, OCTETS
 
 PIXEL_DATA = 0x7FE0_0010
@@ -126,11 +121,11 @@ def _pixels(
     # Uncompressed bulk data is little endian, whatever the transfer syntax (PS3.18 8.7.3.3.1).
     if first.media_type in ("", OCTETS) and named in ("", *UNCOMPRESSED_SYNTAXES):
         size, needed = sum(part.length for part in frames), _native_size(document)
-        if size >= needed > 0 or not read(first, 0, 8).startswith(SIGNATURES):
+        if size >= needed > 0 or not read(first, 0, 8).startswith(pictures.SIGNATURES):
             if size < needed:
                 raise _refused(f"The pixels have {size} bytes, and the metadata describe {needed}.")
             return {}, EXPLICIT_LITTLE, None
-    picture = read_picture(partial(read, first), first.length)
+    picture = pictures.read_picture(partial(read, first), first.length)
     if picture is None:
         syntax = _unread_syntax(document, first.media_type, named, read(first, 0, KIB))
         return {}, syntax, [*_fragments(frames)]
@@ -150,7 +145,7 @@ def _pixels(
         return _description(document, picture, count), syntax, [*_fragments(frames)]
     streams = []
     for part in frames:
-        own = picture if part is first else read_picture(partial(read, part), part.length)
+        own = picture if part is first else pictures.read_picture(partial(read, part), part.length)
         if own is None or replace(own, start=picture.start) != picture:
             raise _refused("The frames differ in their size or their kind.")
         streams.append(replace(part, start=part.start + own.start, length=part.length - own.start))
@@ -179,7 +174,7 @@ def _native_size(document: Document) -> int:
 def _unread_syntax(document: Document, media_type: str, named: str, head: bytes) -> str:
     """The transfer syntax of compressed pixels whose bytes do not describe them."""
     syntax = "" if named in UNCOMPRESSED_SYNTAXES else named
-    if is_transport_stream(head):
+    if pictures.is_transport_stream(head):
         if syntax not in VIDEOS:
             raise _refused("Name the transfer-syntax of this video in its Content-Type.")
     else:
@@ -196,13 +191,13 @@ def _unread_syntax(document: Document, media_type: str, named: str, head: bytes)
 
 
 def _converted(
-    document: Document, picture: Picture, photo: bytes
+    document: Document, picture: pictures.Picture, photo: bytes
 ) -> tuple[Document, str, list[bytes | memoryview]]:
     """Like `_pixels`, for a decoded picture. It is not recompressed, which would lose more."""
     rows, columns = PHOTO_SIZE.unpack_from(photo)
     pixels = memoryview(photo)[PHOTO_SIZE.size :]
     samples, bits = {1: (1, 8), 2: (1, 16), 3: (3, 8)}[len(pixels) // (rows * columns)]
-    picture = Picture((), rows, columns, samples, bits, ("RGB",), picture.method)
+    picture = pictures.Picture((), rows, columns, samples, bits, ("RGB",), picture.method)
     padding = bytes(len(pixels) % 2)
     head = encoding.element_header(
         PIXEL_DATA, len(pixels) + len(padding), b"OB" if bits == 8 else b"OW"
@@ -210,7 +205,7 @@ def _converted(
     return _description(document, picture, 1), EXPLICIT_LITTLE, [head, pixels, padding]
 
 
-def _description(document: Document, picture: Picture, frames: int) -> Document:
+def _description(document: Document, picture: pictures.Picture, frames: int) -> Document:
     """The attributes of a picture. Those of the metadata stay where they fit its bytes."""
     if not (
         0 < picture.rows <= 0xFFFF and 0 < picture.columns <= 0xFFFF and 0 < picture.bits <= 32

@@ -8,14 +8,9 @@ from starlette.responses import JSONResponse, Response
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable, field
 from meshpacs.node.incoming.views import InstanceStored
+from meshpacs.web.dicomweb.http import responses
 from meshpacs.web.dicomweb.http.data_sets import XmlParts, data_set_writer
 from meshpacs.web.dicomweb.http.native_model import dicom_xml
-from meshpacs.web.dicomweb.http.responses import (
-    NO_STORE,
-    instance_path,
-    root_address,
-    warning_header,
-)
 from meshpacs.web.dicomweb.operations import DICOM_JSON, DICOM_XML
 
 Json = dict[str, object]
@@ -48,7 +43,7 @@ class StoreReport(Mutable):
 
     def response(self, request: Request) -> Response:
         """The response, in XML if the request accepts no JSON."""
-        root = root_address(request)
+        root = responses.root_address(request)
         studies = sorted({stored.study_uid for stored in self.stored})
         document: Json = {}
         if len(studies) == 1:
@@ -63,9 +58,11 @@ class StoreReport(Mutable):
             if items:
                 document[tag] = {"vr": "SQ", "Value": items}
         status = 200 if not self.failed else 202 if self.stored else 409
-        headers = dict(NO_STORE)
+        headers = dict(responses.NO_STORE)
         if unused := sum(stored.outcome == "conflict" for stored in self.stored):
-            headers |= warning_header(f"{unused} instances are not used. {ANOTHER_IS_USED}")
+            headers |= responses.warning_header(
+                f"{unused} instances are not used. {ANOTHER_IS_USED}"
+            )
         if isinstance(data_set_writer(request), XmlParts):
             return Response(dicom_xml(document), status, headers, DICOM_XML)
         return JSONResponse(document, status, headers, DICOM_JSON)
@@ -79,7 +76,7 @@ def _reference(sop_class: str, sop_uid: str) -> Json:
 
 
 def _stored_item(stored: InstanceStored, root: str) -> Json:
-    path = instance_path(stored.study_uid, stored.series_uid, stored.sop_uid)
+    path = responses.instance_path(stored.study_uid, stored.series_uid, stored.sop_uid)
     item = _reference(stored.sop_class, stored.sop_uid)
     item["00081190"] = {"vr": "UR", "Value": [root + path]}
     if stored.outcome == "conflict":

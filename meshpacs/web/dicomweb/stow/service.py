@@ -17,14 +17,8 @@ from meshpacs.dicom.scp.accepted_association import refusal_comment
 from meshpacs.node.incoming.receiver import DISCARD_S, InstanceReceiver
 from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.web.callers import CALLER, Caller
+from meshpacs.web.dicomweb.http import multipart
 from meshpacs.web.dicomweb.http.media_types import parse_accept
-from meshpacs.web.dicomweb.http.multipart import (
-    Event,
-    MultipartReader,
-    PartBegins,
-    PartData,
-    PartEnds,
-)
 from meshpacs.web.dicomweb.operations import DICOM, DICOM_JSON, DICOM_XML
 from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.stow.metadata_parts import JSON_TYPES, XML_TYPES, MetadataStorage
@@ -41,7 +35,7 @@ TYPES = frozenset({DICOM, *JSON_TYPES, *XML_TYPES})
 STORED_TYPES = (*(f'multipart/related; type="{t}"' for t in (DICOM, DICOM_JSON, DICOM_XML)), DICOM)
 """Media types of a request."""
 
-Handle = Callable[[Event], Awaitable[None]]
+Handle = Callable[[multipart.Event], Awaitable[None]]
 
 
 async def store_instances(node: Served, request: Request) -> Response:
@@ -73,11 +67,11 @@ async def store_instances(node: Served, request: Request) -> Response:
     )
     try:
         if boundary and is_multipart:
-            await _read_parts(request, MultipartReader(boundary), storage.handle, report)
+            await _read_parts(request, multipart.MultipartReader(boundary), storage.handle, report)
         else:
-            await storage.handle(PartBegins(DICOM))
-            await _read_body(request, lambda data: [PartData(data)], storage.handle)
-            await storage.handle(PartEnds())
+            await storage.handle(multipart.PartBegins(DICOM))
+            await _read_body(request, lambda data: [multipart.PartData(data)], storage.handle)
+            await storage.handle(multipart.PartEnds())
         await storage.finish()
     finally:
         with trio.move_on_after(DISCARD_S, shield=True):
@@ -89,7 +83,7 @@ async def store_instances(node: Served, request: Request) -> Response:
 
 
 async def _read_parts(
-    request: Request, reader: MultipartReader, handle: Handle, report: StoreReport
+    request: Request, reader: multipart.MultipartReader, handle: Handle, report: StoreReport
 ) -> None:
     await _read_body(request, reader.read, handle)
     if not reader.parts:
@@ -102,7 +96,7 @@ async def _read_parts(
 
 
 async def _read_body(
-    request: Request, read: Callable[[bytes], Iterable[Event]], handle: Handle
+    request: Request, read: Callable[[bytes], Iterable[multipart.Event]], handle: Handle
 ) -> None:
     complete = False
     while not complete:
@@ -129,7 +123,7 @@ class FileStorage:
         """The current part's receiver; None between parts, and once the part was refused."""
         self._head = b""
 
-    async def handle(self, event: Event) -> None:
+    async def handle(self, event: multipart.Event) -> None:
         """Take the next piece of the request.
 
         Raises:
@@ -137,14 +131,14 @@ class FileStorage:
         """
         try:
             match event:
-                case PartBegins(media_type):
+                case multipart.PartBegins(media_type):
                     self._begin(media_type)
-                case PartData(data):
+                case multipart.PartData(data):
                     if len(self._head) < HEAD_BYTES:
                         self._head += data[:HEAD_BYTES]
                     if self._receiver is not None:
                         await self._receiver.write(memoryview(data))
-                case PartEnds():
+                case multipart.PartEnds():
                     if self._receiver is not None:
                         self._report.stored.append(await self._receiver.commit())
                         self._receiver = None

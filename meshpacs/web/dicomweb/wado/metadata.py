@@ -9,20 +9,10 @@ from starlette.types import ASGIApp
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.web.dicomweb.http import responses
 from meshpacs.web.dicomweb.http.data_sets import ACCEPT_A_MODEL, DataSetWriter, data_set_writer
-from meshpacs.web.dicomweb.http.responses import (
-    missing_members,
-    not_acceptable,
-    root_address,
-    warning_header,
-)
 from meshpacs.web.dicomweb.served import Served
-from meshpacs.web.dicomweb.wado.instance_lookup import (
-    Reply,
-    StreamedResponse,
-    log_retrieval,
-    selected_uids,
-)
+from meshpacs.web.dicomweb.wado import instance_lookup
 
 ADDRESS = b'"BulkDataURI":"'
 """Marks a bulk data address. No JSON string contains it, as quotation marks are escaped there."""
@@ -35,21 +25,23 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
     """Answer a request for the metadata of a study, a series or an instance."""
     writer = data_set_writer(request)
     if writer is None:
-        return not_acceptable(ACCEPT_A_MODEL)
+        return responses.not_acceptable(ACCEPT_A_MODEL)
 
-    async def answer(reply: Reply) -> None:
-        study, series, instances = selected_uids(request)
+    async def answer(reply: instance_lookup.Reply) -> None:
+        study, series, instances = instance_lookup.selected_uids(request)
         found = await node.retrievals.find_metadata(study, series=series, instances=instances)
-        log_retrieval(request, study, len(found.wanted))
-        pieces = _write(writer, found.documents(), f"{root_address(request)}/studies/{study}")
+        instance_lookup.log_retrieval(request, study, len(found.wanted))
+        pieces = _write(
+            writer, found.documents(), f"{responses.root_address(request)}/studies/{study}"
+        )
         first = await trio.to_thread.run_sync(next, pieces)  # an error still has a status
         reasons = found.reasons
         if len(reasons) >= len(found.wanted):
             raise Unavailable(_left_out(reasons), "Try again, or retrieve the whole instance.")
-        warnings = [missing_members(found.report, node.names())] if found.report else []
+        warnings = [responses.missing_members(found.report, node.names())] if found.report else []
         if reasons:
             warnings.append(_left_out(reasons))
-        headers = {"Content-Type": writer.content_type} | warning_header(*warnings)
+        headers = {"Content-Type": writer.content_type} | responses.warning_header(*warnings)
         await reply.start(headers, 206 if reasons else 200)
         piece: bytes | None = first
         while piece:
@@ -57,7 +49,7 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
             piece = await trio.to_thread.run_sync(next, pieces, None)
         await reply.end()
 
-    return StreamedResponse(answer)
+    return instance_lookup.StreamedResponse(answer)
 
 
 def _left_out(reasons: Mapping[str, str]) -> str:
