@@ -6,6 +6,7 @@ file `rejections.json` has the notes and what was decided about them.
 """
 
 from collections.abc import Callable, Collection
+from enum import StrEnum
 
 import trio
 
@@ -28,10 +29,34 @@ from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.outgoing.gate import Gate, LocalUser
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.rejections.rejection_note import RejectionNote, read_rejection_note
-from meshpacs.node.rejections.views import RejectionState, RejectionView
 
 RETRY_S = 60.0
 """Seconds until waiting notes are judged again although their studies have not changed."""
+
+
+class RejectionState(StrEnum):
+    APPLIED = "applied"
+    """All its instances are hidden, or deleted by now."""
+    WAITING = "waiting"
+    """Some of its instances are not hidden yet."""
+    DISMISSED = "dismissed"
+    """A user has decided that it hides nothing further."""
+    WITHDRAWN = "withdrawn"
+
+
+class RejectionView(Frozen):
+    """A rejection note that this clinic has received."""
+
+    note_uid: str
+    study_uid: str
+    reason: str
+    sender: str
+    at_us: Micros
+    instances: int
+    hidden: int
+    state: RejectionState
+    why: str
+    """Why it waits."""
 
 
 class _Rejection(Frozen):

@@ -13,10 +13,10 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.limits import GIB, MIB
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen
 from meshpacs.common.workers import Worker
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
-from meshpacs.node.s3.views import S3View
 
 T = TypeVar("T")
 
@@ -31,6 +31,30 @@ PAUSE, LONGEST_PAUSE_S = 8.0, 10.0
 
 FREE_BYTES = 2 * LOW_DISK_BYTES
 """The cache shrinks to keep this free, so that the node does not run short of space for copies."""
+
+
+class S3View(Frozen):
+    """Where the images are."""
+
+    bucket: str
+    """The address of the bucket in use; empty if there is none."""
+    wanted: str
+    """The value of `archive.s3`. If only this is empty, the images are moving back."""
+    uploaded: int
+    uploaded_bytes: int
+    waiting: int
+    """Images that are only on the local disk."""
+    waiting_bytes: int
+    cached_bytes: int
+    cache_limit_bytes: int
+    deletions: int
+    """Objects that are still to be deleted."""
+    lost: int
+    """Images that neither the bucket nor the local disk has any more."""
+    comparing: bool
+    key_saved: bool
+    problem: str
+    """Why transfers fail at present, with the remedy."""
 
 
 class S3Service:
