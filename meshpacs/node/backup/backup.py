@@ -27,7 +27,7 @@ from meshpacs.common.json_file import JsonFile
 from meshpacs.common.mounts import absent_mount
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.node.backup.catalog import NOTES, Decisions, open_catalog
 from meshpacs.node.backup.folder import (
@@ -187,21 +187,20 @@ def _prepare(home: Home, target: BackupFolder, *, new: bool) -> None:
     disk.keep_private(target.files)
 
 
-class _Backup:
-    def __init__(
-        self, home: Home, target: BackupFolder, show: Show, forget: Collection[str]
-    ) -> None:
-        self._forget = forget
-        self._home = home
-        self._target = target
-        self._show = show
-        self._folder_id = home.folder_id()
-        self._archive = BlobStore(home.archive, create=False, images=self._folder_id.images)
-        self._images = target.images(create=True)
-        self._s3 = S3Files(home.folder)
+class _Backup(Component):
+    _home: Home
+    _target: BackupFolder
+    _show: Show
+    _forget: Collection[str]
+
+    def __post_init__(self) -> None:
+        self._folder_id = self._home.folder_id()
+        self._archive = BlobStore(self._home.archive, create=False, images=self._folder_id.images)
+        self._images = self._target.images(create=True)
+        self._s3 = S3Files(self._home.folder)
         self._without_s3 = False
         with suppress(LocalFault):  # a mistake in config.toml
-            self._without_s3 = not load_config(home.config, {}).s3_backup
+            self._without_s3 = not load_config(self._home.config, {}).s3_backup
         self._copied = 0
         self._copied_bytes = 0
 

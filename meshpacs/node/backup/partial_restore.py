@@ -21,7 +21,7 @@ from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Mutable, field
+from meshpacs.common.structs import Component, Mutable, field
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import AuditLog
@@ -170,20 +170,12 @@ def restore_retained(catalog: Catalog, restore: StudyRestore) -> None:
         restore.run(study)
 
 
-class Backups:
-    def __init__(
-        self,
-        context: NodeContext,
-        services: FetchServices,
-        exchange: NoteExchange,
-        erased: ErasedCopies,
-        audit: AuditLog,
-    ) -> None:
-        self._context = context
-        self._services = services
-        self._exchange = exchange
-        self._erased = erased
-        self._audit = audit
+class Backups(Component):
+    _context: NodeContext
+    _services: FetchServices
+    _exchange: NoteExchange
+    _erased: ErasedCopies
+    _audit: AuditLog
 
     async def restore(
         self,

@@ -13,7 +13,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest_store import contents_of
@@ -33,24 +33,17 @@ class LastCopy(LocalFault):
     """No other archive is known to have some instances of a study."""
 
 
-class StudyDeletion:
-    def __init__(
-        self,
-        context: NodeContext,
-        fetch_services: FetchServices,
-        fetcher: FetchManager,
-        holds: LegalHolds,
-        states: StudyStates,
-        retention: Retention,
-        hidden_copies: RestrictedCopies,
-    ) -> None:
-        self._context = context
-        self._fetch_services = fetch_services
-        self._fetcher = fetcher
-        self._holds = holds
-        self._states = states
-        self._verified_by = hidden_copies.held_by
-        self.retention = retention
+class StudyDeletion(Component):
+    _context: NodeContext
+    _fetch_services: FetchServices
+    _fetcher: FetchManager
+    _holds: LegalHolds
+    _states: StudyStates
+    retention: Retention
+    _hidden_copies: RestrictedCopies
+
+    def __post_init__(self) -> None:
+        self._verified_by = self._hidden_copies.held_by
 
     async def delete(
         self, study_uid: str, *, even_if_last: bool = False, confirmed: bool = False

@@ -10,7 +10,7 @@ import trio
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.logger import log
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.signed_notes.erasure_steps import ERASE_OFFSET_S, delete_s
@@ -47,31 +47,20 @@ next version has a higher number."""
 ID_CHARACTERS = 16
 
 
-class Erasures:
-    def __init__(
-        self,
-        context: NodeContext,
-        exchange: NoteExchange,
-        services: FetchServices,
-        erased: ErasedCopies,
-        hidden: RestrictedCopies,
-        holds: LegalHolds,
-        retention: Retention,
-        ownership: Ownership,
-        audit: AuditLog,
-        traces: PatientTraces,
-    ) -> None:
-        self._context = context
-        self._exchange = exchange
-        self._store = exchange.store
-        self._services = services
-        self.erased_copies = erased
-        self._hidden = hidden
-        self._holds = holds
-        self._retention = retention
-        self._ownership = ownership
-        self._audit = audit
-        self._traces = traces
+class Erasures(Component):
+    _context: NodeContext
+    _exchange: NoteExchange
+    _services: FetchServices
+    erased_copies: ErasedCopies
+    _hidden: RestrictedCopies
+    _holds: LegalHolds
+    _retention: Retention
+    _ownership: Ownership
+    _audit: AuditLog
+    _traces: PatientTraces
+
+    def __post_init__(self) -> None:
+        self._store = self._exchange.store
 
     async def erase(
         self,

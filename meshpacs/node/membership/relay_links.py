@@ -5,18 +5,17 @@ Then two relays keep a link with this node, and its node record names them (PROT
 
 import math
 from collections.abc import Iterator
-from contextlib import contextmanager
 
 import trio
 
 from meshpacs.common.addresses import is_address
-from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_ADDRESS_CHARACTERS
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member, Role
 from meshpacs.common.structs import Frozen, Mutable, field
-from meshpacs.common.workers import Worker
+from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.transport.calls import CallAcceptor
@@ -157,7 +156,7 @@ class RelayLinks:
 
     async def _use_mapped(self, address: str) -> None:
         """Publish the router's port."""
-        with _logged_error():
+        with logged("reachability_not_published"):  # the membership's worker tries again
             await self._membership.publish_mapped(address)
 
     def _leave_unsuitable(self) -> None:
@@ -205,7 +204,7 @@ class RelayLinks:
             self._checked_s = -math.inf
         else:
             self._checked_s, self._dialled = trio.current_time(), dialled
-            with _logged_error():
+            with logged("reachability_not_published"):  # the membership's worker tries again
                 relays = () if dialled else self._relays_to_publish()
                 await self._membership.publish_reachability(relays, reached)
         if self._dialled:
@@ -356,12 +355,3 @@ class RelayLinks:
 def _is_valid(reached: str) -> bool:
     """Whether a relay has answered with an address that can be published, or with none."""
     return not reached or (is_address(reached) and readable(reached, MAX_ADDRESS_CHARACTERS))
-
-
-@contextmanager
-def _logged_error() -> Iterator[None]:
-    """Log that the record could not be published. `Membership.run` tries again."""
-    try:
-        yield
-    except MeshError as error:
-        log.warning("reachability_not_published", cause=error.what)

@@ -13,7 +13,7 @@ from meshpacs.common.errors import PeerFault, Refused
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Component, Frozen
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.metadata_client import request_metadata
@@ -68,12 +68,11 @@ class StudyMetadata(Frozen):
                     yield msgspec.json.encode(msgspec.json.decode(document, type=dict[str, object]))
 
 
-class MetadataFinder:
-    def __init__(self, context: NodeContext, ask: Ask, fetcher: FetchManager) -> None:
-        """`fetcher` gets the images from holders that send no metadata."""
-        self._context = context
-        self._ask = ask
-        self._fetcher = fetcher
+class MetadataFinder(Component):
+    _context: NodeContext
+    _ask: Ask
+    _fetcher: FetchManager
+    """Gets the images from holders that send no metadata."""
 
     async def find(
         self, open_study: Callable[[], Awaitable[OpenStudy]], selection: Selection

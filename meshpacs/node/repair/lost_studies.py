@@ -13,7 +13,7 @@ import trio
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import StudyState
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Component, Frozen
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.transport.link import Link
@@ -39,20 +39,12 @@ class OwnStudiesView(Frozen):
     """The names of the members that have not answered."""
 
 
-class OwnStudies:
-    def __init__(
-        self,
-        context: NodeContext,
-        services: FetchServices,
-        ask: Ask,
-        ownership: Ownership,
-        hidden: RestrictedCopies,
-    ) -> None:
-        self._hidden = hidden
-        self._ownership = ownership
-        self._context = context
-        self._services = services
-        self._ask = ask
+class OwnStudies(Component):
+    _context: NodeContext
+    _services: FetchServices
+    _ask: Ask
+    _ownership: Ownership
+    _hidden: RestrictedCopies
 
     async def lacking(self) -> OwnStudiesView:
         """This clinic's studies of which only other members still have some images."""

@@ -15,7 +15,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
-from meshpacs.common.workers import Worker
+from meshpacs.common.workers import Worker, logged
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.selection import Selection
@@ -115,14 +115,12 @@ class ImageChecks:
         if len(losses) > HEALED_AT_ONCE:
             return
         for study_uid in dict.fromkeys(loss.study_uid for loss in losses):
-            try:
+            with logged("image_not_replaced"):  # `status` names the study, and what to do
                 async with self._fetcher.fetch(Selection(study_uid)) as fetch:
                     async for _ in fetch:
                         pass
                     await fetch.end()
                 log.info("image_replaced")
-            except MeshError as fault:  # `status` names the study, and what to do
-                log.warning("image_not_replaced", cause=fault.what)
 
 
 async def damaged_images(context: NodeContext) -> tuple[Problem, ...]:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from itertools import compress
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
-from meshpacs.common.structs import Frozen, field
+from meshpacs.common.structs import Component, Frozen, field
 from meshpacs.mesh.protocol.messages import Space
 from meshpacs.mesh.replication.lease_schema import EXCLUDED, RESTRICTED, owned_by
 from meshpacs.mesh.replication.lease_table import LEASE_S
@@ -42,11 +42,10 @@ class _ByMember(Frozen):
     held_for_it: Counter[NodeId] = field(default_factory=Counter)
 
 
-class CopyReport:
-    def __init__(self, context: NodeContext, store: CopyStore, contacts: CopyContacts) -> None:
-        self._context = context
-        self._store = store
-        self._contacts = contacts
+class CopyReport(Component):
+    _context: NodeContext
+    _store: CopyStore
+    _contacts: CopyContacts
 
     async def overview(self, speed: float, space: Space) -> CopiesView:
         """All copies. `speed`: bytes per second that were copied lately; 0 if unknown."""

@@ -11,7 +11,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.signed_notes import study_notes
@@ -40,33 +40,29 @@ MAY_HAVE = frozenset(CopyState) - {CopyState.LOST, CopyState.GONE, CopyState.COP
 """States in which a member that does not show its instances now may still have them."""
 
 
-class StudyStates:
-    """The one place that says who owns and holds a study, and what applies to it."""
+class StudyStates(Component):
+    """The one place that says who owns and holds a study, and what applies to it.
 
-    def __init__(
-        self,
-        context: NodeContext,
-        ownership: Ownership,
-        exchange: NoteExchange,
-        services: FetchServices,
-        fetcher: FetchManager,
-        ask: Ask,
-        leases: Callable[[str], Awaitable[Leases | None]],
-        demand: Callable[[NodeId, str], Awaitable[Demand | None]],
-        kept_until: Callable[[str], Awaitable[str]],
-    ) -> None:
-        """`leases` and `demand` are those of replication, `kept_until` the end of retention."""
-        self._context = context
-        self._ownership = ownership
-        self._exchange = exchange
-        self._notes = exchange.store
-        self._locate = services.locate
-        self._ask_manifests = partial(ask_manifests, context, services.manifest_store, own=False)
-        self._ask = fetcher.holdings
-        self._query = ask
-        self.leases = leases
-        self._demand = demand
-        self.kept_until = kept_until
+    `leases` and `_demand` are those of replication, `kept_until` the end of retention.
+    """
+
+    _context: NodeContext
+    _ownership: Ownership
+    _exchange: NoteExchange
+    _services: FetchServices
+    _fetcher: FetchManager
+    _query: Ask
+    leases: Callable[[str], Awaitable[Leases | None]]
+    _demand: Callable[[NodeId, str], Awaitable[Demand | None]]
+    kept_until: Callable[[str], Awaitable[str]]
+
+    def __post_init__(self) -> None:
+        self._notes = self._exchange.store
+        self._locate = self._services.locate
+        self._ask_manifests = partial(
+            ask_manifests, self._context, self._services.manifest_store, own=False
+        )
+        self._ask = self._fetcher.holdings
 
     async def holdings(self, study_uid: str) -> Holdings:
         """Ask all members which instances of a study they have.
