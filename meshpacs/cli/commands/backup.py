@@ -292,6 +292,8 @@ def _restored_lines(found: "Restored", home: Home | None) -> Lines:
     yield f"Restored in {home.folder}. Make sure that the former node never runs again."
     if found.bucket:
         yield READS_BUCKET.format(bucket=found.bucket)
+    if home.inherited_backup.exists():
+        yield "Nightly backups pause. Unless this is a trial, run `meshpacs backup FOLDER` once."
     yield TO_CHECK.format(date=clock(record.made_us))
     yield "Next: `meshpacs up` starts the node. Then, in another window,"
     yield NEWER
