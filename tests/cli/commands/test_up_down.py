@@ -363,3 +363,21 @@ def test_a_node_loads_no_codec_and_its_workers_decode(home: Path) -> None:
             assert pydicom.dcmread(TEST_FILES / "MR_small.dcm").PixelData in response.read()
         loaded = Path(f"/proc/{node.process.pid}/maps").read_text()
         assert not [name for name in ("/numpy/", "/PIL/", "gdcm", "openjpeg") if name in loaded]
+
+
+@pytest.mark.expensive
+@pytest.mark.no_fork
+@pytest.mark.skipif(sys.platform == "win32", reason="POSIX signals")
+def test_a_signal_after_a_clean_stop_keeps_the_exit_code(home: Path) -> None:
+    script = (
+        "import atexit, signal, sys; from meshpacs.cli.main import run; "
+        "atexit.register(signal.raise_signal, signal.SIGTERM); sys.exit(run(sys.argv[1:]))"
+    )
+    command = [sys.executable, "-c", script, "--home", str(home), "up"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
+        try:
+            assert process.stdout.readline().startswith(b"ready")
+            process.terminate()
+            assert process.wait(15) == 0
+        finally:
+            process.kill()
