@@ -5,7 +5,8 @@ import math
 import pytest
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.mesh.replication.speed_limits import EVERY_DAY, read_limits, speed_at
+from meshpacs.mesh.replication.speed_limits import read_limits, speed_at
+from meshpacs.mesh.replication.weekly_hours import EVERY_DAY
 
 MBIT = 125_000
 MON, FRI, SAT, SUN = 0, 4, 5, 6
