@@ -159,7 +159,7 @@ async def test_a_clock_that_was_ahead_neither_saves_nor_erases_images(tmp_path, 
         nord = await mesh.founder()
         with monkeypatch.context() as ahead:
             ahead.setattr(
-                "meshpacs.archive.index.writer.now_us", lambda: (time.time_ns() + YEAR_NS) // 1000
+                "meshpacs.archive.index.writer.wall_us", lambda: (time.time_ns() + YEAR_NS) // 1000
             )
             await nord.take_in(tmp_path / "in", FILES)
         store = nord.service.erasures._store

@@ -85,4 +85,4 @@ async def test_the_page_says_what_is_removed_beside_the_images(clinics, tmp_path
     person = await browser(nord.service, tmp_path, UserRole.ADMINISTRATOR)
     page = (await person.post("/privacy/study/1.1/erase", {"reason": "requested"})).body
     assert b"the names in 2 decisions about matches" in page
-    assert b"worklist: &lt;b&gt;." in page
+    assert b"Scheduled</a>: &lt;b&gt;." in page
