@@ -6,8 +6,8 @@ from meshpacs.common.phrases import PLACEHOLDER, Phrase, phrase
 from meshpacs.common.structs import Frozen
 
 SUBJECTS = frozenset((
-    "asker", "calling", "entry", "expires", "file", "folder", "name", "new", "outcome", "path",
-    "person", "what", "which",
+    "asker", "calling", "clinic", "entry", "expires", "file", "folder", "name", "new", "old",
+    "outcome", "path", "person", "user", "what", "which",
 ))  # fmt: skip
 """The placeholders that tell two problems of one template apart, such as `CT1` from `CT2`. Other
 values, such as numbers, times and causes, may change while a problem lasts."""

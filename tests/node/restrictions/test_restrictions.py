@@ -90,6 +90,7 @@ async def test_an_emergency_opens_them_for_a_day_and_is_recorded(tmp_path, monke
             t for t in (await nord.service.health.report()).troubles if "emergency" in t.what
         ]
         assert trouble.what.startswith("Eva Muster at Sued has emergency access")
+        assert trouble.identity.startswith("Eva Muster at Sued"), "each person gets an alert"
         assert trouble.level is Health.DEGRADED
 
         for node in (nord, sued):
