@@ -114,9 +114,10 @@ def _import_program(module: str) -> None:
         return
     runpy.run_module(module)
     worker = runpy.run_module(DECODER) if module == DECODER else vars(sys.modules[DECODER])
-    if module != COMPRESSOR and worker["installed"]():
-        rendering = worker["RENDERING"] if module == DECODER and worker["can_render"]() else ()
-        for name in (*worker["LATE_IMPORTS"], *worker["MODULES"], *rendering):
+    codecs = worker["transfer_syntax"]
+    if module != COMPRESSOR and codecs.installed():
+        rendering = worker["RENDERING"] if module == DECODER and codecs.can_render() else ()
+        for name in (*worker["LATE_IMPORTS"], *codecs.MODULES, *rendering):
             import_module(name)
 
 
