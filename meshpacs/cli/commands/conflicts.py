@@ -89,7 +89,7 @@ def conflict_lines(documents: list[Json], lost: int = 0) -> Lines:
             for each in study.differences:
                 listing.add_row(each.keyword, each.used, each.other)
             yield listing
-        command = typable(f"`meshpacs conflicts {study.study_uid}").lstrip("`")
+        command = typable(f"meshpacs conflicts {study.study_uid}")
         first = "keeps" if study.undecided else "activates"
         yield f"  {command} --use newer   activates the newer version"
         yield f"  {command} --use first   {first} the first version"
