@@ -52,8 +52,9 @@ class BackupSchedule:
         self._failure: Failure | None = None
         self.progress: tuple[int, int] | None = None
         """The copied images of the running backup, and their total; None if none is running."""
+        delay_s = 0 if is_inherited(home, Path(self._folder)) else LOOK_S
         self.worker = Worker(
-            "backups", self._back_up_if_due, LOOK_S, delay_s=LOOK_S, own_event="backup_failed"
+            "backups", self._back_up_if_due, LOOK_S, delay_s=delay_s, own_event="backup_failed"
         )
 
     @property
