@@ -310,7 +310,13 @@ def test_trails_shows_where_a_query_came_from_and_went(node: Served) -> None:
 def test_conflicts_shows_both_versions_and_exits_1(node: Served) -> None:
     result = node.run("conflicts")
     assert result.return_value == 1
-    for words in (f"Study {STUDY}", "1 image received again", "Mutser^Eva", f"{STUDY} --use newer"):
+    for words in (
+        f"Study {STUDY}",
+        "1 image received again",
+        "Mutser^Eva",
+        f"{STUDY} --home ",
+        " --use newer",
+    ):
         assert words in result.stdout, words
     assert json.loads(node.run("conflicts", "--json").stdout)["conflicts"]
 
