@@ -53,7 +53,7 @@ class Patient:
         {"facts": {"(0010,0020)": SECRET}},
         {"facts": {"00080050": SECRET}},
         {"facts": {0x0010_0010: (SECRET,)}},
-        {"facts": {0x0010_0020: 4711}},
+        {"facts": {0x0010_0020: 47110815}},  # more digits than the time stamp has in a row
         {"facts": [{"PatientID": SECRET}]},
         {"who": Patient(SECRET, 3)},
         {"deep": [[[[[SECRET]]]]]},
@@ -65,7 +65,7 @@ def test_patient_data_is_replaced_at_every_level_of_an_event(form, fields):
     set_up_logs("info", form, stream)
     structlog.get_logger().info("stored", **fields)
     assert SECRET not in stream.getvalue()
-    assert "4711" not in stream.getvalue()
+    assert "47110815" not in stream.getvalue()
     assert BLANK in stream.getvalue()
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -228,7 +229,7 @@ async def test_priors_are_kept_over_a_restart_until_the_entry_is_cancelled(clini
     await nord.stop()
     await nord.start()
     assert all(map(nord.service.copies._is_needed, SELECTED))
-    assert b"4711" not in nord.home.prefetch_file.read_bytes()
+    assert not re.search(r"\b4711\b", nord.home.prefetch_file.read_text())
     cancel_entry(nord.home, entry.accession)
     async with clinics.prefetching():
         await nord.service.prefetch.catch_up()

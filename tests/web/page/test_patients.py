@@ -169,7 +169,7 @@ async def test_a_link_from_another_program_shows_the_images_that_it_names(
     person = await browser(nord, tmp_path)
     first = await person.get(f"/IHEInvokeImageDisplay?{query}")
     assert first.status == 303
-    assert "4711" not in first.headers["location"]
+    assert not re.search(r"\b4711\b", first.headers["location"])
     assert (await person.get(first.headers["location"])).headers["location"] == shown
 
 
