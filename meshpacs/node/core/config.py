@@ -213,6 +213,16 @@ class Config(Frozen):
         "Index all attributes and reports, so that `meshpacs find --text` finds this clinic's "
         "studies.", restart=True,
     )] = True
+    readers_browse: Annotated[tuple[str, ...], Setting(
+        "readers.browse", '["Clinic South"]',
+        'Members that may list and read all studies of this clinic: "*" for all, or names or ids. '
+        "The others read only the patients whom they name.", kind="members",
+    )] = ("*",)
+    readers_blocked: Annotated[tuple[str, ...], Setting(
+        "readers.blocked", '["Clinic West"]',
+        "Members that get no study of this clinic, from here or from a holder: names or ids.",
+        kind="members",
+    )] = ()
     copies_least: Annotated[int, Setting(
         "copies.least", f"{COPIES_LEAST}",
         "How many clinics store each study, including this one. 1: our studies are not replicated. "
