@@ -206,10 +206,17 @@ async def _serve_once(
             in_thread=True,
         )
         watchers.start_soon(node.prefetch.run, partial(appointments, worklist, node))
+        access = AccessControl(
+            lambda: config.config.ae_titles,
+            registry,
+            node.dicom_callers,
+            lambda: config.config.trust_host,
+        )
+        node.context.checks.add(Report.HEALTH, access.problems)
         dicom_server = DicomServer(
             ScpContext(
                 node,
-                AccessControl(lambda: config.config.ae_titles, registry, node.dicom_callers),
+                access,
                 lambda: config.config.default_charset,
                 lambda: config.config.private_classes,
                 worklist,

@@ -7,9 +7,11 @@ from meshpacs.common.addresses import is_ae_title, is_loopback
 from meshpacs.common.limits import MIN_PDU_BYTES
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
+from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.uids import Service
 from meshpacs.dicom.ae_registry import AeRegistry
+from meshpacs.dicom.local_accounts import Account
 from meshpacs.dicom.protocol import pdu
 from meshpacs.node.incoming.recent_callers import RecentCallers
 
@@ -39,14 +41,31 @@ class AccessControl(Mutable):
     """AE titles of this node, as configured at the moment."""
     ae_registry: AeRegistry
     recent: RecentCallers = field(default_factory=RecentCallers)
+    trusts_host: Callable[[], bool] = lambda: False
+    """The setting `dicom.trust_host`."""
     _logged: RepeatFilter = field(default_factory=RepeatFilter)
 
-    def services(self, calling: str, host: str) -> frozenset[Service]:
-        """Services that a caller may use; all, if it calls from this host."""
+    def services(
+        self, calling: str, host: str, account: Account = Account.OTHER
+    ) -> frozenset[Service]:
+        """Services that a caller may use. `account` counts only for a caller on this host."""
+        allowed = self.ae_registry.allows(calling, host)
         if is_loopback(host):
-            return frozenset(Service)
-        known = {service.value for service in Service}
-        return frozenset(Service(name) for name in self.ae_registry.allows(calling, host) & known)
+            if account is Account.OWN or self.trusts_host():
+                return frozenset(Service)
+            if account is Account.UNKNOWN:
+                allowed |= {Service.ECHO.value, Service.STORE.value}  # these reveal no patient
+        return frozenset(service for service in Service if service.value in allowed)
+
+    def problems(self) -> tuple[Problem, ...]:
+        """The note for `meshpacs health`."""
+        note = Problem(
+            Health.FINE,
+            "Every account of this host can retrieve all images by DICOM.",
+            "List the programs that need that with `meshpacs dicom ae add TITLE 127.0.0.1`. "
+            "Then run `meshpacs config set dicom.trust_host=false`.",
+        )
+        return (note,) if self.trusts_host() else ()
 
     def command_that_allows(self, calling: str, host: str, services: Iterable[str]) -> str:
         """The shell command that additionally allows a caller these services."""
@@ -61,6 +80,7 @@ class AccessControl(Mutable):
         request: pdu.AssociateRequest,
         host: str,
         certificate_fits: Callable[[str], bool] = lambda _: True,
+        account: Account = Account.OTHER,
     ) -> pdu.AssociateReject | None:
         """Return the rejection of a request, or None if it is to be accepted.
 
@@ -87,7 +107,7 @@ class AccessControl(Mutable):
             mend = phrase(
                 "Set its maximum PDU length to at least {n}; 0 is no limit.", n=MIN_PDU_BYTES
             )
-        elif not self.services(request.calling, host):
+        elif not self.services(request.calling, host, account):
             reject = pdu.CALLING_TITLE_NOT_RECOGNIZED
             fault = self.ae_registry.fault
             kind = "other" if fault else "unlisted"

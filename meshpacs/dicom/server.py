@@ -21,6 +21,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.dicom.access_control import RepeatFilter
 from meshpacs.dicom.association_driver import DicomConnection
+from meshpacs.dicom.local_accounts import Account, account_of
 from meshpacs.dicom.scp.acceptor import ScpContext, serve_association
 from meshpacs.dicom.tcp_transport import TcpTransport
 from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
@@ -87,7 +88,9 @@ class DicomServer:
 
     async def _serve_tcp(self, stream: trio.SocketStream) -> None:
         with self._limited(stream) as (caller, host):
-            await self._associate(DicomConnection(TcpTransport(stream.socket)), caller, host)
+            await self._associate(
+                stream, DicomConnection(TcpTransport(stream.socket)), caller, host
+            )
 
     async def _serve_tls(self, stream: trio.SocketStream) -> None:
         with self._limited(stream) as (caller, host):
@@ -99,7 +102,7 @@ class DicomServer:
                 credentials.certificate_fits, certificate=tls.peer_certificate
             )
             try:
-                await self._associate(DicomConnection(tls), caller, host, certificate_fits)
+                await self._associate(stream, DicomConnection(tls), caller, host, certificate_fits)
             finally:
                 with trio.move_on_after(ABORT_S, shield=True):
                     await tls.close_notify()
@@ -146,6 +149,7 @@ class DicomServer:
 
     async def _associate(
         self,
+        stream: trio.SocketStream,
         connection: DicomConnection,
         caller: connection_limits.LimitedConnection,
         host: str,
@@ -153,7 +157,10 @@ class DicomServer:
     ) -> None:
         admit = partial(self._admit, caller, host)
         try:
-            await serve_association(self._context, connection, host, admit, certificate_fits)
+            account = account_of(stream.socket) if is_loopback(host) else Account.OTHER
+            await serve_association(
+                self._context, connection, host, account, admit, certificate_fits
+            )
         except MeshError as fault:
             log.info("dicom_association_lost", host=host, what=fault.what)
         except Exception:

@@ -115,6 +115,7 @@ class Clinic:
         self.linux.up()
         invite = self.linux.client().post("/v1/invite", {"local": True})["text"]
         self.command("join", invite, "--name", "Süd", *addresses(free_ports(1)[0]))
+        self.command("dicom", "ae", "add", "GETSCU", "127.0.0.1", "--service", "get")
         self.program("net", "start", "meshpacs")
         self.wait_new_node({})
         wait_complete([self.linux], members=2)

@@ -276,10 +276,10 @@ REQUEST = AssociateRequest(
 
 @pytest.fixture
 def access() -> AccessControl:
-    return AccessControl(lambda: ("MESHPACS",), FakeAeRegistry(CT))
+    return AccessControl(lambda: ("MESHPACS",), FakeAeRegistry(CT), trusts_host=lambda: True)
 
 
-def test_callers_on_this_host_may_use_everything_and_others_what_the_registry_allows(
+def test_callers_on_a_trusted_host_may_use_everything_and_others_what_the_registry_allows(
     access: AccessControl,
 ) -> None:
     assert access.services("ANY", "127.0.0.1") == frozenset(Service)

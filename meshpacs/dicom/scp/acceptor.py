@@ -26,6 +26,7 @@ from meshpacs.dataset.uids import (
 )
 from meshpacs.dicom.access_control import AccessControl
 from meshpacs.dicom.association_driver import DicomConnection
+from meshpacs.dicom.local_accounts import Account
 from meshpacs.dicom.protocol import messages
 from meshpacs.dicom.protocol.negotiation import (
     Capability,
@@ -73,6 +74,7 @@ async def serve_association(
     scp: ScpContext,
     connection: DicomConnection,
     host: str,
+    account: Account,
     admit: Callable[[], bool],
     certificate_fits: Callable[[str], bool] = lambda _: True,
 ) -> None:
@@ -89,7 +91,7 @@ async def serve_association(
         log.info("dicom_no_association", host=host, why=why, mend=fault.mend if fault else "")
         await connection.wait_for_close()
         return
-    reason = scp.access_control.rejection_of(request, host, certificate_fits)
+    reason = scp.access_control.rejection_of(request, host, certificate_fits, account)
     if reason is None and not admit():
         reason = LOCAL_LIMIT_EXCEEDED
         log.warning("dicom_too_many_associations", calling=request.calling, host=host)
@@ -99,7 +101,8 @@ async def serve_association(
         return
     act_for(ActingUser(request.calling, host))
     private_classes = scp.private_classes()
-    offer = _offers(scp, request, host, private_classes)
+    allowed = scp.access_control.services(request.calling, host, account)
+    offer = _offers(scp, request, host, allowed, private_classes)
     answer, agreement = negotiate(request, offer, has_extended_negotiation)
     connection.agree(agreement)
     proposed = {context.abstract_syntax for context in request.contexts}
@@ -112,7 +115,6 @@ async def serve_association(
             classes=unknown,
             mend="If they are a maker's own classes of images, add them to dicom.private_classes.",
         )
-    allowed = scp.access_control.services(request.calling, host)
     refused = {
         service_of(context.abstract_syntax, private_classes)
         for context in request.contexts
@@ -137,10 +139,13 @@ async def serve_association(
 
 
 def _offers(
-    scp: ScpContext, request: AssociateRequest, host: str, private_classes: tuple[str, ...]
+    scp: ScpContext,
+    request: AssociateRequest,
+    host: str,
+    allowed: frozenset[Service],
+    private_classes: tuple[str, ...],
 ) -> Callable[[str], Capability | None]:
     """The capabilities that this caller may negotiate, by abstract syntax."""
-    allowed = scp.access_control.services(request.calling, host)
     prefer = scp.access_control.ae_registry.prefers(request.calling, host)
     # Some workstations propose C-GET and no roles (Horos): they mean to receive.
     receives = not request.user.roles and any(

@@ -151,6 +151,7 @@ def new_config(
     free_gib = shutil.disk_usage(folder).free // GIB
     config = Config(
         name=name,
+        trust_host=False,
         copies_least=copies,
         copies_most=max(copies, COPIES_MOST),
         copies_space_gib=free_gib // 2 if space_gib is None else space_gib,

@@ -151,6 +151,7 @@ def test_every_key_of_the_file_takes_effect():
         corrections=CorrectionPolicy.ASK,
         search_text=False,
         commit_copies=2,
+        trust_host=False,
         copies_least=3,
         copies_most=5,
         copies_space_gib=10,

@@ -104,7 +104,7 @@ def list_(home: Home) -> Output:
     shared = shared_by_others(home)
     yield from _answer(entries, home, shared=shared)
     if not entries:
-        yield "No AE is listed. Only DICOM clients on this host can connect."
+        yield "No AE is listed. Add one with `meshpacs dicom ae add TITLE HOST`."
 
 
 def _answer(
