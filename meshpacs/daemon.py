@@ -252,8 +252,9 @@ async def _serve_once(
 
 
 def _key_problems(home: Home, config: ConfigFile) -> tuple[Problem, ...]:
-    listening = bool(config.config.dicom_tls_listen) or needs_tls(config.config.web_listen)
-    return tuple(tls_key_store.credential_problems(home, listening=listening))
+    https = needs_tls(config.config.web_listen)
+    listening = bool(config.config.dicom_tls_listen) or https
+    return tuple(tls_key_store.credential_problems(home, listening=listening, https=https))
 
 
 async def _source(

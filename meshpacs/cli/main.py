@@ -84,7 +84,7 @@ class LazyGroup(click.Group):
         if declared is None:
             return None
         module = importlib.import_module(f"meshpacs.cli.commands.{declared.module}")
-        command = module.__dict__["import_" if cmd_name == "import" else cmd_name]
+        command = module.__dict__["import_" if cmd_name == "import" else cmd_name.replace("-", "_")]
         assert isinstance(command, click.Command)
         return command
 

@@ -114,6 +114,13 @@ class HomeLayout:
     authority = HomeFile(
         "dicom-tls/authority.pem", "the authority's certificate", KEPT_OFFLINE, FAILS
     )
+    page_chain = HomeFile("dicom-tls/page.pem", "the certificate chain of the page", KEPT, FAILS)
+    page_authority_key = HomeFile(
+        "dicom-tls/page-authority.key", "the key of the page's authority", KEPT_OFFLINE, FAILS
+    )
+    page_authority = HomeFile(
+        "dicom-tls/page-authority.pem", "the certificate that browsers trust", KEPT, FAILS
+    )
     dicom_tls = HomeFile("dicom-tls/", "trusted certificates, in `trusted/`", YES, FAILS)
     viewer = HomeFile("viewer/", "the full viewer", YES, FAILS)
     next_viewer = HomeFile("viewer.*/", "a viewer that is being replaced", NO, UNREAD)
@@ -133,8 +140,9 @@ class HomeLayout:
     archive_id = HomeFile("archive.id", "recognizes the folder of the images", NO, ANEW)
     images_path = HomeFile("images.path", "`archive.images`, as it was last used", NO, FAILS)
     replaced = HomeFile("archive.replaced", "mark: an empty archive was accepted", NO, UNREAD)
-    s3_key = HomeFile("s3/key", "the key of the images in S3", KEPT, FAILS)
+    s3_key = HomeFile("s3/key", "the key of encrypted backups and of the images in S3", KEPT, FAILS)
     s3_key_saved = HomeFile("s3/key.saved", "mark: a backup or a paper has the key", YES, FAILS)
+    s3_key_typed = HomeFile("s3/key.typed", "mark: the key was typed back from paper", YES, FAILS)
     s3_key_entered = HomeFile("s3/key.entered", "mark: `s3 move` takes the folder over", NO, UNREAD)
     s3_writer = HomeFile("s3/writer", "this home's id in the bucket's folder", NO, FAILS)
     s3_restored = HomeFile("s3/restored", "mark: the folder was not taken over yet", NO, UNREAD)
@@ -180,11 +188,15 @@ class HomeLayout:
     history = HomeFile("history.json", "recent figures, for the page's charts", YES, ANEW)
     notified = HomeFile("notified.json", "problems that were sent as alerts", YES, ANEW)
     backups = HomeFile("backups.json", "folders and times of backups", NO, ANEW)
+    encrypted_backups = HomeFile("backups-encrypted.json", "which folders have which key", NO, ANEW)
+    backup_work = HomeFile(
+        "backup.work/", "the lists of an encrypted backup in use", NO, UNREAD, patients=True
+    )
     inherited_backup = HomeFile(
         "backups.inherited", "after a restore: `backup.folder`, until it is taken over", NO, UNREAD
     )
     former = HomeFile(
-        "former/", "from a backup: protected files that were replaced", KEPT_OFFLINE, UNREAD,
+        "former/", "protected files that were replaced", KEPT_OFFLINE, UNREAD,
         patients=True,
     )  # fmt: skip
     restoring = HomeFile("restoring*.json", "an unfinished restore", NO, UNREAD)

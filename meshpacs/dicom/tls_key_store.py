@@ -4,6 +4,8 @@
 |---|---|
 | `node.key`, `node.pem` | its private key (mode 0600), its certificate and those of the signers |
 | `authority.key`, `authority.pem` | the signer, if `meshpacs dicom tls init` made it |
+| `page.pem` | the page's twin of `node.pem`; unused once that file is replaced |
+| `page-authority.key`, `page-authority.pem` | its signer, for browsers |
 | `trusted/NAME.pem` | certificates of other AEs, or of the authorities that sign theirs |
 
 A clinic with an authority of its own replaces `node.key` and `node.pem`. A running node checks the
@@ -113,7 +115,7 @@ def create_credentials(
     """Make this node's key and certificate, and unless it is renewed, its authority.
 
     The certificate is valid for `also`, and for `hosts`: by default those of the old one, or all of
-    this host.
+    this host. The page's authority stays, unless there is a new host.
 
     Raises:
         LocalFault: there is one and it is not renewed, or it cannot be renewed here.
@@ -135,8 +137,42 @@ def create_credentials(
     if not renew:
         write_secret(home.authority_key, authority.key)
         write_durably(home.authority, authority.certificate)
+    if not renew or home.page_authority.exists():  # else browsers trust the DICOM authority
+        own = x509_certificates.read_certificates(certificate.certificate, str(chain))[0]
+        _certify_page(home, config, own, authority, anew=not renew)
     write_secret(key, certificate.key)
     write_durably(chain, certificate.certificate)
+
+
+def replace_page_authority(home: Home, config: Config) -> None:
+    """Give the page a new authority. Nothing changes for DICOM.
+
+    Raises:
+        LocalFault: the node has no certificate.
+    """
+    if not home.tls_chain.exists():
+        raise missing_key_error()
+    dicom = _signer(home.authority_key, home.authority)
+    _certify_page(home, config, _read_file(home.tls_chain)[0], dicom, anew=True)
+
+
+def _certify_page(
+    home: Home,
+    config: Config,
+    own: x509_certificates.Certificate,
+    dicom: x509_certificates.KeyAndCertificate | None,
+    *,
+    anew: bool,
+) -> None:
+    hosts = x509_certificates.hosts_of(own)
+    authority = _signer(home.page_authority_key, home.page_authority)
+    if anew or not x509_certificates.permits(_read_file(home.page_authority)[0], hosts):
+        authority = x509_certificates.make_page_authority(config.name, hosts)
+        write_secret(home.page_authority_key, authority.key)
+        write_durably(home.page_authority, authority.certificate)
+    if authority is None:
+        raise _no_pair(home.page_authority_key, home.page_authority)
+    write_durably(home.page_chain, x509_certificates.make_page_chain(own, authority, dicom))
 
 
 def own_authority(home: Home) -> x509_certificates.KeyAndCertificate:
@@ -151,16 +187,24 @@ def own_authority(home: Home) -> x509_certificates.KeyAndCertificate:
             "`meshpacs dicom tls init` makes one. If node.key and node.pem come from your clinic's "
             "authority, get the new certificate there.",
         )
+    if (authority := _signer(home.authority_key, home.authority)) is None:
+        raise _no_pair(home.authority_key, home.authority)
+    return authority
+
+
+def _signer(key: Path, certificate: Path) -> x509_certificates.KeyAndCertificate | None:
     with suppress(OSError):
-        authority = x509_certificates.KeyAndCertificate(
-            read_secret(home.authority_key), home.authority.read_bytes()
-        )
-        if x509_certificates.can_sign(authority):
-            return authority
-    raise LocalFault(
+        if key.exists():
+            pair = x509_certificates.KeyAndCertificate(read_secret(key), certificate.read_bytes())
+            return pair if x509_certificates.can_sign(pair) else None
+    return None
+
+
+def _no_pair(key: Path, certificate: Path) -> LocalFault:
+    return LocalFault(
         "{key} or {certificate} is missing or damaged, or they do not belong together.",
         "Copy both from a backup.",
-    ).format(key=home.authority_key, certificate=home.authority)
+    ).format(key=key, certificate=certificate)
 
 
 def _own_hosts(config: Config) -> tuple[str, ...]:
@@ -189,7 +233,15 @@ class TlsCredentials(Frozen):
     """TLS context for DICOMweb, whose clients have tokens instead of certificates."""
     _key_file: Path
     _chain_file: Path
+    page_authority: x509_certificates.Certificate | None = None
+    """The signer of the page's certificate; None if the page uses `own`."""
     _client_contexts: dict[str, ssl.SSLContext] = field(default_factory=dict)
+
+    @property
+    def for_browsers(self) -> x509_certificates.Certificate | None:
+        """The authority that browsers must trust; None if it is not this node's."""
+        is_signer = self.authority and x509_certificates.is_trusted(self.own, [self.authority])
+        return self.page_authority or (self.authority if is_signer else None)
 
     def client_context(self, title: str) -> ssl.SSLContext:
         """Return the TLS context for a connection to the AE with this title.
@@ -241,14 +293,18 @@ def read_credentials(home: Home) -> TlsCredentials | None:
         trusted = read_trusted(home)
         server_context = _context(ssl.PROTOCOL_TLS_SERVER, chain, key)
         _trust(server_context, _anchors(trusted, authority))
-        web_context = _context(ssl.PROTOCOL_TLS_SERVER, chain, key)
+        page, web_chain = None, chain
+        twin = _read_file(home.page_chain)[0] if home.page_chain.exists() else None
+        if twin is not None and x509_certificates.is_twin(twin, own):
+            page, web_chain = _read_file(home.page_authority)[0], home.page_chain
+        web_context = _context(ssl.PROTOCOL_TLS_SERVER, web_chain, key)
         web_context.verify_mode = ssl.CERT_NONE
     except OSError as error:  # also OpenSSL's errors
         raise LocalFault(
             "{tls} cannot be read: {cause}.",
             "Make the folder and its files readable for the node's user.",
         ).format(tls=home.dicom_tls, cause=error.strerror or error) from error
-    return TlsCredentials(own, authority, trusted, server_context, web_context, key, chain)
+    return TlsCredentials(own, authority, trusted, server_context, web_context, key, chain, page)
 
 
 def _anchors(
@@ -346,11 +402,12 @@ class CredentialsWatcher:
 
 
 def credential_problems(
-    home: Home, *, listening: bool, wall_s: float | None = None
+    home: Home, *, listening: bool, https: bool = False, wall_s: float | None = None
 ) -> Iterator[Problem]:
     """Report files that cannot be used and certificates that have expired or soon will.
 
-    `listening`: whether the node accepts connections over TLS, for which it needs a key.
+    `listening`: whether the node accepts connections over TLS, for which it needs a key. `https`:
+    whether the page does.
     """
     now_us = int((time.time() if wall_s is None else wall_s) * 1_000_000)
     try:
@@ -367,6 +424,8 @@ def credential_problems(
             what = phrase("{cause} Connections over TLS are refused.", cause=error.what)
             yield Problem(Health.DEGRADED, what, error.mend)
         return
+    if https:
+        yield from unconstrained_authority(credentials)
     mend = (
         "Run `meshpacs dicom tls init --renew`; or replace node.key and node.pem, if they are "
         "yours."
@@ -383,6 +442,18 @@ def credential_problems(
             yield from _expiry(
                 phrase("The certificate of {name}", name=name), certificate, mend, now_us
             )
+
+
+def unconstrained_authority(credentials: TlsCredentials) -> Iterator[Problem]:
+    """Say how a home of an older release gets an authority for its page."""
+    if credentials.for_browsers is not None and credentials.page_authority is None:
+        yield Problem(
+            Health.FINE,
+            "The page's certificate authority is not limited to this node: whoever has its key can "
+            "pose as any web site to computers that trust it.",
+            "Run `meshpacs dicom tls page-authority`, and install the new authority in browsers "
+            "and DICOMweb clients in place of the old one.",
+        )
 
 
 def _expiry(

@@ -2,6 +2,9 @@
 
 A node has a certificate authority of its own, which signs its certificate. Other AEs trust the
 authority. So they need no change when the node's certificate is renewed, which is due much earlier.
+
+That authority also signs for AEs of any name, so whoever has its key could pose as any web site to
+a browser that trusts it. Browsers get a second one, which is constrained to the node's names.
 """
 
 import datetime as dt
@@ -11,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from meshpacs.common.errors import LocalFault
@@ -32,6 +35,8 @@ BACKDATED = dt.timedelta(days=1)
 
 Certificate = x509.Certificate
 
+_Key = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey
+
 
 # ---------------------------------------------------------------- make
 
@@ -44,11 +49,11 @@ class KeyAndCertificate(Frozen):
 
 
 def make_authority(name: str) -> KeyAndCertificate:
-    """Make an authority that may sign certificates of AEs, but no further authorities."""
+    """Make an authority that may sign certificates of AEs, and the page's authority."""
     key = rsa.generate_private_key(public_exponent=65537, key_size=KEY_BITS)
     subject = _subject(name, " (DICOM)")
     builder = _builder(subject, subject, key.public_key(), AUTHORITY_DAYS)
-    builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+    builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
     builder = builder.add_extension(_usage(signs_certificates=True), critical=True)
     return KeyAndCertificate(_key_pem(key), builder.sign(key, hashes.SHA256()).public_bytes(_PEM))
 
@@ -60,7 +65,7 @@ def can_sign(authority: KeyAndCertificate) -> bool:
         certified = x509.load_pem_x509_certificate(authority.certificate).public_key()
     except (ValueError, TypeError):  # TypeError: the key is encrypted
         return False
-    return isinstance(key, rsa.RSAPrivateKey) and key.public_key() == certified
+    return isinstance(key, _Key) and key.public_key() == certified
 
 
 def make_certificate(
@@ -75,7 +80,7 @@ def make_certificate(
     """
     issuer = x509.load_pem_x509_certificate(authority.certificate)
     signing_key = serialization.load_pem_private_key(authority.key, None)
-    assert isinstance(signing_key, rsa.RSAPrivateKey), "made by `make_authority`"
+    assert isinstance(signing_key, _Key), "checked by `can_sign`"
     key = rsa.generate_private_key(public_exponent=65537, key_size=KEY_BITS)
     days = min(NODE_DAYS, (issuer.not_valid_after_utc - _now()).days)
     if days <= 0:
@@ -100,6 +105,78 @@ def make_certificate(
     return KeyAndCertificate(_key_pem(key), certificate + authority.certificate)
 
 
+def make_page_authority(name: str, hosts: Sequence[str]) -> KeyAndCertificate:
+    """Make an authority for web servers with these hosts only (RFC 5280 4.2.1.10)."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = _subject(name, " (page authority)")
+    # A kind of name that is not listed would be unlimited.
+    permitted, excluded = _subtrees(hosts), None
+    if not any(isinstance(each, x509.DNSName) for each in permitted):
+        permitted.append(x509.DNSName("invalid"))
+    if not any(isinstance(each, x509.IPAddress) for each in permitted):
+        excluded = [x509.IPAddress(ipaddress.ip_network(each)) for each in ("0.0.0.0/0", "::/0")]
+    certificate = (
+        _builder(subject, subject, key.public_key(), AUTHORITY_DAYS)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_usage(signs_certificates=True), critical=True)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .add_extension(x509.NameConstraints(permitted, excluded), critical=True)
+    ).sign(key, hashes.SHA256())
+    return KeyAndCertificate(_key_pem(key), certificate.public_bytes(_PEM))
+
+
+def permits(authority: Certificate, hosts: Sequence[str]) -> bool:
+    """Whether the name constraints of an authority list all these hosts."""
+    return any(
+        {*_subtrees(hosts)} <= {*(each.value.permitted_subtrees or ())}
+        for each in authority.extensions
+        if isinstance(each.value, x509.NameConstraints)
+    )
+
+
+def _subtrees(hosts: Sequence[str]) -> list[x509.GeneralName]:
+    names = (_general_name(host.lower().removeprefix("*.")) for host in hosts)
+    return [
+        x509.IPAddress(ipaddress.ip_network(n.value)) if isinstance(n, x509.IPAddress) else n
+        for n in names
+    ]
+
+
+def make_page_chain(
+    own: Certificate, authority: KeyAndCertificate, dicom: KeyAndCertificate | None
+) -> bytes:
+    """The node's certificate, signed by the page's authority.
+
+    The `dicom` authority signs that one in turn, so DICOMweb clients may trust either. Those of
+    releases up to 0.3.0 must not sign authorities.
+    """
+    # With a space: OpenSSL applies the constraints to a common name that looks like a host.
+    chain = [_signed_again(own, _subject("meshpacs page"), authority)]
+    if dicom is not None:
+        page, root = (x509.load_pem_x509_certificate(e.certificate) for e in (authority, dicom))
+        if x509.BasicConstraints(ca=True, path_length=1) in (e.value for e in root.extensions):
+            chain.append(_signed_again(page, page.subject, dicom))
+    return as_pem(chain)
+
+
+def is_twin(one: Certificate, other: Certificate) -> bool:
+    """Whether `make_page_chain` has made one certificate from the other."""
+    return one.serial_number == other.serial_number and one.public_key() == other.public_key()
+
+
+def _signed_again(old: Certificate, subject: x509.Name, signer: KeyAndCertificate) -> Certificate:
+    key = serialization.load_pem_private_key(signer.key, None)
+    assert isinstance(key, _Key), "checked by `can_sign`"
+    issuer = x509.load_pem_x509_certificate(signer.certificate).subject
+    builder = x509.CertificateBuilder(
+        issuer, subject, old.public_key(), old.serial_number,
+        old.not_valid_before_utc, old.not_valid_after_utc,
+        [e for e in old.extensions if not isinstance(e.value, x509.AuthorityKeyIdentifier)],
+    )  # fmt: skip
+    identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key())
+    return builder.add_extension(identifier, critical=False).sign(key, hashes.SHA256())
+
+
 _PEM = serialization.Encoding.PEM
 
 
@@ -107,7 +184,7 @@ def _now() -> dt.datetime:
     return dt.datetime.now(dt.UTC)
 
 
-def _key_pem(key: rsa.RSAPrivateKey) -> bytes:
+def _key_pem(key: _Key) -> bytes:
     return key.private_bytes(
         _PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )  # fmt: skip
@@ -120,7 +197,10 @@ def _subject(name: str, suffix: str = "") -> x509.Name:
 
 
 def _builder(
-    subject: x509.Name, issuer: x509.Name, key: rsa.RSAPublicKey, days: int
+    subject: x509.Name,
+    issuer: x509.Name,
+    key: rsa.RSAPublicKey | ec.EllipticCurvePublicKey,
+    days: int,
 ) -> x509.CertificateBuilder:
     now = _now()
     return (

@@ -53,9 +53,12 @@ async def serve_setup(home: Home, show: Callable[[str], None]) -> tuple[Sessions
             address = f"{THIS_HOST}:{ports['web']}"
             await nursery.start(serve, setup.app(), address, setup.finished)
             show(f"http://{address}/setup?key={setup.key}")
-            while setup.remaining_s > 0 and not setup.finished.is_set():
-                with trio.move_on_after(setup.remaining_s):
-                    await setup.finished.wait()
+            async with trio.open_nursery() as working:
+                working.start_soon(setup.restore.worker.run)
+                while setup.remaining_s > 0 and not setup.finished.is_set():
+                    with trio.move_on_after(setup.remaining_s):
+                        await setup.finished.wait()
+                working.cancel_scope.cancel()
             if not setup.finished.is_set():
                 raise LocalFault(
                     "The set-up was not used for {n:.0f} minutes.",

@@ -2,18 +2,21 @@
 
 The backup is made while the node receives and fetches studies, and is itself killed now and then.
 All that was acknowledged before it must be in the restored home, byte for byte. What came in later
-must come back from the other clinic, and what was erased later must not.
+must come back from the other clinic, and what was erased later must not. Every other round uses an
+encrypted backup, which is restored with the key alone and must show nothing, also after a kill.
 """
 
 import argparse
 import random
 import shutil
+import subprocess
 import threading
 from itertools import count
 from pathlib import Path
 from time import monotonic, sleep
 
 from meshpacs.archive.archive import Archive
+from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.common.errors import MeshError
 from testbed.nodes import Broken, found_and_join, up_all, wait_complete
 from tests.campaigns.acknowledged import Roots, StudyFiles, write_study
@@ -49,7 +52,7 @@ def run(options: argparse.Namespace, context: CampaignContext) -> Outcome:
     try:
         clinics.prepare()
         for number in range(options.times):
-            clinics.next_round()
+            clinics.next_round(encrypted=number % 2 == 0)
             if number % 10 == 9:
                 context.say(f"{number + 1} of {options.times} machines lost")
     finally:
@@ -90,8 +93,9 @@ class LostMachines:
         up_all(nodes)
         wait_complete(nodes)
 
-    def next_round(self) -> None:
+    def next_round(self, *, encrypted: bool) -> None:
         """Back up during an import and a fetch, lose the machine, and restore it."""
+        self._backup = self.context.folder / ("encrypted" if encrypted else "backup")
         elsewhere = self._write_study()
         self.other.import_files(elsewhere.folder)
         arriving = self._write_study()
@@ -101,7 +105,8 @@ class LostMachines:
             BackgroundTask(lambda: self.clinic.ask("/v1/fetch", {"study_uid": elsewhere.uid})),
         ]
         sleep(self.draw.uniform(0, LATEST_S))
-        before = self._back_up()
+        before = self._back_up(encrypted=encrypted)
+        paper = S3Files(self.clinic.home).key().text if encrypted else ""
         for task in tasks:
             self.outcome.check(task.join().error is None, f"beside a backup: {task.error}")
         later = self._write_study()
@@ -112,7 +117,12 @@ class LostMachines:
             self._erase(self.draw.choice(self._own))
         self.clinic.kill()
         shutil.rmtree(self.clinic.home)
-        self.clinic.run("restore", str(self._backup))
+        line = self.clinic.command("restore", str(self._backup))
+        done = subprocess.run(
+            line, input=paper, text=True, capture_output=True, timeout=TASK_LIMIT_S, check=False
+        )
+        if done.returncode:
+            raise Broken(f"the restore has failed: {done.stderr}")
         self._compare(before)
         self.clinic.up()
         self._settle("after the restore")
@@ -130,19 +140,33 @@ class LostMachines:
                 with self._lock:
                     self._acknowledged.update(study.instance(Path(event["name"]).name))
 
-    def _back_up(self) -> dict[str, str]:
+    def _back_up(self, *, encrypted: bool) -> dict[str, str]:
         """Make a backup; returns what was acknowledged before it began."""
+        words = "backup", str(self._backup), *["--encrypt"] * encrypted
         if self.draw.random() < KILLED:
-            killed = Command(self.clinic.command("backup", str(self._backup)))
+            killed = Command(self.clinic.command(*words))
             task = BackgroundTask(killed.run)
             sleep(self.draw.uniform(0, LATEST_S))
             killed.kill()
             task.join()
             self.outcome.counts["backups killed"] += task.error is not None
+            if encrypted:
+                self.outcome.counts["encrypted backups killed"] += task.error is not None
+                self._check_unreadable()
         with self._lock:
             before = dict(self._acknowledged)
-        self.clinic.run("backup", str(self._backup))
+        self.clinic.run(*words)
+        if encrypted:
+            self._check_unreadable()
         return before
+
+    def _check_unreadable(self) -> None:
+        keys = ("identity.key", "founder.key", "mesh.secret")
+        planted = [b"1.2.840.10008", b"SQLite format"]  # each image, each database
+        planted += [(self.clinic.home / name).read_bytes() for name in keys]
+        for path in filter(Path.is_file, self._backup.rglob("*")):
+            visible = path.name.encode() + path.read_bytes()
+            self.outcome.check(not any(each in visible for each in planted), f"{path} is readable")
 
     def _erase(self, uid: str) -> None:
         self._own.remove(uid)

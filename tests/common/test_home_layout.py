@@ -22,9 +22,14 @@ from meshpacs.common.home_layout import (
     home_file,
 )
 from meshpacs.dicom.ae_registry import read_ae_registry
-from meshpacs.dicom.tls_key_store import own_authority, read_credentials, read_trusted
+from meshpacs.dicom.tls_key_store import (
+    create_credentials,
+    own_authority,
+    read_credentials,
+    read_trusted,
+)
 from meshpacs.dicom.x509_certificates import make_certificate
-from meshpacs.node.backup.backup import back_up, backups_made
+from meshpacs.node.backup.backup import back_up, backups_made, encrypted_backups
 from meshpacs.node.backup.folder import BackupFolder
 from meshpacs.node.backup.old_home import OldHome
 from meshpacs.node.backup.restore import restore
@@ -36,6 +41,7 @@ from meshpacs.web.sharing.shares import Shares
 from meshpacs.web.tokens import read_tokens
 from meshpacs.web.users import read_users
 from meshpacs.web.viewer_package import ViewerFiles
+from tests.node.backup.test_coding import visible_bytes
 from tests.node.migration.old_pacs import OldPacs, attach, migrate
 from tests.node.used_home import PATIENT, add_step, add_work_item, files_in, use_everything
 from tests.node.whole_nodes import local_mesh
@@ -44,7 +50,7 @@ H = HomeLayout
 
 AFTER_A_FAULT = {
     H.temporary, H.damaged_stores, H.former, H.unconfirmed_key, H.torn_roster, H.next_viewer,
-    H.replaced, H.restoring, H.damaged_unreleased, H.inherited_backup,
+    H.replaced, H.restoring, H.damaged_unreleased, H.inherited_backup, H.backup_work,
 }  # fmt: skip
 """Rows of which a home has no file while all goes well."""
 
@@ -78,6 +84,19 @@ def test_a_backup_has_the_files_that_the_table_says(used):
     names = (name for name in files_in(used.home) if home_file(name) is not H.archive)
     expected = {name for name in names if home_file(name).backup is not NO}
     assert {name for name in saved if home_file(name) is not H.archive} == expected
+
+
+@pytest.mark.expensive
+def test_an_encrypted_backup_has_the_same_files_and_shows_none(used):
+    backup = BackupFolder.open(used.backup.with_name("encrypted"), used.home)
+    files = backup.complete_record().files
+    assert files.keys() == BackupFolder(used.backup).complete_record().files.keys()
+    visible = visible_bytes(backup.folder)
+    assert not re.search(rb"Hidden|1\.2\.826|SQLite format|PRIVATE KEY", visible)
+    for name, digest in files.items():
+        beginning = (used.home.folder / name).read_bytes()[:24]
+        assert len(beginning) < 24 or beginning not in visible, name
+        assert digest.encode() not in visible
 
 
 @pytest.mark.expensive
@@ -159,6 +178,9 @@ FEATURES = {
     H.tls_chain: lambda node: read_credentials(node.home),
     H.authority_key: signs,
     H.authority: signs,
+    H.page_chain: lambda node: read_credentials(node.home).page_authority,
+    H.page_authority: lambda node: read_credentials(node.home).page_authority,
+    H.page_authority_key: lambda n: not create_credentials(n.home, n.config, renew=True),
     H.dicom_tls: lambda node: read_trusted(node.home),
     H.viewer: lambda node: ViewerFiles(node.home.viewer).package,
     H.audit_log: audited,
@@ -166,6 +188,7 @@ FEATURES = {
     H.archive: lambda node: intact_images(node.context.archive),
     H.s3_key: lambda node: S3Files(node.home.folder).key(),
     H.s3_key_saved: lambda node: S3Files(node.home.folder).is_key_saved(),
+    H.s3_key_typed: lambda node: S3Files(node.home.folder).on_paper(),
     H.s3_writer: lambda node: S3Files(node.home.folder).writer_id,
     H.s3_credentials: lambda node: S3Files(node.home.folder).credentials(),
     H.s3_address: lambda n: n.home.s3_address.exists() and S3Files(n.home.folder).address(),
@@ -187,6 +210,7 @@ FEATURES = {
     H.collections_file: lambda node: node.service.collections.all() == (),
     H.history: recorded,
     H.notified: lambda node: node.service.notifier._file.read() == (),
+    H.encrypted_backups: lambda node: encrypted_backups(node.home) == {},
     H.backups: lambda node: backups_made(node.home) == {},
 }
 """Uses a file in a running node. The result is true if the feature works, and has its data."""

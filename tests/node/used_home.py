@@ -61,6 +61,7 @@ async def use_everything(folder, backup) -> tuple[Home, set[str]]:
         seen = files_in(home)
         await node.stop()
     _use_commands(home, node.config, folder)
+    back_up(home, folder / "encrypted", lambda *_: seen.update(files_in(home)), encrypt=True)
     back_up(home, backup, lambda *_: None)
     return home, seen | files_in(home)
 

@@ -154,10 +154,12 @@ class Bucket:
 
 def object_file(segment: Callable[[int], encryption.Segment]) -> BinaryIO:
     """A file that gets each segment when it is read, and the first one at once."""
-    return cast("BinaryIO", _ObjectFile(segment))
+    return cast("BinaryIO", ObjectFile(segment))
 
 
-class _ObjectFile(RemoteBlob):
+class ObjectFile(RemoteBlob):
+    """The plain bytes of an object, from a function that gives each segment by its number."""
+
     def __init__(self, segment: Callable[[int], encryption.Segment]) -> None:
         self._segment = segment
         self._number, self._present = 0, segment(0)

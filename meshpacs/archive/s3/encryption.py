@@ -55,7 +55,7 @@ def file_size(object_bytes: int) -> int:
 
 
 class BucketKey:
-    """The secret of one archive's objects."""
+    """The secret of one archive's objects, and of its encrypted backups."""
 
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
@@ -77,7 +77,7 @@ class BucketKey:
             data = b""
         key = cls(data[:KEY_BYTES])
         if len(data) <= KEY_BYTES or data != key._checked():
-            raise LocalFault("This is no key of a bucket.", "Compare it with the paper.")
+            raise LocalFault("This is no key of a backup or bucket.", "Compare it with the paper.")
         return key
 
     @property

@@ -39,7 +39,7 @@ class S3Files(HomeLayout):
 
     def _write(self, file: Path, text: str) -> None:
         with disk_faults(self._folder):
-            make_folder(self._folder)
+            make_folder(file.parent)
             write_secret(file, text.encode())
 
     def _remove(self, file: Path) -> None:
@@ -75,12 +75,29 @@ class S3Files(HomeLayout):
                 is_right = self.bucket(self.address(), key).is_marked()
             if not is_right:
                 raise LocalFault("The images in the bucket have another key.", "Check the paper.")
+        with suppress(LocalFault):  # an encrypted backup may need the key that is replaced
+            if (old := self.key()).text != key.text:
+                self._write(self.former / f"key.{old.fingerprint}", old.text)
         self._write(self.s3_key, key.text)
+        self.note_on_paper(key)
+
+    def note_key_entered(self) -> None:
+        """Let the next `s3 move` take the bucket's folder over."""
         self._write(self.s3_key_entered, "")
+
+    def note_on_paper(self, key: BucketKey) -> None:
+        """Record that a user has typed this key."""
         self.note_key_saved(key)
+        self._write(self.s3_key_typed, "\n".join(sorted({*self.on_paper(), key.fingerprint})))
+
+    def on_paper(self) -> list[str]:
+        """The fingerprints of the keys that were typed from paper."""
+        with suppress(OSError):
+            return re.findall("[0-9a-f]{16}", self.s3_key_typed.read_text("ascii", "replace"))
+        return []
 
     def note_key_saved(self, key: BucketKey) -> None:
-        """Record that this key is safe: in a verified backup, or on paper."""
+        """Record that this key is safe: in a verified plain backup, or on paper."""
         self._write(self.s3_key_saved, key.fingerprint)
 
     def is_key_saved(self) -> bool:

@@ -4,10 +4,9 @@ An import would take them for new ones, which this clinic owns and no earlier er
 """
 
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
-from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 from meshpacs.archive.context import Storage
 from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName
@@ -16,7 +15,6 @@ from meshpacs.archive.index.reader import find_content
 from meshpacs.archive.index.writer import StoreOutcome, add_content, add_row
 from meshpacs.archive.versions.reindexing import reindex_study
 from meshpacs.archive.writers.instance_writer import InstanceWriter
-from meshpacs.common.disk import open_private
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Micros
 from meshpacs.common.structs import Frozen
@@ -84,7 +82,7 @@ def was_deleted(storage: Storage, name: BlobName) -> bool:
 
 
 def restore_instances(
-    storage: Storage, files: Mapping[SavedInstance, Path]
+    storage: Storage, instances: Collection[SavedInstance], source: Callable[[BlobName], BinaryIO]
 ) -> Collection[SavedInstance]:
     """Store instances of one study in one transaction; returns those whose files are intact.
 
@@ -93,9 +91,9 @@ def restore_instances(
     """
     writers: dict[SavedInstance, InstanceWriter] = {}
     with ExitStack() as stack:
-        for saved in sorted(files, key=lambda each: each.number):
+        for saved in sorted(instances, key=lambda each: each.number):
             writer = stack.enter_context(InstanceWriter(storage, own=saved.own))
-            if _copy(files[saved], saved.name, writer):
+            if _copy(source, saved.name, writer):
                 writers[saved] = writer
         if writers:
             storage.index.write(lambda tx: _add(storage, tx, writers))
@@ -104,10 +102,10 @@ def restore_instances(
     return writers.keys()
 
 
-def _copy(path: Path, name: BlobName, writer: InstanceWriter) -> bool:
+def _copy(source: Callable[[BlobName], BinaryIO], name: BlobName, writer: InstanceWriter) -> bool:
     """Write a file durably. False: it is unreadable or damaged, or was stored meanwhile."""
     try:
-        with open_private(path, "rb") as file:
+        with source(name) as file:
             modified_ns = os.fstat(file.fileno()).st_mtime_ns
             while piece := file.read(COPY_BYTES):
                 writer.write(piece)

@@ -1,5 +1,6 @@
-"""`meshpacs backup` and `restore`."""
+"""`meshpacs backup`, `backup-key` and `restore`."""
 
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -8,20 +9,31 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.options import FOLDER
-from meshpacs.cli.output import Json, Lines, if_interrupted, listed, progress_text, warning
+from meshpacs.cli.options import FOLDER, home_option
+from meshpacs.cli.output import (
+    Json,
+    Lines,
+    if_interrupted,
+    listed,
+    print_lines,
+    progress_text,
+    warning,
+)
 from meshpacs.cli.wording import clock, count_studies, plural, size
 from meshpacs.common import quoting
+from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
     from meshpacs.node.backup.backup import BackupDone
+    from meshpacs.node.backup.coding import BackupKey
     from meshpacs.node.backup.folder import BackupRecord
     from meshpacs.node.backup.restore import Restored
 
 COMMANDS = {
     "Monitoring and backup": {
         "backup": "Back up this node into a folder.",
+        "backup-key": "Write the key of encrypted backups on paper.",
         "restore": "Restore a node, its archive or a study from a backup.",
     }
 }
@@ -51,6 +63,7 @@ CONTINUES = "The same command continues."
 
 @node_command()
 @click.argument("folder", type=FOLDER)
+@click.option("--encrypt", is_flag=True, help="Encrypt a new backup. Later runs need no option.")
 @click.option("--new", is_flag=True, help="Begin anew in a folder that has lost its backup.")
 @click.option(
     "--verify",
@@ -63,26 +76,40 @@ CONTINUES = "The same command continues."
     multiple=True,
     help="Give up the copy of a file or folder that was removed from the home on purpose.",
 )
-def backup(folder: Path, forget: tuple[str, ...], *, new: bool, verify: bool, home: Home) -> Output:
+def backup(
+    folder: Path, forget: tuple[str, ...], *, encrypt: bool, new: bool, verify: bool, home: Home
+) -> Output:
     """Back up this node into FOLDER, also while it runs.
 
         meshpacs backup /media/disk/north
 
     The next time, only new images are copied. Deleted ones stay in the backup for 30 days, erased
     ones until the node deletes them. An interrupted backup continues when the command is repeated.
-    The backup is not encrypted. Exits with 1 if images, keys or other files that cannot be made
-    again are missing or damaged in the home: their good copies stay in the backup.
+    An encrypted backup counts only after `meshpacs backup-key`. Exits with 1 if images, keys or
+    other files that cannot be made again are missing or damaged in the home: their good copies stay
+    in the backup.
     """
-    from meshpacs.node.backup.backup import back_up
+    from meshpacs.node.backup.backup import back_up, paper_problem, without_paper
 
     with (
         if_interrupted(lambda: CONTINUES),
         progress_text("copying settings and lists") as show,
     ):
-        done = back_up(home, folder, _images(show, "copied"), new=new, verify=verify, forget=forget)
+        done = back_up(
+            home,
+            folder,
+            _images(show, "copied"),
+            new=new,
+            verify=verify,
+            encrypt=encrypt,
+            forget=forget,
+        )
+    needs_paper = str(folder.absolute()) in without_paper(home)
     document = {
         "folder": str(folder.absolute()),
         **_contents(done.record),
+        "encrypted": done.is_encrypted,
+        "needs_paper": needs_paper,
         "copied": done.copied,
         "copied_bytes": done.copied_bytes,
         "unreadable_studies": list(done.unreadable),
@@ -97,6 +124,39 @@ def backup(folder: Path, forget: tuple[str, ...], *, new: bool, verify: bool, ho
     is_whole = not (done.missing or any(each.is_problem for each in done.kept))
     yield Answer(document, incomplete=done.unreadable or not is_whole)
     yield from _backup_lines(done, folder, is_whole=is_whole)
+    if needs_paper:
+        problem = paper_problem(str(folder))
+        yield warning(problem.what)
+        yield warning(f"  {problem.mend}")
+
+
+@click.command("backup-key")
+@click.option("--enter", is_flag=True, help="Type the key from paper, as this host has lost it.")
+@home_option
+def backup_key(*, enter: bool, home: Home) -> None:
+    """Write the key of encrypted backups on paper.
+
+    Shows the key, and has you type it back. Without it, nobody can restore these backups once this
+    host is lost. It is also the key of the S3 bucket.
+    """
+    paper_key(home, enter=enter, take_over=False)
+
+
+def paper_key(home: Home, *, enter: bool, take_over: bool) -> None:
+    """Show the key and have it typed back, or with `enter` take it from paper."""
+    from meshpacs.node.s3.setup import S3Setup
+
+    home.require_node()
+    setup = S3Setup(home)
+    if enter:
+        setup.enter_key(click.prompt("Key"), take_over=take_over)
+        print_lines("The node has the key.")
+        return
+    print_lines(f"Write this key on paper, and lock it away:\n\n  {setup.key()}\n")
+    click.pause("Then press any key.")
+    click.clear()
+    setup.confirm_key(click.prompt("Type it from the paper"))
+    print_lines("The paper has the right key.")
 
 
 def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
@@ -106,6 +166,8 @@ def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
         f"{done.record.name or 'this node'}: {_amount(done.record)}. "
         f"{plural(done.copied, 'image')} copied ({size(done.copied_bytes)})."
     )
+    if done.is_encrypted:
+        yield "It is encrypted."
     if done.recoverable:
         yield f"It keeps {plural(done.recoverable, 'deleted image')} for up to 30 days."
     if done.unreadable:
@@ -122,10 +184,14 @@ def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
         yield from listed(_missing_studies(done), err=True)
         quoted = quoting.quote(str(folder.absolute()))
         yield warning(f"  `meshpacs restore {quoted} --archive` brings them back.")
-    if others := [f"{each.name} ({each.copy})" for each in done.kept if not each.is_problem]:
+    if others := [
+        each.name if done.is_encrypted else f"{each.name} ({each.copy})"
+        for each in done.kept
+        if not each.is_problem
+    ]:
         yield "It also keeps these files, which the home lacks, until `--forget FILE`:"
         yield from listed(others)
-    for fault in (each.fault() for each in done.kept if each.is_problem):
+    for fault in done.faults():
         yield warning(fault.what, "red")
         yield warning(f"  {fault.mend}")
 
@@ -153,11 +219,21 @@ def _missing_studies(done: "BackupDone") -> list[str]:
     metavar="FOLDER",
     help='Where the images go, instead of archive.images of the backup; "" for the home.',
 )
+@click.option(
+    "--decrypt",
+    "target",
+    metavar="TARGET",
+    type=FOLDER,
+    help="Only write a plain copy of an encrypted backup into this folder, as for an import.",
+)
+@click.option("--file", metavar="FILE", help="With --decrypt: only this file of the home.")
 def restore(
     folder: Path,
     study_uid: str | None,
     images: str | None,
     *,
+    target: Path | None,
+    file: str | None,
     only_check: bool,
     archive: bool,
     home: Home,
@@ -170,9 +246,18 @@ def restore(
     --study or --archive, the node keeps its keys, users and restrictions, and erased images are
     left out. An interrupted restore continues when the command is repeated. Exits with 1 if parts
     of the backup are damaged, or if the named study is erased.
+
+    Unless the home has the key of an encrypted backup, it is read from the standard input.
     """
-    if only_check + archive + (study_uid is not None) + (images is not None) > 1:
-        raise click.UsageError("Use only one of --check, --study, --archive and --images.")
+    if only_check + archive + sum(each is not None for each in (study_uid, images, target)) > 1:
+        raise click.UsageError(
+            "Use only one of --check, --study, --archive, --images and --decrypt."
+        )
+    if target is not None:
+        yield from _decrypt(folder, home, target, file)
+        return
+    if file is not None:
+        raise click.UsageError("--file needs --decrypt.")
     if study_uid is not None and not study_uid.strip():
         raise click.UsageError("--study needs a Study Instance UID.")
     if archive or study_uid:
@@ -185,15 +270,16 @@ def restore(
     from meshpacs.node.backup.restore import check
     from meshpacs.node.backup.restore import restore as restore_home
 
+    key = _key_of(folder, home)
     with (
         if_interrupted(lambda: "Nothing was changed." if only_check else CONTINUES),
         progress_text("reading settings and lists") as show,
     ):
         if only_check:
-            found = check(folder, _images(show, "verified"))
+            found = check(folder, _images(show, "verified"), home, key)
         else:
             images = images and str(Path(images).absolute())
-            found = restore_home(folder, home, _images(show, "restored"), images)
+            found = restore_home(folder, home, _images(show, "restored"), images, key)
     document = {
         "home": None if only_check else str(home.folder),
         **_contents(found.record),
@@ -204,6 +290,52 @@ def restore(
     }
     yield Answer(document, incomplete=found.damaged_files or found.damaged_images)
     yield from _restored_lines(found, None if only_check else home)
+
+
+def _key_of(folder: Path, home: Home) -> "BackupKey | None":
+    """The key of a backup, from the home or from the user; None if it is not encrypted."""
+    from meshpacs.node.backup.folder import BackupFolder, KeyNeeded
+
+    try:
+        return BackupFolder.open(folder.absolute(), home).coding.key
+    except KeyNeeded:
+        return _typed_key()
+
+
+def _typed_key() -> "BackupKey":
+    from meshpacs.node.backup.coding import BackupKey
+
+    # Not `click.prompt`, which writes to the standard output, where --json has its document.
+    click.echo("Backup key, from the paper: ", nl=False, err=True)
+    if not (typed := sys.stdin.readline().strip("\ufeff \r\n")):
+        raise LocalFault(
+            "This backup is encrypted, and no key was typed.",
+            "Type the key that `meshpacs backup-key` or the page has shown, or pipe it in.",
+        )
+    return BackupKey.parse(typed)
+
+
+def _decrypt(folder: Path, home: Home, target: Path, file: str | None) -> Output:
+    from meshpacs.node.backup.decryption import decrypt, decrypt_file
+
+    try:
+        key = _key_of(folder, home)
+    except Damaged:  # the images can be decrypted without `backup.json`
+        key = _typed_key()
+    if key is None:
+        raise LocalFault(f"There is no encrypted backup in {folder}.", "Check the folder.")
+    count, damaged = 1, list[str]()
+    if file is not None:
+        target = decrypt_file(folder, key, target, file)
+    else:
+        with if_interrupted(lambda: CONTINUES), progress_text("reading the lists") as show:
+            count, damaged = decrypt(folder, key, target, _images(show, "decrypted"))
+    document = {"target": str(target.absolute()), "files": count, "damaged_files": damaged}
+    yield Answer(document, incomplete=damaged)
+    yield f"{plural(count, 'file')} decrypted into {target}."
+    if damaged:
+        yield warning("These files of the backup are missing or damaged:", "red")
+        yield from listed(damaged, err=True)
 
 
 def restore_images(home: Home, folder: Path, study_uid: str) -> Json:

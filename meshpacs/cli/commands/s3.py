@@ -6,9 +6,10 @@ import time
 import click
 
 from meshpacs.cli.client import Client, NodeNotRunning
+from meshpacs.cli.commands.backup import paper_key
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import home_option
-from meshpacs.cli.output import Json, if_interrupted, print_lines, progress_text, warning
+from meshpacs.cli.output import Json, if_interrupted, progress_text, warning
 from meshpacs.cli.wording import plural, size
 from meshpacs.node.core.home import Home
 
@@ -136,7 +137,7 @@ def _answer(state: Json) -> Output:
         if state["comparing"]:
             yield "The bucket is being compared with the index."
         if state["wanted"] and not state["key_saved"]:
-            advice = "Run `meshpacs backup FOLDER`, or `meshpacs s3 key`."
+            advice = "Write it down with `meshpacs s3 key`."
             yield f"No local file is removed until the key is saved. {advice}"
     if state["lost"]:
         advice = "`meshpacs health` says how to get them back."
@@ -150,16 +151,4 @@ def _answer(state: Json) -> Output:
 @home_option
 def key(*, enter: bool, home: Home) -> None:
     """Write the bucket's key on paper. Without it, nobody can read the images there."""
-    from meshpacs.node.s3.setup import S3Setup
-
-    home.require_node()
-    setup = S3Setup(home)
-    if enter:
-        setup.enter_key(click.prompt("Key"))
-        print_lines("The node has the key.")
-        return
-    print_lines(f"Write this key on paper, and lock it away:\n\n  {setup.key()}\n")
-    click.pause("Then press any key.")
-    click.clear()
-    setup.confirm_key(click.prompt("Type it from the paper"))
-    print_lines("The paper has the right key.")
+    paper_key(home, enter=enter, take_over=True)

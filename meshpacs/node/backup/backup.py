@@ -6,6 +6,7 @@ copied again. An interrupted backup leaves the previous one intact, and the next
 """
 
 import os
+import re
 import sqlite3
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager, suppress
@@ -30,6 +31,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.node.backup.catalog import NOTES, Decisions, open_catalog
+from meshpacs.node.backup.coding import Encrypted
 from meshpacs.node.backup.folder import (
     HIDDEN,
     INDEX,
@@ -40,8 +42,8 @@ from meshpacs.node.backup.folder import (
     copy_file,
     copy_images,
     create_database,
-    is_image_intact,
     is_in_bucket,
+    key_for,
     lacking,
     open_index,
     studies_of,
@@ -80,6 +82,11 @@ class BackupDone(Frozen):
     recoverable: int = 0
     """Deleted images that the backup still has."""
     kept: tuple[KeptFile, ...] = ()
+    is_encrypted: bool = False
+
+    def faults(self) -> list[LocalFault]:
+        """The problems of missing or damaged files in the home."""
+        return [each.fault(is_encrypted=self.is_encrypted) for each in self.kept if each.is_problem]
 
 
 def back_up(
@@ -89,13 +96,15 @@ def back_up(
     *,
     new: bool = False,
     verify: bool = False,
+    encrypt: bool = False,
     forget: Collection[str] = (),
 ) -> BackupDone:
     """Write the backup of a home, whether its node runs or not.
 
     `new` begins a new backup in a folder that has lost the one before. `verify` also reads the
     images that the folder has already, and replaces damaged ones. `forget` names protected files
-    or folders whose copies are given up if the home lacks them.
+    or folders whose copies are given up if the home lacks them. A new backup is encrypted with
+    `encrypt` or the setting `backup.encrypt`; an existing one stays as it is.
 
     Raises:
         LocalFault: the home has no node, or the folder cannot be used.
@@ -104,11 +113,12 @@ def back_up(
     """
     home.require_node()
     folder = folder.absolute()
-    target = BackupFolder(folder)
     with only_backup(home):
         try:
-            _prepare(home, target, new=new)
-            done = _Backup(home, target, show, forget).run(verify=verify)
+            target = _prepare(home, folder, new=new, encrypt=encrypt)
+            note_coding(home, target)
+            with target.working_in(home.backup_work):
+                done = _Backup(home, target, show, forget).run(verify=verify)
             note_made(home, folder, done.record.made_us)
             if is_inherited(home, folder):
                 disk.remove_file(home.inherited_backup)
@@ -148,17 +158,44 @@ def note_made(home: Home, folder: Path, at_us: int) -> None:
     JsonFile(home.backups, dict[str, int]).write(backups_made(home) | {str(folder): at_us})
 
 
-def _prepare(home: Home, target: BackupFolder, *, new: bool) -> None:
+def encrypted_backups(home: Home) -> dict[str, str]:
+    """The fingerprint of the key of each folder with an encrypted backup."""
+    return JsonFile(home.encrypted_backups, dict[str, str]).read()
+
+
+def note_coding(home: Home, backup: BackupFolder) -> None:
+    """Remember an encrypted backup. Call it before `note_made`, or it would count without paper."""
+    if fingerprint := backup.coding.fingerprint:
+        known = encrypted_backups(home) | {str(backup.folder): fingerprint}
+        JsonFile(home.encrypted_backups, dict[str, str]).write(known)
+
+
+def without_paper(home: Home) -> dict[str, str]:
+    """Those `encrypted_backups` that do not count: their key would be lost with the host."""
+    typed = S3Files(home.folder).on_paper()
+    return {folder: key for folder, key in encrypted_backups(home).items() if key not in typed}
+
+
+def lacks_paper(home: Home) -> bool:
+    """Whether a backup waits for the home's present key to be typed back."""
+    with suppress(LocalFault):
+        return S3Files(home.folder).key().fingerprint in without_paper(home).values()
+    return False
+
+
+def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool) -> BackupFolder:
     """Check that the folder can have this node's backup, and mark it."""
-    folder, here = target.folder, home.folder.resolve()
+    target, here = BackupFolder(folder), home.folder.resolve()
     if folder.resolve().is_relative_to(here) or here.is_relative_to(folder.resolve()):
         raise LocalFault(
             "{folder} and the node's home {other} contain each other.",
             "Choose a folder on another disk.",
         ).format(folder=folder, other=home.folder)
     node = read_identity(home).node.hex()
-    record = target.record()
-    if record is None:
+    # Also if its `backup.json` says otherwise now: whoever has the disk could have changed that.
+    encrypt = encrypt or str(folder) in encrypted_backups(home)
+    label = target.label()
+    if label is None:
         if str(folder) in backups_made(home) and not new:
             raise LocalFault(
                 "The backup in {folder} is not there any more.",
@@ -176,15 +213,34 @@ def _prepare(home: Home, target: BackupFolder, *, new: bool) -> None:
             raise LocalFault(
                 "{folder} has other files, but no {record}.", "Choose an empty folder."
             ).format(folder=folder, record=RECORD)
+        if encrypt or _is_set_to_encrypt(home):
+            target = BackupFolder(folder, Encrypted(S3Files(home.folder).key(create=True)))
         disk.make_folder(folder)
         target.write_record(BackupRecord(node))
-    elif record.node != node:
+    elif label.node != node:
         raise LocalFault(
             "{folder} has the backup of another node{name}.",
             "Choose a folder of its own for each node.",
-        ).format(folder=folder, name=record.name and f", {record.name}")
+        ).format(folder=folder, name=label.name and f", {label.name}")
+    elif encrypt and not label.fingerprint:
+        raise LocalFault(
+            "{folder} has a backup that is not encrypted.",
+            "Choose an empty folder for the encrypted one.",
+        ).format(folder=folder)
+    elif label.fingerprint:
+        target = BackupFolder(folder, Encrypted(key_for(folder, label, home)))
+    target.record()  # if it is damaged, nothing is written
     target.files.mkdir(mode=0o700, exist_ok=True)
     disk.keep_private(target.files)
+    return target
+
+
+def _is_set_to_encrypt(home: Home) -> bool:
+    try:
+        return load_config(home.config, {}).backup_encrypt
+    except LocalFault:  # a mistake in another line must not lead to a plain backup
+        text = home.config.read_bytes() if home.config.exists() else b""
+        return bool(re.search(rb"(?mi)^[^#\n]*encrypt\W+true", text))
 
 
 class _Backup(Component):
@@ -211,6 +267,8 @@ class _Backup(Component):
 
     def _note_key(self, record: BackupRecord) -> None:
         """Allow local images to be evicted once the bucket's key was read back from the backup."""
+        if self._target.coding.key is not None:
+            return  # this copy of the key cannot be read without the key
         if (digest := record.files.get(Home.s3_key.name)) and self._target.is_intact(digest):
             with suppress(LocalFault):  # a damaged key, which `health` reports
                 key = BucketKey.parse((self._target.files / digest).read_text("ascii", "replace"))
@@ -221,10 +279,11 @@ class _Backup(Component):
             disk.remove_file(unfinished)
         before: dict[BlobName, str] | None = None
         for _ in range(ATTEMPTS):
+            self._target.clear_work()
             made_us = wall_us()
             hidden, _ = self._hidden()
             files = self._copy_files()
-            with closing(open_index(self._target.files / files[INDEX])) as index:
+            with closing(open_index(self._target.plain_file(files[INDEX]))) as index:
                 _check_complete(index)
                 if verify:
                     self._remove_damaged(index)
@@ -294,11 +353,11 @@ class _Backup(Component):
         """Remove damaged images from the backup, so that they are copied again."""
         for name, _ in all_images(index):
             path = self._images.path(name)
-            if path.exists() and not is_image_intact(path, name):
+            if path.exists() and not self._target.has_intact(name):
                 disk.remove_file(path)
         for name in self._hidden()[0]:
             path = self._target.image_path(name)
-            if path.exists() and not is_image_intact(path, name):
+            if path.exists() and not self._target.has_intact(name):
                 disk.remove_file(path)
 
     def _copy_images(
@@ -327,7 +386,8 @@ class _Backup(Component):
                 else disk.open_private(path, "rb")
             )
 
-        for count, size in copy_images(names, source, self._images, unreadable):
+        coding = self._target.coding
+        for count, size in copy_images(names, source, self._images, unreadable, coding):
             done += count
             self._copied += count
             self._copied_bytes += size
@@ -363,7 +423,7 @@ class _Backup(Component):
             kept=tuple(each.name for each in kept if each.copy and each.is_problem),
         )
         record = with_time(record, previous)
-        notes = target.files / files[NOTES] if NOTES in files else None
+        notes = target.plain_file(files[NOTES]) if NOTES in files else None
         paths = {
             (name.root, name.transfer_syntax): path.relative_to(self._archive.images.hidden)
             for name, path in hidden.items()
@@ -378,20 +438,21 @@ class _Backup(Component):
         target.write_record(record)
         self._note_key(record)
         target.remove_old_files(record)
-        _change_files(review)
+        for path in review.removable:
+            disk.remove_file(path)
+        move_files(review.moves)
         return BackupDone(
             record, self._copied, self._copied_bytes, studies_of(index, unreadable),
-            tuple(review.missing), review.recoverable, tuple(kept),
+            tuple(review.missing), review.recoverable, tuple(kept), target.coding.key is not None,
         )  # fmt: skip
 
 
-def _change_files(review: Review) -> None:
-    for path in review.removable:
-        disk.remove_file(path)
-    folders = {path.parent: None for path in review.moves.values()}
+def move_files(moves: dict[Path, Path]) -> None:
+    """Give each file its new path, durably."""
+    folders = {path.parent: None for path in moves.values()}
     for folder in folders:
         disk.make_folder(folder)
-    for path, moved in review.moves.items():
+    for path, moved in moves.items():
         disk.replace_file(path, moved)
     for folder in folders:
         disk.sync_folder(folder)
@@ -455,9 +516,27 @@ def _check_complete(index: sqlite3.Connection) -> None:
         )
 
 
+def paper_problem(folder: str) -> Problem:
+    return Problem(
+        Health.DEGRADED,
+        "The encrypted backup in {folder} does not count yet: its key is not on paper.",
+        "Write it down and type it back: under Settings, Backup, or with `meshpacs backup-key`.",
+    ).format(folder=folder)
+
+
 def backup_age(context: NodeContext) -> Iterator[Problem]:
-    """Say how old the newest backup is, if any was made: its timer may have stopped."""
-    made = backups_made(context.home)
+    """Say how old the newest backup is that counts, if any was made: its timer may have stopped."""
+    home, config = context.home, context.config.config
+    made, own = backups_made(home), str(Path(config.backup_folder))
+    if config.backup_encrypt and own in made and own not in encrypted_backups(home):
+        yield Problem(
+            Health.DEGRADED,
+            "{folder} has a backup that is not encrypted.",
+            "Choose an empty folder for the encrypted one.",
+        ).format(folder=own)
+    unsafe = {folder: made.pop(folder) for folder in without_paper(home) if folder in made}
+    if unsafe and (lacks_paper(home) or not made):
+        yield paper_problem(max(unsafe, key=unsafe.__getitem__))
     if made:
         folder = max(made, key=made.__getitem__)
         old = context.clock.wall() - made[folder] > BACKUP_OLD_US

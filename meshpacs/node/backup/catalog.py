@@ -285,7 +285,7 @@ def open_catalog(
 ) -> Iterator[Catalog]:
     """Open those databases of a backup that are intact."""
     index, retained, notes = (
-        backup.files / digest if digest and backup.is_intact(digest) else None
+        backup.plain_file(digest) if digest and backup.is_intact(digest) else None
         for digest in (record.files.get(INDEX), record.retained, record.files.get(NOTES))
     )
     with ExitStack() as stack:

@@ -9,17 +9,21 @@
 
 Existing files are skipped. Each copy is read back from the disk before it gets its name, so a file
 with its final name is complete, also after a crash.
+
+An encrypted backup has the same folders; coding.py names and encrypts their files. Nothing plain is
+written there, not even for a moment: databases are made and opened in a *work folder* in the home.
 """
 
 import hashlib
+import io
 import os
 import sqlite3
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, TypeVar
 
 import msgspec
 
@@ -29,10 +33,12 @@ from meshpacs.archive.files.blob_store import (
     SUBFOLDERS,
     BlobName,
     BlobStore,
-    RemoteBlob,
 )
 from meshpacs.archive.index.database import S3_SCHEMA_VERSION
 from meshpacs.archive.index.reader import is_uploaded
+from meshpacs.archive.s3.bucket import object_id
+from meshpacs.archive.s3.encryption import OVERHEAD, BucketKey, ObjectId, Segment, file_size
+from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.common import disk
 from meshpacs.common.disk import sync_file, sync_folder, write_all, write_durably
 from meshpacs.common.errors import Damaged, LocalFault, Refused, Unavailable
@@ -41,10 +47,18 @@ from meshpacs.common.instances import LeafDigests
 from meshpacs.common.limits import MAX_FILE_META_BYTES
 from meshpacs.common.structs import Frozen, field
 from meshpacs.dataset.part10 import file_meta_of
+from meshpacs.node.backup.coding import PLAIN, Coding, Encrypted, Write, file_id
+from meshpacs.node.core.home import Home
 
-FORMAT = 1
+T = TypeVar("T")
+
+FORMAT, ENCRYPTED_FORMAT = 1, 2
 
 RECORD = "backup.json"
+
+RECORD_ID = ObjectId(Digest(bytes(32)), "record")
+
+RETAINED = "the list of deleted and hidden images"
 
 INDEX = "archive/index.sqlite"
 """The index's path in a home, and its key in `BackupRecord.files`."""
@@ -92,37 +106,168 @@ class BackupRecord(Frozen, omit_defaults=True):
     kept: tuple[str, ...] = ()
     """Files that are older copies, because the home's were missing or damaged."""
 
+    @property
+    def all_files(self) -> dict[str, str]:
+        """`files`, and the database of retained images."""
+        return self.files | ({RETAINED: self.retained} if self.retained else {})
+
+
+class Label(Frozen, omit_defaults=True):
+    """The part of `backup.json` that needs no key. Older releases refuse it by its format."""
+
+    node: str
+    format: int = FORMAT
+    fingerprint: str = ""
+    """That of the key; empty in a plain backup."""
+    sealed: bytes = b""
+    """The encrypted `BackupRecord`."""
+    name: str = ""
+    """The clinic's name; only in a plain backup."""
+
+
+class KeyNeeded(LocalFault):
+    """A backup is encrypted, and the home does not have its key."""
+
+
+def key_for(folder: Path, label: Label, home: Home | None) -> BucketKey:
+    """The home's key, if it is that of the backup. Raises `KeyNeeded` otherwise."""
+    with suppress(LocalFault):
+        if home and (key := S3Files(home.folder).key()).fingerprint == label.fingerprint:
+            return key
+    raise KeyNeeded(
+        "The backup in {folder} is encrypted with a key that this node lacks.",
+        "Type it from the paper with `meshpacs backup-key --enter`, or use another folder.",
+    ).format(folder=folder)
+
+
+class BackupImages(BlobStore):
+    """The folder `archive/` of a backup. `walk` gives the names and sizes of the plain files."""
+
+    def __init__(self, folder: Path, coding: Coding, *, create: bool) -> None:
+        super().__init__(folder, create=create)
+        self._coding = coding
+
+    def _path_text(self, name: BlobName) -> str:
+        return f"{self.folder}/{_place(self._coding, name)}"
+
+    def walk(self) -> Iterator[tuple[bool, Path, dict[str, int]]]:
+        coding = self._coding
+        plain = {coding.subfolder(each): each for each in SUBFOLDERS}
+        for fetched, subfolder, stored in super().walk():
+            first = plain[subfolder.name]
+            sizes = {
+                name.file: coding.plain_size(size)
+                for file, size in stored.items()
+                if (name := coding.parse_image(file, fetched=fetched))
+                if name.root[:1].hex() == first
+            }
+            yield fetched, subfolder.with_name(first), sizes
+
+    def names(self) -> Iterator[BlobName]:
+        for fetched, _, sizes in self.walk():
+            yield from filter(None, (BlobName.parse(file, fetched=fetched) for file in sizes))
+
+
+def _place(coding: Coding, name: BlobName) -> str:
+    subfolder = coding.subfolder(name.root[:1].hex())
+    return f"{KINDS[name.fetched]}/{subfolder}/{coding.image_file(name)}"
+
 
 class BackupFolder:
     """One folder with the backup of one node."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, coding: Coding = PLAIN) -> None:
         self.folder = folder
         self.files = folder / "files"
+        self.coding = coding
+        self._work: Path | None = None
+
+    @classmethod
+    def open(cls, folder: Path, home: Home | None, key: BucketKey | None = None) -> "BackupFolder":
+        """The backup in a folder. An encrypted one is read with `key`, or else with the home's.
+
+        Raises:
+            KeyNeeded: no key is given, and the home lacks that of the backup.
+        """
+        label = cls(folder).label()
+        if label is None or not label.fingerprint:
+            return cls(folder)
+        return cls(folder, Encrypted(key or key_for(folder, label, home)))
+
+    @contextmanager
+    def working_in(self, work: Path) -> Iterator[None]:
+        """Use `work` as the work folder, and remove it afterwards. Nobody else may use it."""
+        self._work = work
+        try:
+            self.clear_work()  # a killed process has left it
+            yield
+        finally:
+            self.clear_work()
+            self._work = None
+
+    def clear_work(self) -> None:
+        if self._work is not None and self._work.exists():
+            disk.remove_folder(self._work)
+
+    def _work_file(self, name: str) -> Path:
+        assert self._work is not None, "only within `working_in`"
+        self._work.mkdir(mode=0o700, exist_ok=True)
+        disk.keep_private(self._work)
+        return self._work / name
+
+    def label(self) -> Label | None:
+        """Read the label in `backup.json`; None if there is none.
+
+        Raises:
+            Damaged: it cannot be read.
+            LocalFault: a newer version of meshpacs has written it.
+        """
+        try:
+            label = self._decoded((self.folder / RECORD).read_bytes(), Label)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except OSError as error:
+            raise disk.disk_fault(error, self.folder) from error
+        if label.format > (ENCRYPTED_FORMAT if label.fingerprint else FORMAT):
+            raise LocalFault(
+                "A newer version of meshpacs than {version} has written {folder}.",
+                "Install the newest version.",
+            ).format(version=__version__, folder=self.folder)
+        return label
+
+    def _decoded(self, data: bytes, kind: type[T]) -> T:
+        try:
+            return msgspec.json.decode(data, type=kind)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise Damaged("{path} cannot be read.", "Use another backup.").format(
+                path=self.folder / RECORD
+            ) from error
 
     def record(self) -> BackupRecord | None:
         """Read `backup.json`; None if there is none.
 
         Raises:
             Damaged: it cannot be read.
-            LocalFault: a newer version of meshpacs has written it.
+            LocalFault: a newer version of meshpacs has written it, or the key is wrong.
         """
-        path = self.folder / RECORD
-        try:
-            record = msgspec.json.decode(path.read_bytes(), type=BackupRecord)
-        except (FileNotFoundError, NotADirectoryError):
+        path, key = self.folder / RECORD, self.coding.key
+        if (label := self.label()) is None:
             return None
-        except OSError as error:
-            raise disk.disk_fault(error, self.folder) from error
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise Damaged("{path} cannot be read.", "Use another backup.").format(
-                path=path
-            ) from error
-        if record.format > FORMAT:
+        if key is not None:
+            found = key.unseal(RECORD_ID, 0, label.sealed, len(label.sealed))
+            if found is None and label.fingerprint != key.fingerprint:
+                raise LocalFault(
+                    "The backup in {folder} has another key.", "Check the paper."
+                ).format(folder=self.folder)
+            record = self._decoded(found.data if found else b"", BackupRecord)
+        elif label.fingerprint:
             raise LocalFault(
-                "A newer version of meshpacs than {version} has written {folder}.",
-                "Install the newest version.",
-            ).format(version=__version__, folder=self.folder)
+                "The backup in {folder} is encrypted.",
+                "Make a plain copy with `meshpacs restore FOLDER --decrypt TARGET`, and use that.",
+            ).format(folder=self.folder)
+        else:
+            with disk.disk_faults(self.folder):
+                record = self._decoded(path.read_bytes(), BackupRecord)
         if not all(map(_is_in_home, record.files)):
             raise Damaged("{path} names files outside of a home.", "Use another backup.").format(
                 path=path
@@ -148,63 +293,115 @@ class BackupFolder:
         return record
 
     def write_record(self, record: BackupRecord) -> None:
-        write_durably(self.folder / RECORD, msgspec.json.format(msgspec.json.encode(record)))
+        data = msgspec.json.encode(record)
+        if (key := self.coding.key) is not None:
+            # One segment of any length, so it names the size that `unseal` computes.
+            size = file_size(len(data) + OVERHEAD)
+            sealed = key.seal(RECORD_ID, 0, Segment(data, size, fetched=False))
+            label = Label(record.node, ENCRYPTED_FORMAT, key.fingerprint, sealed)
+            data = msgspec.json.encode(label)
+        write_durably(self.folder / RECORD, msgspec.json.format(data))
 
-    def images(self, *, create: bool) -> BlobStore:
-        return BlobStore(self.folder / "archive", create=create)
+    def images(self, *, create: bool) -> BackupImages:
+        return BackupImages(self.folder / "archive", self.coding, create=create)
 
     def removed_path(self, name: BlobName) -> Path:
         """The path of a deleted or hidden image: not in `archive/`, which users may import."""
-        return self.folder / "removed" / KINDS[name.fetched] / name.root[:1].hex() / name.file
+        return self.folder / "removed" / _place(self.coding, name)
 
     def removed_images(self) -> Iterator[tuple[BlobName, Path]]:
         for fetched, kind in KINDS.items():
             for path in (self.folder / "removed" / kind).glob("*/*"):
-                if (name := BlobName.parse(path.name, fetched=fetched)) is not None:
+                if (name := self.coding.parse_image(path.name, fetched=fetched)) is not None:
                     yield name, path
 
     def image_path(self, name: BlobName) -> Path:
         """The path of an image, wherever it is."""
-        path = self.folder / "archive" / KINDS[name.fetched] / name.root[:1].hex() / name.file
+        path = self.folder / "archive" / _place(self.coding, name)
         return path if path.exists() else self.removed_path(name)
+
+    def open_image(self, name: BlobName) -> BinaryIO:
+        return self.coding.open(self.image_path(name), object_id(name))
+
+    def has_intact(self, name: BlobName) -> bool:
+        return is_image_intact(self.image_path(name), name, self.coding)
 
     def has_hidden(self, name: BlobName, file: Path) -> bool:
         """Whether a hidden image is here. Release 0.2.0 kept it among the files of the home."""
         target = self.image_path(name)
         with suppress(OSError):  # it is copied, also if the disk has no hard links
-            if not target.exists() and self.is_intact(digest := file_digest(file)):
+            is_plain = self.coding.key is None
+            if is_plain and not target.exists() and self.is_intact(digest := file_digest(file)):
                 target.parent.mkdir(parents=True, exist_ok=True)
                 target.hardlink_to(self.files / digest)
         return target.exists()
 
     # ------------------------------------------------------------ files of the home
 
+    def stored_file(self, digest: str) -> Path:
+        return self.files / self.coding.home_file(digest)
+
+    def open_file(self, digest: str) -> BinaryIO:
+        return self.coding.open(self.stored_file(digest), file_id(digest))
+
+    def plain_file(self, digest: str) -> Path:
+        """A path at which an intact file can be read."""
+        if self.coding.key is None:
+            return self.stored_file(digest)
+        if not (path := self._work_file(digest)).exists():
+            with self.open_file(digest) as file, disk.disk_faults(path.parent):
+                write_file(file, path)
+        return path
+
+    def extract(self, digest: str, target: Path) -> None:
+        """Replace `target` by an intact file of the backup, durably."""
+        disk.make_folder(target.parent)
+        unfinished = target.with_name(f".{target.name}.tmp")
+        disk.remove_file(unfinished, missing_ok=True)
+        with self.open_file(digest) as file:
+            write_file(file, unfinished)
+        make_durable(unfinished)
+        disk.replace_file(unfinished, target)
+        sync_folder(target.parent)
+
     def add_file(self, write: Callable[[Path], None]) -> str:
         """Store the file that `write` creates; return its digest. Equal files are stored once."""
         temporary = self.files / "unfinished"
-        disk.remove_file(temporary, missing_ok=True)
-        write(temporary)
-        name = file_digest(temporary)
-        if self.is_intact(name):
-            disk.remove_file(temporary)
-            return name
-        make_durable(temporary)
-        if file_digest(temporary) != name:
-            raise _written_wrongly(self.folder)
-        disk.replace_file(temporary, self.files / name)
-        sync_folder(self.files)
-        return name
-
-    def is_intact(self, digest: str) -> bool:
-        """Whether a file has the digest in its name."""
+        plain = temporary if self.coding.key is None else self._work_file(temporary.name)
+        disk.remove_file(plain, missing_ok=True)
         try:
-            return file_digest(self.files / digest) == digest
-        except OSError:
+            write(plain)
+        except (OSError, sqlite3.Error) as error:
+            fault = disk.disk_fault(error, plain.parent)
+            if plain != temporary and isinstance(fault, disk.DiskFull):  # the home's disk is
+                raise fault from error
+            raise
+        digest = file_digest(plain)
+        if not self.is_intact(digest):
+            if plain != temporary:
+                with plain.open("rb") as file, disk.open_private(temporary, "wb") as copy:
+                    _pass_on(file, self.coding.writer(copy, file_id(digest), plain.stat().st_size))
+            make_durable(temporary)
+            if not self.is_intact(digest, temporary):
+                raise _written_wrongly(self.folder)
+            disk.replace_file(temporary, self.stored_file(digest))
+            sync_folder(self.files)
+        disk.remove_file(plain, missing_ok=True)
+        return digest
+
+    def is_intact(self, digest: str, path: Path | None = None) -> bool:
+        """Whether the file of this digest, or the one at `path`, has the right contents."""
+        found = hashlib.sha256()
+        try:
+            with self.coding.open(path or self.stored_file(digest), file_id(digest)) as file:
+                _pass_on(file, found.update)
+        except (OSError, ValueError):  # ValueError: a damaged record has no digest there
             return False
+        return found.hexdigest() == digest
 
     def remove_old_files(self, record: BackupRecord) -> None:
         """Remove files of the home that the record does not list, and unfinished copies."""
-        listed = {*record.files.values(), record.retained}
+        listed = {*map(self.coding.home_file, record.all_files.values())}
         for file in self.files.iterdir():
             if file.name not in listed:
                 disk.remove_file(file)
@@ -223,9 +420,19 @@ def file_digest(path: Path) -> str:
 
 def copy_file(source: Path, target: Path) -> None:
     """Copy a file to a new one that only its owner can read."""
-    with source.open("rb") as reading, disk.open_private(target, "xb") as copy:
-        while piece := reading.read(COPY_BYTES):
-            write_all(copy, piece)
+    with source.open("rb") as reading:
+        write_file(reading, target)
+
+
+def write_file(source: BinaryIO, target: Path) -> None:
+    """`copy_file` for an open file."""
+    with disk.open_private(target, "xb") as copy:
+        _pass_on(source, lambda piece: write_all(copy, piece))
+
+
+def _pass_on(source: BinaryIO, write: Write) -> None:
+    while piece := source.read(COPY_BYTES):
+        write(piece)
 
 
 def make_durable(path: Path) -> None:
@@ -300,16 +507,16 @@ def lacking(store: BlobStore, index: sqlite3.Connection) -> Iterator[BlobName]:
                 yield name
 
 
-def is_image_intact(path: Path, name: BlobName) -> bool:
+def is_image_intact(path: Path, name: BlobName, coding: Coding) -> bool:
     """Read an image, and compare it with its name."""
     try:
-        with disk.open_private(path, "rb") as file:
+        with coding.open(path, object_id(name)) as file:
             return _read_image(file) == name.root
     except (OSError, Refused):
         return False
 
 
-def _read_image(file: BinaryIO, write: Callable[[bytes], None] = lambda _: None) -> Digest:
+def _read_image(file: BinaryIO, write: Write = lambda _: None) -> Digest:
     """Read an image, pass on its bytes, and return the digest that names it."""
     head = file.read(MAX_FILE_META_BYTES)
     meta = file_meta_of(head)
@@ -327,10 +534,11 @@ def copy_images(
     source: Callable[[BlobName], BinaryIO],
     target: BlobStore,
     unreadable: dict[BlobName, str],
+    coding: Coding = PLAIN,
 ) -> Iterator[tuple[int, int]]:
     """Copy images into a store in groups; yields number and bytes of each, once it is durable.
 
-    `unreadable` gets the missing and damaged ones, with the reason.
+    `unreadable` gets the missing and damaged ones, with the reason. `coding` is the target's.
 
     Raises:
         OSError: the target cannot be written.
@@ -340,7 +548,7 @@ def copy_images(
     while group := tuple(islice(remaining, TOGETHER)):
         written: list[tuple[BlobName, Path]] = []
         for name in group:
-            path, problem = _copy_image(source, target, name)
+            path, problem = _copy_image(source, target, name, coding)
             if problem:
                 disk.remove_file(path)
                 unreadable[name] = problem
@@ -349,7 +557,7 @@ def copy_images(
         for _, path in written:
             make_durable(path)
         for name, path in written:
-            if not is_image_intact(path, name):
+            if not is_image_intact(path, name, coding):
                 raise _written_wrongly(target.folder)
         size = sum(path.stat().st_size for _, path in written)
         for folder in {target.add(path, name): None for name, path in written}:
@@ -358,7 +566,7 @@ def copy_images(
 
 
 def _copy_image(
-    source: Callable[[BlobName], BinaryIO], target: BlobStore, name: BlobName
+    source: Callable[[BlobName], BinaryIO], target: BlobStore, name: BlobName, coding: Coding
 ) -> tuple[Path, str]:
     """Copy an image to a temporary file; return its path, and any fault of the source."""
     path, copy = target.new_file()
@@ -371,10 +579,12 @@ def _copy_image(
             return path, "its file cannot be read"
         with reading:
             failed: list[OSError] = []
+            store = coding.writer(copy, object_id(name), reading.seek(0, io.SEEK_END))
+            reading.seek(0)
 
             def write(piece: bytes) -> None:
                 try:
-                    write_all(copy, piece)
+                    store(piece)
                 except OSError as error:
                     failed.append(error)
                     raise
@@ -389,9 +599,10 @@ def _copy_image(
                     raise
                 return path, "its file cannot be read"
             # A rebuilt index takes the order of duplicate instances from these times.
-            modified_ns = os.fstat(
-                (copy if isinstance(reading, RemoteBlob) else reading).fileno()
-            ).st_mtime_ns
+            try:
+                modified_ns = os.fstat(reading.fileno()).st_mtime_ns
+            except io.UnsupportedOperation:  # an object of the bucket
+                modified_ns = os.fstat(copy.fileno()).st_mtime_ns
         target.start_writeback(copy)
     with suppress(PermissionError):  # on a share the file may belong to another user
         os.utime(path, ns=(modified_ns, modified_ns))

@@ -35,7 +35,7 @@ from meshpacs.node.backup.catalog import (
     SavedStudy,
     open_catalog,
 )
-from meshpacs.node.backup.folder import BackupFolder, copy_file, is_image_intact, make_durable
+from meshpacs.node.backup.folder import BackupFolder, make_durable, write_file
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.apply_erasures import ErasedCopies
 from meshpacs.node.signed_notes.exchange import NoteExchange
@@ -120,7 +120,7 @@ class StudyRestore(Mutable):
             self.archive.restore_correction(study.uid, correction)
         self.prepare(study)
         files = {each.instance: self.backup.image_path(each.instance.name) for each in images}
-        restored = self.archive.restore_instances(files)
+        restored = self.archive.restore_instances(files, self.backup.open_image)
         self.result.studies += bool(restored)
         self.result.restored += len(restored)
         self.result.bytes += sum(files[each].stat().st_size for each in restored)
@@ -135,17 +135,18 @@ class StudyRestore(Mutable):
         """Put an image among the archive's hidden ones."""
         name, prefix = image.instance.name, OWN if image.instance.own else FETCHED
         usual = f"{self.decisions().digest(study_uid).hex()}/{prefix}{name.file}"
-        folder, source = self.archive.hidden.folder, self.backup.image_path(name)
+        folder = self.archive.hidden.folder
         target = folder / (image.hidden or usual)
         if not target.resolve().is_relative_to(folder.resolve()):
             target = folder / usual
         if not target.exists():
-            if not is_image_intact(source, name):
+            if not self.backup.has_intact(name):
                 self._note_damaged(study_uid)
                 return
             unfinished = self.archive.folder / "arriving" / target.name
             remove_file(unfinished, missing_ok=True)
-            copy_file(source, unfinished)
+            with self.backup.open_image(name) as source:
+                write_file(source, unfinished)
             make_durable(unfinished)
             make_folder(target.parent)
             replace_file(unfinished, target)
@@ -192,7 +193,8 @@ class Backups(Component):
             Damaged: the backup's lists are damaged.
             Unavailable: the archive is missing, or a disk is full or failing.
         """
-        context, backup = self._context, BackupFolder(folder)
+        context = self._context
+        backup = await trio.to_thread.run_sync(self._own_backup, folder)
         await context.executor.read(context.archive.check_folder)
         await self._exchange.catch_up()
         restore = StudyRestore(backup, context.archive, self._decisions, self._prepare)
@@ -235,14 +237,19 @@ class Backups(Component):
     def _decisions(self) -> Decisions:
         return Decisions(self._exchange.store.table.notes, self._context.stored_identity)
 
-    def _open(self, stack: ExitStack, restore: StudyRestore) -> Catalog:
-        backup = restore.backup
-        record = backup.complete_record()
-        if record.node != self._context.node.hex():
+    def _own_backup(self, folder: Path) -> BackupFolder:
+        label = BackupFolder(folder).label()
+        if label is not None and label.node != self._context.node.hex():
             raise LocalFault(
                 "{folder} has the backup of another node{name}.",
                 "Name a backup of this node. Another one is restored into an empty --home.",
-            ).format(folder=backup.folder, name=record.name and f", {record.name}")
+            ).format(folder=folder, name=label.name and f", {label.name}")
+        return BackupFolder.open(folder, self._context.home)
+
+    def _open(self, stack: ExitStack, restore: StudyRestore) -> Catalog:
+        backup = restore.backup
+        record = backup.complete_record()
+        stack.enter_context(backup.working_in(self._context.home.backup_work))
         restore.result.made_us = record.made_us
         catalog = stack.enter_context(open_catalog(backup, record, self._context.stored_identity))
         if catalog.index is None or (record.retained and catalog.retained is None):

@@ -49,7 +49,7 @@ class KeptFile(NamedTuple):
     def is_problem(self) -> bool:
         return self.state in (FileState.MISSING, FileState.DAMAGED)
 
-    def fault(self) -> LocalFault:
+    def fault(self, *, is_encrypted: bool) -> LocalFault:
         """The problem of a missing or damaged file, and how to get it back."""
         if self.copy is None:
             return LocalFault(
@@ -58,7 +58,10 @@ class KeptFile(NamedTuple):
             ).format(name=self.name)
         return LocalFault(
             "{name} in the home is missing or damaged. The backup keeps its last good copy.",
-            "Stop the node, and copy {copy} there. If it was removed on purpose, run "
+            "Stop the node, and get it with `meshpacs restore FOLDER --decrypt HOME --file {name}`."
+            " If it was removed on purpose, run `meshpacs backup FOLDER --forget {name}`."
+            if is_encrypted
+            else "Stop the node, and copy {copy} there. If it was removed on purpose, run "
             "`meshpacs backup FOLDER --forget {name}`.",
         ).format(name=self.name, copy=self.copy)
 
@@ -76,19 +79,22 @@ def keep_good_copies(
         if row is None or not row.is_protected:
             continue
         old, new = previous.files.get(name), files.get(name)
-        is_good = new is not None and _is_readable(row, backup.files / new)
+        is_good = new is not None and _is_readable(row, backup, new)
         if is_good and old in (None, new):
             continue
         is_wanted = not any(map(Path(name).is_relative_to, forget))
-        copy = backup.files / old if old and is_wanted and backup.is_intact(old) else None
-        if copy is None or not _is_readable(row, copy):
+        if not (old and is_wanted and backup.is_intact(old) and _is_readable(row, backup, old)):
             kept += [KeptFile(name, FileState.DAMAGED, None)] if new and not is_good else []
-        elif not is_good:
-            files[name] = copy.name
+            continue
+        copy = backup.stored_file(old)
+        if not is_good:
+            files[name] = old
             kept.append(KeptFile(name, FileState.DAMAGED if new else _absence(row), copy))
-        elif name in previous.kept or not _continues(row, copy, backup.files / files[name]):
-            former = f"{Home.former.name}{name}.{copy.name[:8]}"
-            files[former] = copy.name
+        elif name in previous.kept or not _continues(
+            row, backup.plain_file(old), backup.plain_file(files[name])
+        ):
+            former = f"{Home.former.name}{name}.{old[:8]}"
+            files[former] = old
             kept.append(KeptFile(former, FileState.REPLACED, copy))
     return kept
 
@@ -99,23 +105,28 @@ def _absence(row: HomeFile) -> FileState:
     return FileState.OFFLINE if row.backup is InBackup.KEPT_OFFLINE else FileState.MISSING
 
 
-def _is_readable(row: HomeFile, copy: Path) -> bool:
+def _is_readable(row: HomeFile, backup: BackupFolder, digest: str) -> bool:
     """Whether the copy of a file has the right format. Databases were checked when copied."""
+
+    def read() -> bytes:  # not by a path: a key that is kept offline must not reach the home's disk
+        with backup.open_file(digest) as file:
+            return file.read()
+
     try:
         if row is Home.s3_key:
-            BucketKey.parse(copy.read_text("ascii"))
+            BucketKey.parse(read().decode("ascii"))
         elif row is Home.config:
-            load_config(copy, {})
-        elif row in (Home.tls_key, Home.authority_key):
-            if b"ENCRYPTED" not in (data := copy.read_bytes()):
+            load_config(backup.plain_file(digest), {})
+        elif row in (Home.tls_key, Home.authority_key, Home.page_authority_key):
+            if b"ENCRYPTED" not in (data := read()):
                 load_pem_private_key(data, None)
         elif row.name.endswith(".pem"):
-            x509.load_pem_x509_certificates(copy.read_bytes())
+            x509.load_pem_x509_certificates(read())
         elif row.name.endswith(".toml"):
-            parse_toml(read_text(copy), row.name)
-            return copy.stat().st_size > 0
+            parse_toml(read_text(backup.plain_file(digest)), row.name)
+            return bool(read())
         elif row.name.endswith(".json"):
-            return isinstance(json.loads(copy.read_bytes()), dict)
+            return isinstance(json.loads(read()), dict)
     except (LocalFault, ValueError):
         return False
     return True

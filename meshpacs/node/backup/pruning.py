@@ -17,13 +17,14 @@ from pathlib import Path
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import Header, scan_file
+from meshpacs.archive.s3.bucket import object_id
 from meshpacs.archive.writers.restoring import SavedInstance
-from meshpacs.common.disk import open_private
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND
 from meshpacs.common.structs import Frozen, Mutable, field, replace
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, ErasureState
 from meshpacs.node.backup import catalog
+from meshpacs.node.backup.coding import Undecryptable
 from meshpacs.node.backup.folder import BackupFolder, BackupRecord, create_database, listed_images
 
 DAY_S = 24 * 3600
@@ -104,7 +105,7 @@ class Review(Mutable):
             for file in sizes:
                 name, size = listed.get(file) or (BlobName.parse(file, fetched=fetched), None)
                 if name is not None and size is None:
-                    yield name, subfolder / file
+                    yield name, store.path(name)
         yield from self.backup.removed_images()
 
     def _by_study(self) -> dict[str, dict[catalog.Key, tuple[BlobName, Path]]]:
@@ -117,7 +118,7 @@ class Review(Mutable):
                 self.removable.append(path)  # archive and backup have it in another folder
                 continue
             uid = self.previous.study_of(name)
-            if uid is None and (header := _header(path)) is not None:
+            if uid is None and (header := _header(self.backup, name, path)) is not None:
                 uid = header.study_uid
             if (
                 uid is not None
@@ -151,7 +152,9 @@ class Review(Mutable):
                 "SELECT origin, version, signed FROM manifests WHERE study_uid = ?", (uid,)
             )
         )
-        known = ((key, study.images.get(key) or _described(*files[key])) for key in files)
+        known = (
+            (key, study.images.get(key) or _described(self.backup, *files[key])) for key in files
+        )
         study.images = {key: image for key, image in known if image is not None}
         erased, is_held = self.decisions.erased(study), self.decisions.is_held(uid)
         for key, before in list(study.images.items()):
@@ -223,19 +226,19 @@ class Review(Mutable):
         return passed_s >= period_s or (is_final and self._is_deleted(image.key))
 
 
-def _described(name: BlobName, path: Path) -> catalog.SavedImage | None:
+def _described(backup: BackupFolder, name: BlobName, path: Path) -> catalog.SavedImage | None:
     """An image that no index of the backup has listed, such as one of an interrupted run."""
-    header = _header(path)
+    header = _header(backup, name, path)
     if header is None:
         return None
     arrived_us = path.stat().st_mtime_ns // 1000
     return catalog.SavedImage(SavedInstance(name, header.sop_uid, not name.fetched, arrived_us))
 
 
-def _header(path: Path) -> Header | None:
+def _header(backup: BackupFolder, name: BlobName, path: Path) -> Header | None:
     """The header of an image; None if the file is damaged."""
-    with open_private(path, "rb") as file:
-        try:
+    try:
+        with backup.coding.open(path, object_id(name)) as file:
             return scan_file(file, "latin_1")[2]
-        except Refused:
-            return None
+    except (Refused, Undecryptable):
+        return None

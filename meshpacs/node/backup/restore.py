@@ -3,35 +3,36 @@
 import json
 import shutil
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import chain
 from pathlib import Path
 from sqlite3 import Connection
+from tempfile import TemporaryDirectory
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.files.folder_id import FolderId
+from meshpacs.archive.s3.encryption import BucketKey
 from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.common import disk, quoting
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.home_layout import IfDamaged, home_file
 from meshpacs.common.limits import MIB
 from meshpacs.common.mounts import absent_mount
+from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.node.backup.backup import Show, note_made
+from meshpacs.node.backup.backup import Show, note_coding, note_made, only_backup
 from meshpacs.node.backup.catalog import open_catalog
 from meshpacs.node.backup.folder import (
     HIDDEN,
     INDEX,
+    RETAINED,
     BackupFolder,
     BackupRecord,
     all_images,
-    copy_file,
     copy_images,
-    is_image_intact,
     is_in_bucket,
     listed_images,
-    make_durable,
     open_index,
     studies_of,
 )
@@ -48,8 +49,6 @@ UNFINISHED = "restoring.json"
 UNFINISHED_MESH_FILE = "restoring-mesh.json"
 """`mesh.json` gets its name last, because a home with that file has a node."""
 
-RETAINED = "the list of deleted and hidden images"
-
 
 class Restored(Frozen):
     """The contents of a backup, and its damaged parts."""
@@ -62,72 +61,91 @@ class Restored(Frozen):
     """The address of the bucket that the restored home reads."""
 
 
-def check(folder: Path, show: Show) -> Restored:
+def check(
+    folder: Path, show: Show, home: Home | None = None, key: BucketKey | None = None
+) -> Restored:
     """Read a whole backup and verify it. Changes nothing.
+
+    The lists of an encrypted one are opened in the home, or without a node in a temporary folder.
 
     Raises:
         LocalFault: the folder has no complete backup.
     """
-    backup = BackupFolder(folder.absolute())
+    backup = BackupFolder.open(folder.absolute(), home, key)
     record = backup.complete_record()
     damaged_files = _damaged_files(backup, record)
     store, damaged = backup.images(create=False), dict[BlobName, str]()
-    with _index(backup, record, damaged_files) as index:
+    with ExitStack() as stack:
         with disk.disk_faults(backup.folder):
+            if backup.coding.key and home and home.has_node:
+                stack.enter_context(only_backup(home))
+                stack.enter_context(backup.working_in(home.backup_work))
+            elif backup.coding.key:
+                temporary = Path(stack.enter_context(TemporaryDirectory()))
+                stack.enter_context(backup.working_in(temporary / "work"))
+            index = stack.enter_context(_index(backup, record, damaged_files))
             for done, name in enumerate(
                 chain(_names(store, index, record), _retained(backup, record)), 1
             ):
-                if not is_image_intact(backup.image_path(name), name):
+                if not backup.has_intact(name):
                     damaged[name] = "its file is missing or damaged"
                 if done % 100 == 0:
                     show(done, max(done, record.images))
         return _restored(record, damaged_files, damaged, index)
 
 
-def restore(folder: Path, home: Home, show: Show, images: str | None = None) -> Restored:
+def restore(
+    folder: Path, home: Home, show: Show, images: str | None = None, key: BucketKey | None = None
+) -> Restored:
     """Put a backup into an empty home. If that was interrupted, it is continued.
 
     Damaged images are left out; the node lists them as lost when it has started. So are the index
     and other damaged files that the node makes anew. `images` replaces the backup's value of
-    `archive.images`.
+    `archive.images`. `key` is that of an encrypted backup, as typed from paper.
 
     Raises:
         LocalFault: the folder has no complete backup, or the home is not empty.
         Damaged: a file is damaged that the node needs.
         Unavailable: a disk is full or failing.
     """
-    backup = BackupFolder(folder.absolute())
+    backup = BackupFolder.open(folder.absolute(), home, key)
     record = backup.complete_record()
     if home.has_node:
         raise LocalFault(
-            f"There is already a node in {home.folder}.",
+            "There is already a node in {folder}.",
             "To restore its images, add --archive or --study STUDY_UID. To restore the whole "
             "node, choose another folder with --home, or move this one away first.",
-        )
+        ).format(folder=home.folder)
     home.require_no_node()
     damaged_files = _damaged_files(backup, record)
     for path in damaged_files:
         if path != RETAINED and not _is_dispensable(path):
             raise Damaged(
-                f"{path} is missing or damaged in this backup.",
-                "Use another backup. If there is none, make a new node with `meshpacs init` or "
-                f"`join`, and import {backup.folder / 'archive'}, which has the images.",
-            )
-    with _index(backup, record, damaged_files) as index:
-        with disk.disk_faults(home.folder):
-            _claim(home, record)
-            with home.lock():
-                saved = _saved_images(backup, record)
-                place = _place(home, saved, images)
-                store = BlobStore(home.archive, images=place.images)
-                damaged = _copy_images(backup, store, index, record, show)
-                _copy_files(backup, home, store, record, damaged_files)
-                if images not in (None, saved):
-                    change_settings(home.config, {"archive.images": images or ""})
-                place.keep()
-                retained = _restore_retained(backup, home, record)
-                _finish(backup, home, record)
-        found = _restored(record, damaged_files, damaged, index)
+                "{path} is missing or damaged in this backup.",
+                "Use another backup. If there is none, make a plain copy with `meshpacs restore "
+                "FOLDER --decrypt TARGET`, and import that into a new node."
+                if backup.coding.key
+                else "Use another backup. If there is none, make a new node with `meshpacs init` "
+                "or `join`, and import {images}, which has the images.",
+            ).format(path=path, images=backup.folder / "archive")
+    with disk.disk_faults(home.folder):
+        _claim(home, record)
+        with (
+            home.lock(),
+            backup.working_in(home.backup_work),
+            _index(backup, record, damaged_files) as index,
+        ):
+            saved = _saved_images(backup, record)
+            place = _place(home, saved, images)
+            store = BlobStore(home.archive, images=place.images)
+            damaged = _copy_images(backup, store, index, record, show)
+            _copy_files(backup, home, store, record, damaged_files)
+            if images not in (None, saved):
+                change_settings(home.config, {"archive.images": images or ""})
+            place.keep()
+            retained = _restore_retained(backup, home, record)
+            _finish(backup, home, record)
+            found = _restored(record, damaged_files, damaged, index)
     return replace(
         found,
         damaged_images=found.damaged_images + retained.damaged_images,
@@ -147,7 +165,7 @@ def _is_dispensable(name: str) -> bool:
 def _saved_images(backup: BackupFolder, record: BackupRecord) -> str:
     """The value of `archive.images` in a backup."""
     with suppress(LocalFault, KeyError):  # a mistake in config.toml
-        return load_config(backup.files / record.files["config.toml"], {}).images
+        return load_config(backup.plain_file(record.files["config.toml"]), {}).images
     return ""
 
 
@@ -161,18 +179,18 @@ def _place(home: Home, saved: str, chosen: str | None) -> FolderId:
     place = home.folder_id(folder)
     if not folder:
         return place
-    other = '`--images FOLDER` names another place, and `--images ""` the home.'
+    other = phrase('`--images FOLDER` names another place, and `--images ""` the home.')
     is_mounted = Path(folder).is_dir() and not absent_mount(Path(folder))
     if chosen is None and place.is_marked:
         raise LocalFault(
-            f"{folder} has the images of a node, which may still use them.",
-            f"If that node never runs again, add `--images {quoting.quote(folder)}`. {other}",
-        )
+            "{folder} has the images of a node, which may still use them.",
+            "If that node never runs again, add `--images {quoted}`. {other}",
+        ).format(folder=folder, quoted=quoting.quote(folder), other=other)
     if not is_mounted or (chosen is None and not place.is_own_disk):
         raise LocalFault(
-            f"The images belong in {folder}, which is missing or not mounted.",
-            f"Mount the disk, or create it. {other}",
-        )
+            "The images belong in {folder}, which is missing or not mounted.",
+            "Mount the disk, or create it. {other}",
+        ).format(folder=folder, other=other)
     return place
 
 
@@ -208,6 +226,9 @@ class _Unfinished(Home):
 
 def _finish(backup: BackupFolder, home: Home, record: BackupRecord) -> None:
     made = {"folder": str(backup.folder), "made_us": record.made_us}
+    if backup.coding.key is not None:
+        S3Files(home.folder).note_on_paper(backup.coding.key)
+    note_coding(home, backup)
     note_made(home, backup.folder, record.made_us)
     with suppress(LocalFault):  # a mistake in config.toml
         if folder := load_config(home.config, {}).backup_folder:
@@ -221,7 +242,7 @@ def _finish(backup: BackupFolder, home: Home, record: BackupRecord) -> None:
 
 
 def _damaged_files(backup: BackupFolder, record: BackupRecord) -> tuple[str, ...]:
-    files = record.files | ({RETAINED: record.retained} if record.retained else {})
+    files = record.all_files
     return tuple(path for path, digest in sorted(files.items()) if not backup.is_intact(digest))
 
 
@@ -243,7 +264,7 @@ def _index(
     if INDEX in damaged_files:
         yield None
         return
-    with closing(open_index(backup.files / record.files[INDEX])) as index:
+    with closing(open_index(backup.plain_file(record.files[INDEX]))) as index:
         yield index
 
 
@@ -263,7 +284,7 @@ def _names(store: BlobStore, index: Connection | None, record: BackupRecord) -> 
 def _retained(backup: BackupFolder, record: BackupRecord) -> Iterator[BlobName]:
     """The images that the archive had deleted, hidden or lost."""
     if record.retained and backup.is_intact(record.retained):
-        with closing(open_index(backup.files / record.retained)) as con:
+        with closing(open_index(backup.plain_file(record.retained))) as con:
             for root, syntax, fetched in con.execute(
                 "SELECT root, transfer_syntax, fetched FROM images"
             ):
@@ -285,9 +306,9 @@ def _claim(home: Home, record: BackupRecord) -> None:
         path.is_file() for path in home.folder.rglob("*") if path.name != "lock"
     ):
         raise LocalFault(
-            f"{home.folder} is not empty.",
+            "{folder} is not empty.",
             "Move its contents away first, or choose another folder with --home.",
-        )
+        ).format(folder=home.folder)
     disk.make_folder(home.folder)
     disk.write_durably(marker, json.dumps(mark).encode())
 
@@ -306,15 +327,14 @@ def _copy_images(
     present = sum(sum(sizes.values()) for _, _, sizes in target.walk())
     size = record.size_bytes
     # Images in the bucket are copied too if there is ample space: the bucket may be gone.
-    stay = index is not None and Home.s3_key.name in record.files and size > present + free / 2
+    stay = Home.s3_address.name in record.files and size > present + free / 2
     if index is not None and stay:
         size -= int(index.execute("SELECT total(size_bytes) FROM uploaded").fetchone()[0])
     if size > free + present:
         raise disk.DiskFull(
-            f"The backup has {size // MIB} MiB of images, and {target.folder} has "
-            f"room for {(free + present) // MIB}.",
+            "The backup has {size} MiB of images, and {folder} has room for {room}.",
             "Mount a larger disk there.",
-        )
+        ).format(size=size // MIB, folder=target.folder, room=(free + present) // MIB)
     damaged: dict[BlobName, str] = {}
     source, done = backup.images(create=False), 0
     retained = {*_retained(backup, record)}  # restored later, as they need more than their files
@@ -324,7 +344,7 @@ def _copy_images(
         if name not in retained and not target.path(name).exists()
         if index is None or not (stay and is_in_bucket(index, name))
     )
-    for count, _ in copy_images(names, source.open, target, damaged):
+    for count, _ in copy_images(names, backup.open_image, target, damaged):
         done += count
         show(done, max(done, record.images))
     return damaged
@@ -344,10 +364,4 @@ def _copy_files(
             file = home.folder / (UNFINISHED_MESH_FILE if path == Home.mesh_file.name else path)
             if Path(path).is_relative_to(HIDDEN):
                 file = store.images.hidden / Path(path).relative_to(HIDDEN)
-            disk.make_folder(file.parent)
-            unfinished = file.with_name(f".{file.name}.tmp")
-            disk.remove_file(unfinished, missing_ok=True)
-            copy_file(backup.files / record.files[path], unfinished)
-            make_durable(unfinished)
-            disk.replace_file(unfinished, file)
-            disk.sync_folder(file.parent)
+            backup.extract(record.files[path], file)

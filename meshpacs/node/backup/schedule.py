@@ -122,7 +122,7 @@ class BackupSchedule:
         self.progress = 0, 0
         done = await trio.to_thread.run_sync(work, abandon_on_cancel=True)
         log.info("backup_made", images=done.record.images, copied=done.copied)
-        if kept := [each.fault() for each in done.kept if each.is_problem]:
+        if kept := done.faults():
             raise MeshError(joined(*(each.what for each in kept)), kept[0].mend)
         if studies := {*done.unreadable, *(image.study_uid for image in done.missing)}:
             count = counted(len(studies), "study", "studies")
@@ -137,7 +137,8 @@ class BackupSchedule:
         A newer backup may have what the node lost. And a trial restore cannot be told from a real
         one, so the former node may still write to its folder.
         """
-        record, known = BackupFolder(Path(folder)).record(), backups_made(self._home)
+        record = BackupFolder.open(Path(folder), self._home).record()
+        known = backups_made(self._home)
         if record and known and folder not in known and record.made_us > max(known.values()):
             raise LocalFault(
                 "The backup in {folder} is newer than all that this node knows.",

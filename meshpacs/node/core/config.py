@@ -298,6 +298,10 @@ class Config(Frozen):
         "backup.folder", '"/media/disk/north"',
         'The folder, on another disk, into which the node backs itself up; "" for none.',
     )] = ""
+    backup_encrypt: Annotated[bool, Setting(
+        "backup.encrypt", "true",
+        "Whether backups in new folders are encrypted. `meshpacs backup-key` shows their key.",
+    )] = False
     backup_days: Annotated[tuple[str, ...], Setting(
         "backup.days", '["tue", "fri"]', "The days on which it does so.",
     )] = WEEKDAYS

@@ -169,7 +169,7 @@ class S3Service:
             yield Problem(
                 Health.DEGRADED,
                 "Only this host has the key of the S3 bucket, so all images also stay on its disk.",
-                "Run `meshpacs backup FOLDER`, or write the key down with `meshpacs s3 key`.",
+                "Write the key down with `meshpacs s3 key`.",
             )
 
 

@@ -70,14 +70,18 @@ class S3Setup:
         change_settings(self._home.config, {"archive.s3": ""})
 
     def key(self) -> str:
-        return self._files.key(create=True).text
+        """The key. A lost one is not replaced: its paper would open no existing backup."""
+        return self._files.key(create=not self._home.encrypted_backups.exists()).text
 
     def confirm_key(self, typed: str) -> None:
-        """Record that the bucket's key has been written on paper."""
+        """Record that the key has been written on paper."""
         key = BucketKey.parse(typed)
         if key.text != self.key():
             raise LocalFault("This is the key of another archive.", "Write down the shown one.")
-        self._files.note_key_saved(key)
+        self._files.note_on_paper(key)
 
-    def enter_key(self, typed: str) -> None:
+    def enter_key(self, typed: str, *, take_over: bool = True) -> None:
+        """Take a key from paper. With `take_over`, `connect` then claims the bucket's folder."""
         self._files.enter_key(BucketKey.parse(typed))
+        if take_over:
+            self._files.note_key_entered()

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
+from pathlib import Path
 from urllib.parse import quote, unquote, urlsplit
 
 import trio
@@ -14,9 +15,14 @@ from starlette.responses import Response
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import GIB
-from meshpacs.dicom.tls_key_store import missing_key_error, read_credentials
+from meshpacs.dicom.tls_key_store import (
+    missing_key_error,
+    read_credentials,
+    unconstrained_authority,
+)
 from meshpacs.dicom.x509_certificates import as_pem, expiry_us, fingerprint_of, hosts_of
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.backup.backup import encrypted_backups, lacks_paper
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.config import (
     DEFAULTS,
@@ -31,6 +37,7 @@ from meshpacs.node.core.config_change import typed_value
 from meshpacs.node.core.config_file import FIELDS, load_config, toml_value
 from meshpacs.node.core.init_join import default_issuer
 from meshpacs.node.health.channels import SMTP_PORTS
+from meshpacs.node.s3.setup import S3Setup
 from meshpacs.node.service import NodeService
 from meshpacs.web.listeners import (
     EVERY_NETWORK,
@@ -153,10 +160,12 @@ class NetworkForm(Form):
         context, certificate = self.node.context, None
         with suppress(LocalFault):  # `health` reports it
             if credentials := read_credentials(context.home):
+                authority = credentials.for_browsers
                 certificate = {
                     "hosts": hosts_of(credentials.own),
                     "until_us": expiry_us(credentials.own),
-                    "authority": credentials.authority and fingerprint_of(credentials.authority),
+                    "authority": authority and fingerprint_of(authority),
+                    "problems": list(unconstrained_authority(credentials)),
                 }
         web = (context.home.running() or {}).get("web", "")
         addresses = page_addresses(web, context.config.started_with.web_public_url)
@@ -202,18 +211,31 @@ class BackupForm(Form):
     keys = ("backup.folder", "backup.time")
 
     def fields(self, config: Config) -> Fields:
-        days = dict.fromkeys(config.backup_days, "on")
-        return {**super().fields(config), "backup.time": config.backup_time.zfill(5), **days}
+        ticks = dict.fromkeys(config.backup_days, "on")
+        if config.backup_encrypt or self._suggests_encryption(config):
+            ticks["encrypt"] = "on"
+        return {**super().fields(config), "backup.time": config.backup_time.zfill(5), **ticks}
+
+    def _suggests_encryption(self, config: Config) -> bool:
+        """Whether the tick is only a suggestion for the next folder, and not the setting."""
+        is_waiting = config.backup_folder and not self.node.backup_schedule.made_us
+        return not (config.backup_encrypt or is_waiting)
 
     def values(self, fields: Fields, config: Config) -> dict[str, Value]:
         days = tuple(day for day in WEEKDAYS if day in fields)
-        return {**super().values(fields, config), "backup.days": days}
+        values = super().values(fields, config)
+        is_same = values.get("backup.folder") == config.backup_folder
+        encrypt = "encrypt" in fields and not (is_same and self._suggests_encryption(config))
+        return {**values, "backup.days": days, "backup.encrypt": encrypt}
 
     def facts(self) -> Mapping[str, object]:
         context, schedule = self.node.context, self.node.backup_schedule
+        folder = context.config.config.backup_folder
         return {
             "weekdays": WEEKDAYS,
-            "folder": context.config.config.backup_folder,
+            "folder": folder,
+            "is_encrypted": str(Path(folder)) in encrypted_backups(context.home),
+            "lacks_paper": lacks_paper(context.home),
             "made_us": schedule.made_us,
             "next_us": scheduled(context.config.config, context.clock.wall(), ahead=True),
             "progress": schedule.progress,
@@ -316,12 +338,12 @@ class SettingsForms(Views):
 
     @get("/settings/authority.pem", UserRole.ADMINISTRATOR)
     async def authority(self, _request: Request) -> Response:
-        """The certificate that browsers and AEs are to trust."""
+        """The certificate that browsers are to trust."""
         credentials = await trio.to_thread.run_sync(read_credentials, self._node.context.home)
-        if credentials is None or credentials.authority is None:
+        if credentials is None or credentials.for_browsers is None:
             raise missing_key_error()
         headers = HEADERS | {"Content-Disposition": 'attachment; filename="authority.pem"'}
-        return Response(as_pem([credentials.authority]), 200, headers, "application/x-pem-file")
+        return Response(as_pem([credentials.for_browsers]), 200, headers, "application/x-pem-file")
 
     @get("/settings/backup/state", UserRole.ADMINISTRATOR)
     async def backup_state(self, request: Request) -> Response:
@@ -334,6 +356,25 @@ class SettingsForms(Views):
         self._node.backup_schedule.start(new="new" in await read_form(request))
         self._node.audit.note(Event.CHANGED, detail="backup started")
         return redirect(request, "/settings/backup")
+
+    @post("/settings/backup/key", UserRole.ADMINISTRATOR)
+    async def backup_key(self, request: Request) -> Response:
+        """Show the key, and have it typed back. After that the page never shows it again."""
+        fields, home = await read_form(request), self._node.context.home
+        if not await trio.to_thread.run_sync(lacks_paper, home):
+            return redirect(request, "/settings/backup")
+        key, error = "", None
+        if "show" in fields:
+            key = await trio.to_thread.run_sync(S3Setup(home).key)
+            self._node.audit.note(Event.CHANGED, detail="backup key shown")
+        elif "typed" in fields:
+            try:
+                await trio.to_thread.run_sync(S3Setup(home).confirm_key, fields["typed"])
+                return redirect(request, "/settings/backup")
+            except LocalFault as fault:
+                error = fault
+        template = "settings_backup_key.html"
+        return settings_page(self._writer, request, template, error, key=key, fields=fields)
 
     @post("/settings/restart", UserRole.ADMINISTRATOR)
     async def restart(self, request: Request) -> Response:

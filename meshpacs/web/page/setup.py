@@ -31,6 +31,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.callers import cookie_name, is_from_other_site
 from meshpacs.web.listeners import EVERY_NETWORK, THIS_HOST, ensure_certificate, page_addresses
+from meshpacs.web.page.setup_restore import RESTORE_PATH, SetupRestore
 from meshpacs.web.page.sign_in import choose_language
 from meshpacs.web.page.view_base import HEADERS, STATIC, KeptFiles, read_form, redirect, render
 from meshpacs.web.sessions import Sessions
@@ -72,6 +73,7 @@ class Setup:
         self.sessions = Sessions()
         """Gets the first user's session at the end of the set-up."""
         self.finished = trio.Event()
+        self.restore = SetupRestore(home)
         self._home = home
         self._ports = ports
         self._clock = clock
@@ -82,7 +84,9 @@ class Setup:
 
     @property
     def remaining_s(self) -> float:
-        """Seconds until the key or its browser is refused."""
+        """Seconds until the key or its browser is refused. A running restore counts as use."""
+        if self.restore.progress is not None:
+            self._until_s = self._clock() + KEY_S
         return self._until_s - self._clock()
 
     def app(self) -> ASGIApp:
@@ -90,6 +94,7 @@ class Setup:
             routes=[
                 Route("/language", partial(self._guarded, choose_language), methods=["POST"]),
                 Route("/setup", partial(self._guarded, self._submit), methods=["POST"]),
+                Route(RESTORE_PATH, partial(self._guarded, self._restore), methods=["POST"]),
                 Mount("/static/{digest}", KeptFiles(directory=STATIC)),
                 Route("/{path:path}", self._open),
             ]
@@ -129,6 +134,8 @@ class Setup:
         self, request: Request, form: Form | None = None, error: MeshError | None = None
     ) -> Response:
         home, step = self._home, next_step(self._home)
+        if self.restore.has_begun or (step is Step.CLINIC and request.url.path == RESTORE_PATH):
+            return self.restore.page(request)
         values: dict[str, object] = {"fields": form or {}, "error": error, "step": step}
         template = "setup_user.html"
         if step is Step.CLINIC:
@@ -144,12 +151,26 @@ class Setup:
             values["mesh_name"] = home.facts().get("mesh_name", "")
         return HTMLResponse(render(request, template, **values), 400 if error else 200, HEADERS)
 
+    async def _restore(self, request: Request) -> Response:
+        """Begin a restore, or start the restored node, whose users sign in as before."""
+        form = await read_form(request)
+        async with self._working:
+            if "replaced" not in form:
+                self.restore.start(form)
+            elif self.restore.result is not None:
+                self.restore.result = None
+                if next_step(self._home) is Step.DONE:
+                    self.finished.set()
+                    ready = {"target": "/mesh", "ready": "/sign-in", "ready_status": 200, "step": 0}
+                    return HTMLResponse(render(request, "starting.html", **ready), 200, HEADERS)
+        return redirect(request, RESTORE_PATH)
+
     async def _submit(self, request: Request) -> Response:
         form = await read_form(request)
         async with self._working:
             step = next_step(self._home)
             try:
-                if form.get("step") != str(step.value):  # a form that is sent twice
+                if form.get("step") != str(step.value) or self.restore.has_begun:  # an old form
                     return redirect(request, "/setup")
                 if step is Step.CLINIC:
                     await self._create_node(form)

@@ -42,6 +42,26 @@ def test_a_stopped_node_is_saved_checked_and_restored(
     assert (Path(new) / "identity.key").read_bytes() == home.identity_key.read_bytes()
 
 
+@pytest.mark.expensive
+def test_an_encrypted_backup_asks_nothing_and_its_restore_asks_for_the_key(home, tmp_path):
+    old, new = ("--home", str(home.folder)), ("--home", str(tmp_path / "new"))
+    disk = str(tmp_path / "disk")
+    saved = run(*old, "backup", disk, "--encrypt")
+    assert (saved.return_value, "does not count yet" in saved.output) == (0, True)
+    paper = home.s3_key.read_text()
+    assert paper not in saved.output
+    assert paper in run(*old, "backup-key", answer=paper).stdout
+    document = json.loads(run(*old, "backup", disk, "--json").stdout)
+    assert (document["encrypted"], document["needs_paper"]) == (True, False)
+    assert run(*old, "restore", disk, "--check").return_value == 0
+    assert "no key was typed" in str(run(*new, "restore", disk).exception)
+    assert run(*new, "restore", disk, answer=f" {paper.lower()}\r\n").return_value == 0
+    assert (tmp_path / "new/identity.key").read_bytes() == home.identity_key.read_bytes()
+    for more in ((), ("--file", "founder.key")):
+        assert run(*old, "restore", disk, "--decrypt", f"{disk}2", *more).return_value == 0
+    assert (tmp_path / "disk2/founder.key").read_bytes() == home.founder_key.read_bytes()
+
+
 def test_a_damaged_backup_is_reported_with_the_command_that_mends_it(
     home: Home, tmp_path: Path
 ) -> None:

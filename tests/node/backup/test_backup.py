@@ -13,6 +13,7 @@ import trio
 
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.node.backup import coding
 from meshpacs.node.backup import folder as backup_folder
 from meshpacs.node.backup.backup import BackupDone, back_up
 from meshpacs.node.backup.folder import INDEX
@@ -40,15 +41,16 @@ def uid(number: int) -> str:
 
 
 def only_image(archive: Path) -> Path:
-    (image,) = archive.glob("blobs/*/*.dcm")
+    (image,) = archive.glob("blobs/??/*")
     return image
 
 
 async def lose_and_restore(node: LocalNode, folder: Path) -> None:
     """The node's machine is lost; another one gets the backup."""
     await node.stop()
+    paper = backup_folder.BackupFolder.open(folder, node.home).coding.key
     shutil.rmtree(node.home.folder)
-    await trio.to_thread.run_sync(restore, folder, node.home, quiet)
+    await trio.to_thread.run_sync(restore, folder, node.home, quiet, None, paper)
     await node.start()
 
 
@@ -158,10 +160,10 @@ async def test_a_backup_that_fails_leaves_the_one_before_and_is_continued(tmp_pa
                 raise OSError(errno.ENOSPC, "No space left on device")
             return write_all(file, *pieces)
 
-        write_all = backup_folder.write_all
+        write_all = coding.write_all
         monkeypatch.setattr(backup_folder, "TOGETHER", 10)
         with monkeypatch.context() as patch:
-            patch.setattr(backup_folder, "write_all", full_disk)
+            patch.setattr(coding, "write_all", full_disk)
             with pytest.raises(DiskFull, match="backup is full"):
                 await save(nord, tmp_path / "backup")
         before = check(tmp_path / "backup", quiet)

@@ -7,11 +7,12 @@ from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME
 from meshpacs.node.audit.audit_log import patient_of
-from meshpacs.node.backup import pruning
+from meshpacs.node.backup import backup, pruning
 from meshpacs.node.backup.pruning import DAY_S
 from meshpacs.node.backup.restore import check
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.outgoing.gate import OtherMember
+from meshpacs.node.s3.setup import S3Setup
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.backup.test_backup import (
     lose_and_restore,
@@ -23,6 +24,14 @@ from tests.node.backup.test_backup import (
 )
 from tests.node.whole_nodes import LocalNode, local_mesh, study, uids, wait_for_state
 from tests.waiting import until
+
+
+@pytest.fixture(
+    autouse=True, params=["plain", pytest.param("encrypted", marks=pytest.mark.expensive)]
+)
+def _coding(request, monkeypatch):
+    """Each rule holds for both kinds of backups."""
+    monkeypatch.setattr(backup, "_is_set_to_encrypt", lambda _: request.param == "encrypted")
 
 
 async def here(node: LocalNode) -> list[str]:
@@ -159,7 +168,7 @@ async def test_a_deleted_study_is_recoverable_for_30_days_and_only_by_name(tmp_p
         assert nord.context.archive.own_entries(uid(1))
         uptime.days = 30
         assert (await save(nord, folder)).recoverable == 0
-        assert len(list(folder.rglob("*.dcm"))) == 1
+        assert len(list(folder.glob("*/*/??/*"))) == 1
         with pytest.raises(LocalFault, match="has no image of the study"):
             await nord.service.backups.restore(folder, uid(2))
 
@@ -176,15 +185,15 @@ async def test_erased_images_leave_the_backup_when_the_erasure_is_final(
         if disk_is_lost:
             await replace_archive_disk(nord)
             await save(nord, folder)
-            assert len(list(folder.rglob("*.dcm"))) == 1
+            assert len(list(folder.glob("*/*/??/*"))) == 1
             uptime.days = 7
         else:
             (name,) = nord.context.archive.hidden.names()
             await trio.to_thread.run_sync(nord.context.archive.hidden.delete, name)
             await nord.service.erasures.erased_copies.apply()
         await save(nord, folder)
-        assert not list(folder.rglob("*.dcm"))
-        assert check(folder, quiet).damaged_images == 0
+        assert not list(folder.glob("*/*/??/*"))
+        assert check(folder, quiet, nord.home).damaged_images == 0
 
 
 async def test_a_named_study_is_healed_and_damage_in_the_backup_is_reported(tmp_path):
@@ -220,7 +229,7 @@ async def test_the_backup_of_another_node_is_refused(tmp_path):
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
         await save(nord, tmp_path / "backup")
-        with pytest.raises(LocalFault, match="backup of another node, Nord"):
+        with pytest.raises(LocalFault, match=r"backup of another node(, Nord)?\."):
             await sued.service.backups.restore(tmp_path / "backup")
 
 
@@ -271,6 +280,7 @@ async def test_an_emptied_archive_is_reported_also_without_replication(tmp_path)
         await nord.take_in(tmp_path / "in", {"a": study(1)})
         await save(nord, folder)
         await replace_archive_disk(nord)
+        S3Setup(nord.home).confirm_key(S3Setup(nord.home).key())
         (problem,) = (await nord.service.health.report()).troubles
         assert "replaced by an empty one" in problem.what
         await nord.service.backups.restore(folder)

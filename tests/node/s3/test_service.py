@@ -84,6 +84,22 @@ async def exported(node, number):
     )
 
 
+async def test_an_encrypted_backup_is_no_copy_of_the_key_and_has_the_evicted_images(
+    mesh, s3_store, tmp_path
+):
+    nord, backup = await mesh.founder(), tmp_path / "backup"
+    save = partial(back_up, nord.home, backup, quiet, encrypt=True)
+    await connect(nord, s3_store.new_folder(), save_key=False)
+    await settled(nord)
+    await trio.to_thread.run_sync(save)
+    assert "Only this host has the key" in await problems(nord)
+    S3Setup(nord.home).confirm_key(S3Setup(nord.home).key())
+    await nord.take_in(tmp_path / "1", {"1": study(1)})
+    await settled(nord)
+    assert (await trio.to_thread.run_sync(save)).copied == 1
+    assert not check(backup, quiet, nord.home).damaged_images
+
+
 async def test_files_stay_until_a_backup_has_the_key_and_a_restore_needs_no_disk_for_them(
     mesh, s3_store, tmp_path
 ):

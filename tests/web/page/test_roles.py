@@ -59,7 +59,7 @@ ROUTES = {
         GET /settings/migration  POST /settings/migration
         GET /settings/migration/state  GET /settings/migration/report
         GET /settings/backup  POST /settings/backup
-        GET /settings/backup/state  POST /settings/backup/start
+        GET /settings/backup/state  POST /settings/backup/start  POST /settings/backup/key
         GET /settings/mail  POST /settings/mail  POST /settings/restart  GET /settings/started
         GET /settings/audit  POST /settings/audit  GET /settings/audit.csv
         GET /settings/privacy  GET /privacy/patient/{study}  GET /privacy/study/{study}

@@ -143,6 +143,29 @@ async def test_a_new_backup_folder_is_tried_at_once(browser, tmp_path):
     assert b"does not exist" in state
 
 
+async def backup_state(browser):
+    while b"running" in (state := (await browser.get("/settings/backup/state")).body):
+        pass
+    return state
+
+
+@pytest.mark.expensive
+async def test_a_new_folder_is_encrypted_and_its_key_is_shown_until_it_is_typed(browser, tmp_path):
+    await save(browser, "backup", {"backup.folder": str(tmp_path / "old"), "encrypt": None})
+    assert b"Not encrypted" in await backup_state(browser)
+    await save(browser, "backup", {"sun": None})
+    assert not load_config(browser.home.config).backup_encrypt
+    await save(browser, "backup", {"backup.folder": str(tmp_path / "new")})
+    assert b"not on paper yet" in await backup_state(browser)
+    key, path = browser.home.s3_key.read_bytes(), "/settings/backup/key"
+    assert key in (await browser.post(path, {"show": "on"})).body
+    assert key not in (await browser.post(path, {})).body
+    assert b"Compare it" in (await browser.post(path, {"typed": key.decode()[1:]})).body
+    await browser.post(path, {"typed": key.decode().lower().replace("-", " ")})
+    assert b"the key is on paper" in await backup_state(browser)
+    assert key not in (await browser.post(path, {"show": "on"})).body
+
+
 async def test_a_refused_caller_is_offered_for_approval(browser):
     class Request:
         application_context, calling, called = APPLICATION_CONTEXT, "<b>CT", "MESHPACS"

@@ -127,3 +127,15 @@ async def test_prefetch_is_offered_with_its_price_and_is_off_unless_ticked(home,
     assert "tells the other clinics who is expected" in page
     await technician.post("/setup", CLINIC | ticked)
     assert load_config(home.config).prefetch_enabled == bool(ticked)
+
+
+async def test_no_node_is_founded_in_the_home_of_an_interrupted_restore(home):
+    (home.folder / "restoring.json").write_text("{}")
+    assert (await Technician(home).post("/setup/restore", {"folder": "disk"})).status == 403
+    technician = await opened(home)
+    await technician.post("/setup", CLINIC)
+    assert not home.has_node
+    assert "A restore has begun here" in await technician.shown()
+    await technician.post("/setup/restore", {"folder": "disk"})
+    technician.now_s += 2 * KEY_S
+    assert "<progress" in await technician.shown(), "a long restore does not end the set-up"

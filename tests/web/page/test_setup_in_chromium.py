@@ -105,6 +105,42 @@ def clinic(name, folder, context):
     assert address.partition("key=")[2] not in (folder / "log").read_text()
 
 
+def test_an_encrypted_backup_is_restored_in_the_browser_with_the_paper_alone(chromium, tmp_path):
+    with chromium.new_context(locale="en") as context:
+        context.set_default_timeout(WAIT_MS)
+        with clinic("North", tmp_path / "lost", context) as north:
+            north.set_up()
+            north.store("N-17", "20240102")
+            north.click("Set up backups")
+            north.page.get_by_label("Folder", exact=True).fill(str(tmp_path / "disk"))
+            north.click("Save")
+            north.page.get_by_text("the key is not on paper yet").wait_for()
+            north.click("Show the key")
+            paper = north.page.inner_text(".secret")
+            north.click("I have written it down")
+            north.page.get_by_label("Backup key").fill(paper)
+            north.click("Check the paper")
+            north.page.get_by_text("the key is on paper").wait_for()
+            north.page.close()
+        shutil.rmtree(tmp_path / "lost")
+        with clinic("North", tmp_path / "new", context) as north:
+            page = north.page
+            page.goto(north.address)
+            north.click("Restore a backup")
+            page.get_by_label("Folder of the backup").fill(str(tmp_path / "disk"))
+            north.click("Restore")
+            page.get_by_text("Type its key from the paper").wait_for()
+            page.get_by_label("Backup key").fill(paper.lower())
+            north.click("Restore")
+            page.get_by_label("The former computer will never").check()
+            north.click("Start the node")
+            page.get_by_label("Password").fill(PASSWORD)
+            page.get_by_label("Name").fill("eva")
+            north.click("Sign in")
+            north.click("Studies")
+            page.get_by_text("Thorax North").wait_for()
+
+
 def test_two_clinics_are_set_up_in_the_browser_and_see_each_others_priors(chromium, tmp_path):
     with chromium.new_context(locale="en") as context, ExitStack() as stack:
         context.set_default_timeout(WAIT_MS)

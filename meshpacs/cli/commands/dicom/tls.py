@@ -41,12 +41,28 @@ def tls() -> None:
 def init(hosts: tuple[str, ...], *, renew: bool, home: Home) -> Output:
     """Make this node's key and certificate.
 
-    Other AEs must then trust the file authority.pem, whose place is shown.
+    Other AEs must then trust the file authority.pem, whose place is shown. Browsers trust
+    page-authority.pem, which is replaced if --renew adds a host.
     """
     from meshpacs.dicom.tls_key_store import create_credentials
     from meshpacs.node.core.config_file import load_config
 
     create_credentials(home, load_config(home.config), hosts, renew=renew)
+    yield from _all_answer(home)
+
+
+@home_command(tls, "page-authority")
+def page_authority(home: Home) -> Output:
+    """Give the page a new authority, limited to this node's names.
+
+    Browsers and DICOMweb clients must then trust it in place of the old one. AEs need no change.
+    """
+    from meshpacs.dicom.tls_key_store import replace_page_authority
+    from meshpacs.node.core.config_file import load_config
+    from meshpacs.node.core.pending_changes import record_change
+
+    replace_page_authority(home, load_config(home.config))
+    record_change(home.folder, "authority of the page replaced")
     yield from _all_answer(home)
 
 
@@ -174,8 +190,10 @@ def _all_answer(home: Home) -> Output:
     authority = _certificate_json(credentials.authority) if credentials.authority else None
     authority_file = str(home.authority) if authority else None
     trusted = _trusted_json(credentials.trusted.items())
+    page = _certificate_json(credentials.page_authority) if credentials.page_authority else None
     yield Answer(
         {"own": own, "authority": authority, "authority_file": authority_file, "trusted": trusted}
+        | {"page_authority": page, "page_authority_file": page and str(home.page_authority)}
     )
     yield f"This node's certificate: {own['subject']}"
     yield f"  valid for    {', '.join(own['hosts'])}"
@@ -184,6 +202,10 @@ def _all_answer(home: Home) -> Output:
         yield "Each other AE must trust this file, and can compare its fingerprint:"
         yield f"  {authority_file}"
         yield f"  SHA-256 {authority['sha256']}"
+    if page:
+        yield "Browsers must trust only this one, which is limited to the names above:"
+        yield f"  {home.page_authority}"
+        yield f"  SHA-256 {page['sha256']}"
     if credentials.trusted:
         yield "Trusted certificates:"
         yield from _trusted_lines(trusted)

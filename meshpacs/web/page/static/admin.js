@@ -19,7 +19,7 @@ async function poll(part) {
 
 async function waitForNode(link) {
   if (link.origin === location.origin) {
-    while ((await ask(link.dataset.ready))?.status !== 204) await pause(POLL_MS / 3);
+    while ((await ask(link.dataset.ready))?.status !== Number(link.dataset.status)) await pause(POLL_MS / 3);
   } else {
     await pause(MOVE_MS); // this page may not ask another address
   }
