@@ -35,6 +35,7 @@ from meshpacs.archive.index.reader import ChangePosition, StudyStateCache
 from meshpacs.archive.index.search import Issuers, Page, Position, Search, SearchResult
 from meshpacs.archive.index.stored_corrections import stored_correction
 from meshpacs.archive.key_objects import forget_key_object, new_key_objects
+from meshpacs.archive.owner_record import OwnerRecord
 from meshpacs.archive.recovery import compare_files
 from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.archive.s3.storage import S3Storage
@@ -132,6 +133,8 @@ class Archive:
         """The bucket, if the images are in one."""
         self.text = TextIndex(storage, Contents(self).metadata)
         """Finds studies by any of their values."""
+        self.owners = OwnerRecord(storage.index, s3_files.owners) if s3_files else None
+        """Keeps the owners of studies for a rebuilt index. Only the archive of a home has it."""
         self.repaired = report
         """The findings and repairs since the start."""
         self.is_checked = False
@@ -199,6 +202,10 @@ class Archive:
             if check or report.index_rebuilt:
                 for _ in archive.compare_files():
                     pass
+            if archive.owners is not None:
+                if report.is_new_index:
+                    archive.owners.restore()
+                archive.owners.follow()
             if report.index_rebuilt:
                 archive.text.remove()
                 recovery.store_received(storage, report)
@@ -255,6 +262,8 @@ class Archive:
         """Close the index. Set a damaged one aside, so that the next start builds a new one."""
         index = self._storage.index
         index.close()
+        if self.owners is not None:
+            self.owners.close()
         if index.is_damaged:
             with suppress(OSError):  # the next start finds the damage again
                 recovery.set_index_aside(index.path)
@@ -663,7 +672,7 @@ class Archive:
         )
 
     def lacks_manifests(self) -> bool:
-        """Whether manifests were lost with an earlier index."""
+        """Whether manifests may have been lost with an earlier index."""
         return bool(self._storage.index.fetch_one("SELECT 1 FROM facts WHERE name = 'unlisted'"))
 
     def note_manifests_complete(self) -> None:

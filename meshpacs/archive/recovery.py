@@ -14,7 +14,7 @@ minutes for millions of them, so a node does it while it serves.
 | a blob in `fetched/` without a row | removed: other members have it, and it may be a part of a selection |
 | a blob whose bytes are not what its name says, or a file of another kind | moved to `damaged/` |
 | a row whose blob is missing or of another size | removed from the index and listed as lost, unless the bucket has it |
-| the index missing or damaged | moved to `damaged/` and rebuilt from all blobs |
+| the index missing or damaged | moved to `damaged/` and rebuilt from all blobs and the `OwnerRecord` |
 
 A blob of the right size is verified only when it is read: hashing a whole archive would take hours.
 """  # noqa: E501  # a table
@@ -136,7 +136,7 @@ def begin_session(tx: IndexTransaction) -> None:
 
 
 def note_manifests_lost(tx: IndexTransaction) -> None:
-    """Note that the index was rebuilt: blobs do not have the manifests."""
+    """Note that the index was rebuilt: the `OwnerRecord` may have lacked manifests."""
     tx.con.execute("INSERT OR REPLACE INTO facts VALUES ('unlisted', x'')")
 
 

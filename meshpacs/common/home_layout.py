@@ -137,6 +137,7 @@ class HomeLayout:
         "archive/", "the images, unless `archive.images` is set; the text index", YES, FAILS,
         imported=True, patients=True,
     )  # fmt: skip
+    owners = HomeFile("owners.sqlite", "who owns each study, for a rebuilt index", YES, ANEW)
     archive_id = HomeFile("archive.id", "recognizes the folder of the images", NO, ANEW)
     images_path = HomeFile("images.path", "`archive.images`, as it was last used", NO, FAILS)
     replaced = HomeFile("archive.replaced", "mark: an empty archive was accepted", NO, UNREAD)

@@ -131,6 +131,8 @@ class Index:
         """The error of `flush`, for the next writer: Linux reports it only once."""
         self.on_flush: Callable[[], None] = lambda: None
         """Called once everything is durable. May raise OSError."""
+        self.on_durable: Callable[[sqlite3.Connection], None] = lambda _con: None
+        """Called when writes have become durable, before their `on_commit`. Must not raise."""
         self.outdated: dict[int, int] = {}
         """Rows of studies that have lost instances or values, each with the last transaction that
         did so. An entry is made before its commit; the text index removes it."""
@@ -328,6 +330,7 @@ class Index:
                 self._folders_to_sync |= transaction.folders
                 self._on_durable += transaction.on_commit
             else:
+                self.on_durable(self._writer)
                 _call_all(transaction.on_commit)
         finally:
             self._ended = transaction.number
@@ -363,6 +366,7 @@ class Index:
                 raise OSError(errno.EBUSY, "Its log is being read")
             self._sync_failed = False
             self._folders_to_sync.clear()
+            self.on_durable(self._writer)
             _call_all(self._on_durable)
             self._on_durable.clear()
         self.on_flush()

@@ -315,17 +315,17 @@ class ManifestStore(Component):
             self._archive.keep_manifest(study_uid, self._node, newer.version, self._sign(newer))
 
     def list_held(self, study_uid: str) -> None:
-        """List in this node's manifest the fetched instances that no manifest lists any more."""
+        """List in this node's manifest the fetched instances that no manifest lists any more.
+
+        That makes this node an owner, so it is left undone if another origin is known.
+        """
         with self._lock:
             stored = self._archive.manifests(study_uid)
+            if stored.keys() - {self._node}:
+                return
             former = stored.get(self._node)
             own = self._valid_own(study_uid, former)
-            listed = contents_of(
-                entry
-                for origin, (version, signed) in stored.items()
-                if not self._is_withdrawn(study_uid, NodeId(origin), version)
-                for entry in self._read(signed)[1].entries
-            )
+            listed = contents_of(own.entries if own else ())
             listed |= contents_of(self._archive.own_entries(study_uid))
             held = self._archive.study_entries(study_uid)
             others = [entry for entry in held if (entry.sop_uid, entry.content) not in listed]

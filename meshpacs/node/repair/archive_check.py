@@ -11,9 +11,12 @@ from meshpacs.node.core.context import NodeContext
 BUSY_S = 10.0
 """Maximum seconds that a step of `_fill_index` waits for the archive to be idle."""
 
+RECORD_S = 60.0
+"""Seconds after which the record of owners gets a change that it has missed."""
 
-def archive_workers(context: NodeContext) -> tuple[Worker, Worker]:
-    """The workers that check the archive and complete its index, once after a start.
+
+def archive_workers(context: NodeContext) -> tuple[Worker, ...]:
+    """The workers that check the archive and complete its index and its record, after a start.
 
     A damaged index ends the node, as answers could lack studies. The next start rebuilds it.
     """
@@ -21,6 +24,7 @@ def archive_workers(context: NodeContext) -> tuple[Worker, Worker]:
     return (
         Worker("archive_check", check, UNTIL_WOKEN, fatal=(IndexDamaged,)),
         Worker("index_upgrade", partial(_fill_index, context), UNTIL_WOKEN),
+        Worker("owner_record", partial(_record_owners, context.executor), RECORD_S),
     )
 
 
@@ -42,3 +46,12 @@ async def _fill_index(context: NodeContext) -> None:
         await context.wait_for_others(BUSY_S)
     if steps:
         log.info("index_filled")
+
+
+async def _record_owners(executor: ArchiveExecutor) -> None:
+    """Make the record of owners agree with the index, if it may differ."""
+    record = executor.archive.owners
+    if record is not None and record.needs_comparison:
+        steps = record.compare()
+        while await executor.write(lambda: next(steps, False)) is None:
+            pass

@@ -1,8 +1,8 @@
-"""Recovers the manifests that were lost with the index.
+"""Recovers the manifests that were lost with the index, and that the `OwnerRecord` has lacked.
 
 Without them other members cannot fetch this node's copies. Every member is asked, as an owner may
-have deleted a study and kept its manifest. This node lists the remaining instances as its own only
-when all have answered: else it would become a second owner, and the first could not erase them.
+have deleted a study and kept its manifest. This node lists a study without any origin as its own
+only when all have answered: else it would become a second owner, and the first could not erase it.
 """
 
 from collections.abc import AsyncGenerator, Sequence

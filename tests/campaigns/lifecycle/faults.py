@@ -135,11 +135,9 @@ async def lose_index(world: World, holder: Clinic) -> None:
     async with _stopped(world, holder):
         for file in holder.home.archive.glob("index.sqlite*"):
             file.unlink()
-        seen = world.seen[holder]
-        seen.reindexed |= seen.stored
-        gone = [each for each in world.model.owned(holder) if each.image not in seen.stored]
-        fetched = [each for each in world.model.owned(holder) if not each.has_sender]
-        world.model.forget([*gone, *fetched], world.elsewhere(holder))
+        stored = world.seen[holder].stored
+        gone = [each for each in world.model.owned(holder) if each.image not in stored]
+        world.model.forget(gone, world.elsewhere(holder))
 
 
 @step(1.5)
@@ -202,7 +200,6 @@ async def recover(world: World, owner: Clinic) -> None:
     # A holder gives a hidden copy only to the owners that it knows.
     shown = set().union(*(world.seen[each].shown for each in world.members.values()))
     at_members -= {each for each in at_members - shown if len(model.of(each)) > 1}
-    at_members -= {each.image for each in model.owned(owner) if _may_be_adopted(world, each)}
     needs(world.is_whole and missing(at_members | backed_up))
     await run("fetch", "--own")
     for study in {each.study for each in missing(at_members)}:
@@ -212,22 +209,6 @@ async def recover(world: World, owner: Clinic) -> None:
             await run("restore", owner.backup, "--study", study_uid(study))
     left = missing(at_members | (backed_up if has_command("restore", "--study") else set()))
     world.require(Rule.RECOVERABLE, not left, f"{owner} does not get {sorted(left)} back")
-
-
-def _may_be_adopted(world: World, receipt: Receipt) -> bool:
-    """Whether no record may be left of who has received an image, and its holders restrict it.
-
-    They cannot tell then that it is not of their own patient (a limit in docs/reliability.md).
-    """
-    return receipt.is_inherited and all(
-        receipt.image in world.seen[holder].reindexed
-        and any(
-            each.may_bind(holder) and each.about[0] == receipt.patient[0]
-            for each in world.model.decisions("restrict", by=holder)
-        )
-        for holder in world.members.values()
-        if holder is not receipt.owner and receipt.image in world.seen[holder].stored
-    )
 
 
 # ---------------------------------------------------------------- leaving and joining again

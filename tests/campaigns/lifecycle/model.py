@@ -59,8 +59,6 @@ class Receipt:
     """False: the owner has lost its own record, and has not got the image back."""
     has_sender: bool = True
     """False: the owner's file is not the one that its modality has sent."""
-    is_inherited: bool = False
-    """Whether a former member has received it."""
     deleted_s: float | None = None
     """When the owner has deleted its files, unless it has fetched them again."""
     erasures: list[Decision] = field(default_factory=list)
@@ -143,7 +141,7 @@ class Model:
     def hand_over(self, old: Clinic, new: Clinic, at_members: Collection[Image]) -> None:
         self.forget(self.owned(old), at_members)
         for receipt in self.owned(old):
-            receipt.owner, receipt.deleted_s, receipt.is_inherited = new, None, True
+            receipt.owner, receipt.deleted_s = new, None
         for decision in (*self.decisions("erase", by=old), *self.decisions("hold", by=old)):
             decision.by = new
 

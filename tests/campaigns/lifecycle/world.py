@@ -67,8 +67,6 @@ class Seen:
     """Erased for more than a week."""
     unrecorded: set[Image] = field(default_factory=set)
     """In its backup alone when it lost its records. The backup's next run begins their week."""
-    reindexed: set[Image] = field(default_factory=set)
-    """Stored when it lost its index, and with that their manifests."""
     known: set[Fact] = field(default_factory=set)
 
 

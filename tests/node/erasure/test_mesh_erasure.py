@@ -149,6 +149,7 @@ async def test_a_copy_with_unknown_owners_is_hidden_and_kept_until_they_are_know
         await west.stop()
         for file in west.home.archive.glob("index.sqlite*"):
             file.unlink()
+        west.home.owners.unlink()
         await erase(nord)
         notes = nord.service.erasures._store.table.notes.all(Act.ERASE)
         await nord.stop()

@@ -1,21 +1,28 @@
-"""Studies can be had after the index, and with it all manifests, was lost."""
+"""Studies keep their owners and stay available after the index was lost."""
+
+import shutil
 
 import pytest
 import trio
 import trio.testing
 
 from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.node.backup.backup import back_up
+from meshpacs.node.backup.restore import restore
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.repair import manifest_recovery
 from tests.node.whole_nodes import LocalNode, local_mesh, study, wait_for_state
+from tests.waiting import until
 
 pytestmark = pytest.mark.expensive
 
 STUDY = "1.2.826.0.1.1"
 
 
-async def lose_index(node: LocalNode) -> None:
+async def lose_index(node: LocalNode, *, with_record: bool = True) -> None:
     await node.stop()
+    if with_record:
+        node.home.owners.unlink()
     for file in node.home.archive.glob("index.sqlite*"):
         file.unlink()
     await node.start()
@@ -66,3 +73,42 @@ async def test_a_study_of_which_no_manifest_is_left_is_listed_by_its_holder(tmp_
         await until_recovered(nord)
         west = await mesh.member("West", nord)
         assert (await west.fetch(STUDY)).instances == 1
+
+
+async def test_the_last_holder_does_not_become_the_owner_by_losing_its_index(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        owner = sued.context.node
+        await sued.take_in(tmp_path / "in", {"a": study(1)})
+        await nord.fetch(STUDY)
+        await sued.stop()
+        await nord.service.membership.revoke("Sued")
+        await nord.stop()
+        nord.home.owners.unlink()  # as in the home of an older release
+        await nord.start()
+        await until(nord.home.owners.exists)
+        await lose_index(nord, with_record=False)
+        await until_recovered(nord)
+        assert [*nord.context.archive.manifests(STUDY)] == [owner]
+        assert nord.context.archive.own_entries(STUDY) == ()
+
+
+async def test_a_second_owner_stays_one_after_a_restore_without_the_index(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        first = nord.context.node
+        await nord.take_in(tmp_path / "in", {"a": study(1)})
+        await sued.fetch(STUDY)
+        await nord.stop()
+        await sued.take_in(tmp_path / "again", {"a": study(1)})
+        folder = tmp_path / "backup"
+        done = await trio.to_thread.run_sync(back_up, sued.home, folder, lambda *_: None)
+        await sued.stop()
+        (folder / "files" / done.record.files["archive/index.sqlite"]).unlink()
+        shutil.rmtree(sued.home.folder)
+        await trio.to_thread.run_sync(restore, folder, sued.home, lambda *_: None)
+        await sued.start()
+        assert first in sued.context.archive.manifests(STUDY)
+        assert len(sued.context.archive.own_entries(STUDY)) == 1
