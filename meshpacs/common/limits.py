@@ -23,6 +23,8 @@ MAX_HANDSHAKE_BYTES = 16 * KIB
 founder, and 1 KiB more for each further founder."""
 MAX_LINKS = 1024
 """Links for all purposes. An idle one takes 27 KiB."""
+MAX_RELAYED_QUERY_LINKS = 512
+"""Direct links at a relay besides `relay.connections`: one for each pair of 30 clinics."""
 MAX_LINKS_PER_MEMBER = 32
 """Links with one member: enough for a few fetches, and no member can take them all."""
 

@@ -15,9 +15,9 @@ class Role(StrEnum):
     MEMBER = "member"
     """Queries, answers, stores and forwards."""
     CUSTODIAN = "custodian"
-    """Forwards queries. Reserved for storing encrypted copies."""
+    """Like a relay. Reserved for storing encrypted copies."""
     RELAY = "relay"
-    """Only forwards queries."""
+    """Connects members that cannot dial each other, and gets no queries."""
     RESEARCHER = "researcher"
     """Neither queries nor forwards. Counts cohorts, and gets pseudonymised collections."""
     OBSERVER = "observer"
@@ -25,6 +25,7 @@ class Role(StrEnum):
 
 
 FORWARDING_ROLES = frozenset({Role.MEMBER, Role.CUSTODIAN, Role.RELAY})
+"""Releases before 0.4.0 send queries to all of these, and rely on them to forward those."""
 ANSWERING_ROLES = frozenset({Role.MEMBER})
 QUERYING_ROLES = frozenset({Role.MEMBER})
 
@@ -71,7 +72,7 @@ class Member:
 
     @property
     def carries(self) -> bool:
-        """Whether this member forwards queries."""
+        """Whether this member forwards the queries that it gets."""
         return self.role in FORWARDING_ROLES
 
     @property
@@ -118,6 +119,6 @@ class MemberList:
         return member is not None and member.answers
 
     def carries(self, node: NodeId) -> bool:
-        """Whether queries may be sent over a link between this node and `node`."""
+        """Whether queries are accepted over a link between this node and `node`."""
         own, other = self.members.get(self.node), self.members.get(node)
         return own is not None and own.carries and other is not None and other.carries

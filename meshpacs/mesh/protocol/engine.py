@@ -122,10 +122,11 @@ class Engine:
         self._received_queries = ReceivedQueries(
             member_list, clock, neighbours, flood, store, admission, seen, crypto, settings
         )
-        self._own_queries = own_queries = OwnQueries(
-            mesh, boot, member_list, clock, neighbours, detector, crypto, flood.new_token, settings
-        )
         self._newest_members = newest = gossip.members if gossip else lambda: member_list.members
+        self._own_queries = own_queries = OwnQueries(
+            mesh, boot, member_list, clock, neighbours, detector, crypto, flood.new_token, settings,
+            newest,
+        )  # fmt: skip
         self._overlay = Overlay(member_list, neighbours, Draws(seed, node), settings, newest)
         self._next_deadline = NextDeadline(
             flood.checks,
@@ -375,11 +376,13 @@ class Engine:
         """Decide whether Asks may be sent over this link.
 
         The roles must allow it, and both sides must have the same roster first (PROTOCOL 1.7).
-        Until then this node asks the neighbour directly.
+        Until then this node asks the neighbour directly. Queries have patients' names, so only
+        members that answer them get them.
         """
         if neighbour is not None:
             settled = self._gossip is None or self._gossip.settled(neighbour.node)
-            by_roles = self._member_list.carries(neighbour.node)
+            members = self._member_list
+            by_roles = members.carries(neighbour.node) and members.answers(neighbour.node)
             neighbour.carries, neighbour.awaits_roster = (
                 by_roles and settled,
                 by_roles and not settled,

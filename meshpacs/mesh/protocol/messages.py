@@ -735,6 +735,8 @@ class Call(Message, tag=31):
     target: NodeId
     token: bytes
     """Chosen by the caller. The target sends it back in `AcceptCall`."""
+    for_queries: bool | None = None
+    """Whether it is for a direct link, which has limits of its own (PROTOCOL 14.4)."""
 
 
 class CallResult(IntEnum):

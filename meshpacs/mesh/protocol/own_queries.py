@@ -11,13 +11,13 @@ did, the query is flooded again over all links, which then carry the rows too.
 
 import hashlib
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 
 from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.ids import MILLISECOND, SECOND, MeshId, Micros, NodeId, QueryId
 from meshpacs.common.limits import MAX_OWN_QUERIES, MAX_QUERY_BYTES, MAX_RECALLS, MAX_TTL
-from meshpacs.common.members import MemberList
+from meshpacs.common.members import Member, MemberList
 from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.protocol.admission_control import NOT_FORWARDED, RateLimiter, query_interval_us
@@ -126,6 +126,7 @@ class OwnQueries:
         crypto: MessageCrypto,
         new_token: Callable[[], int],
         settings: Settings,
+        newest_members: Callable[[], Mapping[NodeId, Member]],
     ) -> None:
         """Begin without queries.
 
@@ -141,6 +142,7 @@ class OwnQueries:
         self._crypto = crypto
         self._new_token = new_token
         self._settings = settings
+        self._newest_members = newest_members
         self._counter = 0
         self._rate_limiter = RateLimiter()
         self._open: dict[QueryId, OwnQuery] = {}
@@ -406,6 +408,9 @@ class OwnQueries:
             query.recalls[token] = peer
             self._by_token[token] = query.query_id
             timeout = max(self._settings.recall_ack_us, self._neighbours.ack_timeout_us(peer))
+            member = self._newest_members().get(peer)
+            if peer not in self._neighbours and member is not None and member.relays:
+                timeout = self._settings.relayed_ack_us
             self.recall_timeouts.set(token, now + timeout)
             message = Recall(token, remaining_ms, query.body, query.signature)
             # If a neighbour has just missed a deadline, perhaps only its link has failed.

@@ -177,8 +177,7 @@ class ReceivedQueries:
         """
         # Whether the peer may send Asks depends on roles alone: it may know this node's roster
         # though this node does not know the peer's yet.
-        neighbour = self._neighbours.get(peer)
-        if neighbour is None or not (neighbour.carries or neighbour.awaits_roster):
+        if peer not in self._neighbours or not self._member_list.carries(peer):
             raise PeerFault("An Ask came over a link that may not carry any.")
         if self._flood.in_use(peer, ask.token):
             raise PeerFault("An Ask came with a token that is in use.")

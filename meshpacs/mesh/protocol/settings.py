@@ -28,6 +28,9 @@ class Settings(Frozen):
     """Time for a member to acknowledge a recall, dialling included. With `ack_us` before it, a
     query is complete within 3 s though one member does not respond."""
 
+    relayed_ack_us: Micros = 4 * SECOND
+    """The same for a member that is called through a relay, which takes three handshakes."""
+
     keepalive_us: Micros = 30 * SECOND
     """Mean time between pings on a link. PROTOCOL 2.5, from memberlist."""
 

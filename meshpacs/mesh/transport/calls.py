@@ -189,7 +189,8 @@ class Connector(Component):
             if relay.node == self._authenticator.identity.node:
                 stream = await self._call_here(member, call, token)
             else:
-                stream = await self._call_through(relay, member, call, token)
+                request = Call(member.node, token, purpose is LinkPurpose.DIRECT or None)
+                stream = await self._call_through(relay, member, call, request)
         if stream is None:
             raise Unavailable("{name} did not answer a call through {other}.").format(
                 name=member.name, other=relay.name
@@ -223,7 +224,7 @@ class Connector(Component):
         return call.take_stream()
 
     async def _call_through(
-        self, relay: Member, member: Member, call: ExpectedCall, token: bytes
+        self, relay: Member, member: Member, call: ExpectedCall, request: Call
     ) -> trio.SocketStream | None:
         """Call through another node; use the relay's or the member's answer, whichever is first."""
         link = await self._dialer(relay, LinkPurpose.RELAY)
@@ -238,7 +239,7 @@ class Connector(Component):
                 nursery.cancel_scope.cancel()
 
         try:
-            await link.send(Call(member.node, token))
+            await link.send(request)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(wait_for_relay)
                 await call.accepted.wait()

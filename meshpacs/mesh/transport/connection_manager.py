@@ -25,7 +25,7 @@ from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.compression.speed import FASTEST_BYTES_S, Speed
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
-from meshpacs.mesh.protocol.messages import Closed, LinkPurpose, Message, Part
+from meshpacs.mesh.protocol.messages import Closed, LinkPurpose, Message, Part, Ping, Pong
 from meshpacs.mesh.transport.duplicate_nodes import DuplicateNodes
 from meshpacs.mesh.transport.link import Link, Precedence
 from meshpacs.mesh.transport.metrics import Meters, is_logged
@@ -241,17 +241,19 @@ class ConnectionManager:
         served = link is not None and await self.serve(link)
         if not served and peer not in self._control:
             await self._driver.tell(lambda engine, now: engine.unreachable(peer, now))
-            await self._check_called(peer)
+            self._check_called(peer)
 
-    async def _check_called(self, peer: NodeId) -> None:
-        """After an error, find out whether a member that nobody can dial is there."""
-        member, meter = self._members().get(peer), self.meters.of(peer)
-        if member is None or not member.relays or not meter.last_error:
-            return
-        with suppress(MeshError):  # `_connect` stores it
-            async with self._dialled(peer, LinkPurpose.DIRECT):
-                meter.seen(self.meters.wall())
-                meter.clear_error()
+    def _check_called(self, peer: NodeId) -> None:
+        """After an error, find out whether a member that nobody can dial is there.
+
+        By a ping: a link that is only opened and closed would lose what the member sends into it.
+        """
+        if self._is_called(peer) and self.meters.of(peer).last_error:
+            self.send_direct(peer, Ping(0))
+
+    def _is_called(self, peer: NodeId) -> bool:
+        member = self._members().get(peer)
+        return member is not None and bool(member.relays)
 
     async def _dial_direct(self, peer: NodeId) -> None:
         link = None
@@ -463,6 +465,8 @@ class ConnectionManager:
                 return
             managed.active_s = trio.current_time()
             self.meters.of(peer).seen(self.meters.wall())
+            if direct and isinstance(message, Pong) and self._is_called(peer):
+                self.meters.of(peer).clear_error()
 
             def receive(engine: Engine, now: Micros) -> list[Effect]:
                 if managed.ended or managed.broken:

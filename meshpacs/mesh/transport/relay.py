@@ -13,6 +13,7 @@ import trio
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import MAX_RELAYED_QUERY_LINKS
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member
 from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
@@ -44,6 +45,12 @@ minutes (PROTOCOL 9.4)."""
 
 PIECE_BYTES = 256 * 1024
 """Maximum bytes per read; each direction of a connection has such a buffer."""
+
+QUERY_PIECE_BYTES = 16 * 1024
+"""The same for direct links, of which there are many more."""
+
+QUERY_BYTES_S = 2_500_000
+"""Bandwidth of all relayed direct links together: 20 Mbit/s."""
 
 DAY_S = 86_400
 
@@ -77,6 +84,33 @@ class RelayLimits(Frozen):
     """Maximum bytes relayed per day. Beyond it connections are closed and new ones refused."""
 
 
+class _Quota(Mutable):
+    """The limits for one kind of relayed connections, and their use."""
+
+    limits: Callable[[], RelayLimits]
+    bucket: TokenBucket
+    piece_bytes: int
+    callers: Counter[NodeId] = field(default_factory=Counter)
+    """Members whose calls are relayed now, and how many each has."""
+    day_began_s: float = field(default_factory=trio.current_time)
+    day_bytes: int = 0
+
+    def has_capacity(self, caller: NodeId) -> bool:
+        """Whether this member gets another connection.
+
+        It must have fewer than are free, so that one member alone can use half of them, and others
+        are still served ("dynamic thresholds", Choudhury and Hahne 1998).
+        """
+        free = self.limits().connections - self.callers.total()
+        return self.callers[caller] < free and self.has_day_bytes()
+
+    def has_day_bytes(self) -> bool:
+        now_s = trio.current_time()
+        if now_s - self.day_began_s >= DAY_S:
+            self.day_began_s, self.day_bytes = now_s, 0
+        return self.day_bytes < self.limits().day_bytes
+
+
 class Relay(Component):
     """Serves the links of other members that call, wait for calls or accept one."""
 
@@ -84,27 +118,30 @@ class Relay(Component):
     _dialer: Dialer
     _limits: Callable[[], RelayLimits]
     _speed: Callable[[], float]
-    """Returns the bytes per second that all relayed connections may use now."""
+    """Returns the bytes per second that all relayed transfers may use now."""
 
     def __post_init__(self) -> None:
-        self._bucket = TokenBucket(self._speed)
+        self._transfers = _Quota(self._limits, TokenBucket(self._speed), PIECE_BYTES)
+        bucket = TokenBucket(lambda: QUERY_BYTES_S)
+        self._queries = _Quota(self._query_limits, bucket, QUERY_PIECE_BYTES)
+        """Separate, so that answers stay complete while images use up the other quota."""
         self._waiting: dict[NodeId, Link] = {}
         """Links of the members that wait for calls."""
         self._waiting_changed = trio.Event()
         """Set, and replaced, when a member begins to wait."""
         self._expected: dict[bytes, ExpectedCall] = {}
         """Calls of this node and of others, by token."""
-        self._callers: Counter[NodeId] = Counter()
-        """Members whose calls are relayed now, and how many each has."""
         self.relayed_bytes = 0
         """Bytes relayed since this node started."""
-        self._day_began_s = trio.current_time()
-        self._day_bytes = 0
 
     @property
     def connections(self) -> int:
         """Number of connections that are relayed now."""
-        return self._callers.total()
+        return self._transfers.callers.total() + self._queries.callers.total()
+
+    def _query_limits(self) -> RelayLimits:
+        limits = self._limits()
+        return RelayLimits(limits.connections and MAX_RELAYED_QUERY_LINKS, limits.day_bytes // 10)
 
     async def serve(self, link: Link) -> None:
         """Serve a link of purpose RELAY until it ends.
@@ -119,8 +156,9 @@ class Relay(Component):
             match message:
                 case messages.AwaitCalls():
                     await self._serve_waiting(link)
-                case messages.Call(target, token):
-                    await self._serve_call(link, target, token)
+                case messages.Call(target, token, for_queries):
+                    quota = self._queries if for_queries else self._transfers
+                    await self._serve_call(link, target, token, quota)
                 case messages.AcceptCall(token):
                     self._accept(link, token)
                 case None:
@@ -222,13 +260,13 @@ class Relay(Component):
         if call is not None and call.target == link.peer:  # else too late, so the link is closed
             call.accept(link)
 
-    async def _serve_call(self, link: Link, target: NodeId, token: bytes) -> None:
+    async def _serve_call(self, link: Link, target: NodeId, token: bytes, quota: _Quota) -> None:
         if token in self._expected:
             raise PeerFault("It has called twice with one token.")
-        if not self._has_capacity(link.peer):
+        if not quota.has_capacity(link.peer):
             await link.send(messages.CallAnswer(messages.CallResult.BUSY))
             return
-        self._callers[link.peer] += 1
+        quota.callers[link.peer] += 1
         try:
             with self.expect(target, token) as call:
                 waiting = True
@@ -249,35 +287,22 @@ class Relay(Component):
                 return
             async with answering:
                 await link.send(messages.CallAnswer(messages.CallResult.CONNECTED))
-                await self._connect(link, target, answering)
+                await self._connect(link, target, answering, quota)
         finally:
-            self._callers[link.peer] -= 1
-            if not self._callers[link.peer]:
-                del self._callers[link.peer]
+            quota.callers[link.peer] -= 1
+            if not quota.callers[link.peer]:
+                del quota.callers[link.peer]
 
-    def _has_capacity(self, caller: NodeId) -> bool:
-        """Whether this member gets another connection.
-
-        It must have fewer than are free, so that one member alone can use half of them, and others
-        are still served ("dynamic thresholds", Choudhury and Hahne 1998).
-        """
-        free = self._limits().connections - self.connections
-        return self._callers[caller] < free and self._has_day_bytes()
-
-    def _has_day_bytes(self) -> bool:
-        now_s = trio.current_time()
-        if now_s - self._day_began_s >= DAY_S:
-            self._day_began_s, self._day_bytes = now_s, 0
-        return self._day_bytes < self._limits().day_bytes
-
-    async def _connect(self, link: Link, target: NodeId, answering: trio.SocketStream) -> None:
+    async def _connect(
+        self, link: Link, target: NodeId, answering: trio.SocketStream, quota: _Quota
+    ) -> None:
         """Forward bytes in both directions until one side closes its connection."""
         before = self.relayed_bytes
         log.info("relaying", caller=short(link.peer), target=short(target))
         async with link.detach() as calling, trio.open_nursery() as nursery:
             nursery.cancel_scope.deadline = trio.current_time() + IDLE_S
-            nursery.start_soon(self._pass_on, calling, answering, nursery.cancel_scope)
-            nursery.start_soon(self._pass_on, answering, calling, nursery.cancel_scope)
+            nursery.start_soon(self._pass_on, calling, answering, nursery.cancel_scope, quota)
+            nursery.start_soon(self._pass_on, answering, calling, nursery.cancel_scope, quota)
         log.info(
             "relayed",
             caller=short(link.peer),
@@ -286,17 +311,21 @@ class Relay(Component):
         )
 
     async def _pass_on(
-        self, source: trio.SocketStream, sink: trio.SocketStream, both: trio.CancelScope
+        self,
+        source: trio.SocketStream,
+        sink: trio.SocketStream,
+        both: trio.CancelScope,
+        quota: _Quota,
     ) -> None:
-        buffer = memoryview(bytearray(PIECE_BYTES))
+        buffer = memoryview(bytearray(quota.piece_bytes))
         try:
             while count := await source.socket.recv_into(buffer):
                 both.deadline = trio.current_time() + IDLE_S
                 self.relayed_bytes += count
-                self._day_bytes += count
-                await self._bucket.take(count)
+                quota.day_bytes += count
+                await quota.bucket.take(count)
                 await sink.send_all(buffer[:count])
-                if not self._has_day_bytes():
+                if not quota.has_day_bytes():
                     break
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # both members notice it and try again

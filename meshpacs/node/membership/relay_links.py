@@ -11,7 +11,7 @@ import trio
 from meshpacs.common.addresses import is_address
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
-from meshpacs.common.limits import MAX_ADDRESS_CHARACTERS
+from meshpacs.common.limits import MAX_ADDRESS_CHARACTERS, MAX_RECALLS
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member, Role
 from meshpacs.common.structs import Frozen, Mutable, field
@@ -180,6 +180,7 @@ class RelayLinks:
         """Ask relays until `RELAYS` of them have answered."""
         self._checked_s = trio.current_time()
         self._checks += 1
+        had_relays = bool(self._links)
         for relay in self._candidates():
             if len(self._links) >= RELAYS:
                 break
@@ -190,6 +191,19 @@ class RelayLinks:
             self._doubtful |= self._urgent  # a member has failed to dial this node already
             await self._evaluate()
             self._urgent = self._is_asked and self._urgent
+            if not had_relays and not self._dialled:
+                self._announce()
+
+    def _announce(self) -> None:
+        """Ping the members that only a call reaches, so that their queries wait for this node.
+
+        They may have found it silent, and no flood passes a node with the role relay.
+        """
+        context, members = self._context, self._context.roster.members()
+        if any(node in members and not members[node].answers for node in self._links):
+            called = [node for node in context.other_archives() if members[node].relays]
+            for node in called[:MAX_RECALLS]:
+                context.connections.send_direct(node, messages.Ping(0))
 
     async def _evaluate(self) -> None:
         """Publish the relays, or part from them if all of them can dial this node.

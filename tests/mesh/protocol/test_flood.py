@@ -162,6 +162,15 @@ def test_queries_are_forwarded_only_between_nodes_whose_roles_allow_it() -> None
         harness.engine.receive(CARL, harness.ask(DORA, 3, counter=3), NOW)
 
 
+@pytest.mark.parametrize("role", [Role.RELAY, Role.CUSTODIAN])
+def test_a_relay_gets_no_query_but_may_forward_that_of_an_older_release(role: Role) -> None:
+    relays = {node: Member(node, "r", role) for node in (ANNA, BERT)}
+    harness = Harness((ANNA, BERT, CARL), {**EVERYBODY, **relays})
+    effects = harness.engine.receive(ANNA, harness.ask(DORA, 1), NOW)
+    assert only(Ask, sent(effects, CARL))
+    assert sent(effects, BERT) == []
+
+
 def test_a_relay_forwards_without_answering() -> None:
     members = {**EVERYBODY, ME: Member(ME, "m", Role.RELAY)}
     harness = Harness((ANNA, BERT), members)

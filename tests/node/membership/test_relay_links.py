@@ -7,7 +7,9 @@ import structlog
 import trio
 
 from meshpacs.common.errors import Unavailable
+from meshpacs.common.members import Role
 from meshpacs.common.structs import replace
+from meshpacs.mesh.protocol.received_queries import ReceivedQueries
 from meshpacs.mesh.transport import calls, dialer
 from meshpacs.mesh.transport.relay import Relay
 from meshpacs.node.health import status_report as status
@@ -190,3 +192,46 @@ async def test_a_node_publishes_relays_only_when_a_second_check_fails_too(tmp_pa
             while not east.context.roster.members()[east.context.node].relays:
                 await trio.sleep(0.02)
         assert tries >= 2
+
+
+@pytest.mark.expensive
+async def test_five_clinics_that_nobody_can_dial_answer_through_a_full_relay_that_gets_no_query(
+    tmp_path, monkeypatch
+):
+    asked = []
+    monkeypatch.setattr(ReceivedQueries, "receive_ask", lambda *ask: asked.append(ask) or [])
+
+    async def search(node):
+        report = (await node.find()).report
+        assert report.complete, [each.status for each in report.members]
+
+    async with local_mesh(tmp_path) as mesh:
+        first = await mesh.founder("0", relay_times=FAST)
+        relay = mesh.new_node("Relay", relay_connections=1)
+        clinics = [first, *(mesh.new_node(name, **HIDDEN) for name in "1234")]
+        await relay.join(first.service.membership.invite(Role.RELAY, local=True).text)
+        await relay.start()
+        await until(lambda: first.context.roster.members()[relay.context.node].addresses)
+        await first.stop()
+        first.flags |= {"advertise": HIDDEN["advertise"]}
+        await first.start()
+        for each in clinics[1:]:
+            await each.join(await first.invite())
+        for each in clinics[1:]:
+            await each.start()
+        await until(lambda: all(len(each.context.roster.members()) == 6 for each in clinics))
+        for each in clinics:
+            await until_callable(each, *clinics)
+        relay.service.status._relay_links._relay._transfers.day_bytes = 2**60
+        async with trio.open_nursery() as nursery:
+            for each in clinics:
+                nursery.start_soon(search, each)
+        assert (await relay.service.status.report()).reached.relayed_connections >= 10
+        last = clinics.pop()
+        gone = last.context.node
+        await last.stop()
+        assert not (await first.find()).report.complete
+        await last.start()
+        await until(lambda: first.context.connections.links_with(gone))
+        await search(first)
+        assert asked == []

@@ -284,8 +284,7 @@ def test_a_frozen_node_accepts_messages_until_its_window_is_full() -> None:
     assert measures.messages["Pong"] == MAX_OUTBOX_MESSAGES
 
 
-def test_relays_forward_without_answering_and_observers_receive_no_query() -> None:
-    # Relays and custodians forward queries without answering. Observers receive none.
+def test_only_members_receive_a_query_and_those_beyond_a_relay_are_recalled() -> None:
     roles = [Role.MEMBER, Role.RELAY, Role.MEMBER, Role.CUSTODIAN, Role.MEMBER, Role.OBSERVER]
     measures = MessageCounter()
     world = World(6, topologies.ring(6), roles=roles, observers=[measures, *safety()])
@@ -295,6 +294,6 @@ def test_relays_forward_without_answering_and_observers_receive_no_query() -> No
     assert query.report is not None
     assert sorted(world.index[member.node] for member in query.report.members) == [0, 2, 4]
     assert query.report.complete
-    assert sorted(measures.of(query.query_id).reached) == [1, 2, 3, 4]
+    assert {1, 3, 5}.isdisjoint(measures.of(query.query_id).reached)
     world.run(world.now + 15 * SECOND)
     world.end()
