@@ -37,6 +37,14 @@ issuer_option = click.option(
     "the name and the node's id.",
 )
 
+separate_option = click.option(
+    "--separate-practices/--one-organisation",
+    "separate",
+    default=None,
+    help="Whether other clinics read only the patients whom they name, or all studies of this one. "
+    "Default: as the invite says; for `init`, one organisation.",
+)
+
 
 def copies_options(command: Command) -> Command:
     """Add the options for copies of studies at several clinics."""
@@ -65,10 +73,17 @@ def copies_options(command: Command) -> Command:
 @name_option
 @click.option("--mesh-name", help="The name of the new mesh. Default: the clinic's name.")
 @issuer_option
+@separate_option
 @copies_options
 @address_options
 def init(
-    name: str, mesh_name: str | None, copies: int, space: int | None, home: Home, **options: Any
+    name: str,
+    mesh_name: str | None,
+    copies: int,
+    space: int | None,
+    separate: bool | None,
+    home: Home,
+    **options: Any,
 ) -> Output:
     """Create a node and a new mesh. Only the first clinic does this; the others use `join`.
 
@@ -79,7 +94,7 @@ def init(
     from meshpacs.node.core.init_join import found, new_config
 
     config = new_config(home, name, copies, space, **config_fields(options))
-    node = found(home, config, mesh_name or name)
+    node = found(home, config, mesh_name or name, separate)
     _warn_of_addresses(home)
     yield Answer(_node_json(home, node) | {"recovery_key": node.recovery_key})
     yield f"{node.name} has founded the mesh {node.mesh_name}."
@@ -87,6 +102,7 @@ def init(
     yield from _node_lines(home, node)
     yield "The recovery key. Write it on paper; it is not shown again:"
     yield f"  {node.recovery_key}"
+    yield from _browsing_lines(home)
     yield from _copies_lines(home, config)
     yield from _page_lines(config)
     yield f"Next: `{home.start_command}` starts the node. Then, in another window,"
@@ -97,10 +113,17 @@ def init(
 @click.argument("invite")
 @name_option
 @issuer_option
+@separate_option
 @copies_options
 @address_options
 def join(
-    invite: str, name: str, copies: int, space: int | None, home: Home, **options: Any
+    invite: str,
+    name: str,
+    copies: int,
+    space: int | None,
+    separate: bool | None,
+    home: Home,
+    **options: Any,
 ) -> Output:
     """Create a node and join a mesh with an INVITE from its founder.
 
@@ -114,7 +137,7 @@ def join(
     from meshpacs.node.core.init_join import new_config
 
     config = new_config(home, name, copies, space, **config_fields(options))
-    node = trio.run(join_mesh, home, invite, config)
+    node = trio.run(join_mesh, home, invite, config, separate)
     _warn_of_addresses(home)
     through = {"node": node.through.hex(), "name": node.through_name}
     yield Answer(_node_json(home, node) | {"members": node.members, "through": through})
@@ -124,6 +147,7 @@ def join(
     )
     yield from _node_lines(home, node)
     if node.role is Role.MEMBER:
+        yield from _browsing_lines(home)
         yield from _copies_lines(home, config)
         yield from _page_lines(config)
     elif node.role is Role.RESEARCHER:
@@ -145,6 +169,8 @@ def _warn_of_addresses(home: Home) -> None:
 
 
 def _node_json(home: Home, node: "FoundedMesh | JoinedMesh") -> Json:
+    from meshpacs.node.core.init_join import is_separate_practice
+
     return {
         "home": str(home.folder),
         "node": node.node.hex(),
@@ -152,6 +178,7 @@ def _node_json(home: Home, node: "FoundedMesh | JoinedMesh") -> Json:
         "mesh": node.mesh.hex(),
         "mesh_name": node.mesh_name,
         "issuer": node.issuer,
+        "separate_practices": is_separate_practice(home),
     }
 
 
@@ -159,6 +186,18 @@ def _node_lines(home: Home, node: "FoundedMesh | JoinedMesh") -> Lines:
     yield f"  node  {node.node.hex()[:8]} in {home.folder}"
     if node.issuer:
         yield f"  Issuer of Patient ID  {node.issuer}"
+
+
+def _browsing_lines(home: Home) -> Lines:
+    from meshpacs.node.core.init_join import is_separate_practice
+
+    if (separate := is_separate_practice(home)) is not None:
+        yield (
+            "Separate practices: other clinics read only the patients whom they name."
+            if separate
+            else "One organisation: every member may list and read all studies of this clinic."
+        )
+        yield f"To change this, edit [readers] in {home.config}."
 
 
 def _page_lines(config: "Config") -> Lines:

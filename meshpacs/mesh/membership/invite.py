@@ -10,7 +10,7 @@
 | 1 | the role, by its index in `ROLE_CODES` |
 | 4 | expiry, Unix seconds |
 | 16 | the secret from which the psk of the join handshake is derived |
-| 16 | the seed of the invite's one-time key |
+| 16 | the seed of the invite's one-time key, which may begin with `SEPARATE_MARK` |
 | 64 | the founder's signature over the grant |
 | 1 and more | number of addresses, then each: kind, host, port |
 | 4 | the first bytes of the SHA-256 of everything before |
@@ -44,6 +44,9 @@ LENGTH_CHARACTERS = 2
 SECRET_BYTES = 16
 SEED_BYTES = 16
 """128 bits cannot be guessed within 72 hours. A longer seed would leave no space for an address."""
+SEPARATE_MARK = b"sep"
+"""Begins the seed of an invite from a separate practice, and leaves 104 random bits. It is no field
+of its own, as older releases would refuse such an invite."""
 CHECKSUM_BYTES = 4
 
 ROLE_CODES = (Role.MEMBER, Role.CUSTODIAN, Role.RELAY, Role.RESEARCHER, Role.OBSERVER)
@@ -76,6 +79,11 @@ class Invite(Frozen):
     seed: Secret[bytes]
     grant_signature: bytes
     addresses: tuple[str, ...]
+
+    @property
+    def separate_practices(self) -> bool:
+        """Whether the joining clinic lets no member browse its studies by default."""
+        return self.seed.startswith(SEPARATE_MARK)
 
     @property
     def key(self) -> SigningKey:
@@ -140,6 +148,7 @@ def make_invite(
     role: Role,
     expires_s: int,
     addresses: tuple[str, ...],
+    separate_practices: bool = False,
     seed: bytes | None = None,
 ) -> Invite:
     """Make a new invite; tests pass a `seed`.
@@ -151,7 +160,8 @@ def make_invite(
     """
     for address in addresses:
         parse_address(address)
-    founder_id, seed = fingerprint(founder.public), seed or random_bytes(SEED_BYTES)
+    founder_id, mark = fingerprint(founder.public), SEPARATE_MARK if separate_practices else b""
+    seed = seed or mark + random_bytes(SEED_BYTES - len(mark))
     invite = Invite(mesh, founder_id, role, expires_s, b"", seed, b"", addresses)
     grant = Grant(founder_id, invite.public, role.value, expires_s)
     return replace(

@@ -7,6 +7,7 @@ import re
 import secrets
 import shutil
 import time
+from contextlib import suppress
 from typing import Any
 
 import trio
@@ -32,7 +33,8 @@ from meshpacs.mesh.transport.join import JoinResult, request_to_join
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.local_network import LocalNetwork
 from meshpacs.node.core.config import COPIES_LEAST, COPIES_MOST, Config
-from meshpacs.node.core.config_file import default_toml, parse_config
+from meshpacs.node.core.config_change import change_settings
+from meshpacs.node.core.config_file import default_toml, load_config, parse_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.own_addresses import local_port
 from meshpacs.transcoding.patient_issuer import plain_issuer
@@ -182,6 +184,23 @@ def _with_issuer(home: Home, config: Config, node: NodeId) -> Config:
     return replace(config, issuer=config.issuer or default_issuer(config.name, node))
 
 
+def is_separate_practice(home: Home) -> bool | None:
+    """Whether config.toml keeps members from browsing; None if it has a mistake."""
+    with suppress(LocalFault):
+        return "*" not in load_config(home.config).readers_browse
+    return None
+
+
+def _with_browsing(home: Home, config: Config, separate: bool | None) -> Config:
+    """The settings with this choice, if any. Writes it into a config.toml that exists already."""
+    if separate is None:
+        return config
+    browse = () if separate else ("*",)
+    if home.config.exists() and is_separate_practice(home) is not separate:
+        change_settings(home.config, {"readers.browse": browse})
+    return replace(config, readers_browse=browse)
+
+
 # ---------------------------------------------------------------- founding
 
 
@@ -198,8 +217,8 @@ class FoundedMesh(Frozen):
     """The Issuer of Patient ID that was written into config.toml."""
 
 
-def found(home: Home, config: Config, mesh_name: str) -> FoundedMesh:
-    """Create a node and a mesh of which it is the founder.
+def found(home: Home, config: Config, mesh_name: str, separate: bool | None = None) -> FoundedMesh:
+    """Create a node and a mesh of which it is the founder. `separate`: as a separate practice.
 
     Raises:
         LocalFault: the home is in use or has a node, or a name cannot be used.
@@ -207,6 +226,7 @@ def found(home: Home, config: Config, mesh_name: str) -> FoundedMesh:
     home.require_no_node()  # before the lock too: a running node holds it, and is the reason
     with home.lock():
         home.require_no_node()
+        config = _with_browsing(home, config, separate)
         identity, founder = Identity.create(), FounderKey.create()
         mesh, genesis = founder_chains.found(founder, mesh_name, secrets.token_bytes(32))
         roster = Roster(mesh)
@@ -257,8 +277,12 @@ class JoinedMesh(Frozen):
     """The Issuer of Patient ID that was written into config.toml."""
 
 
-async def join(home: Home, invite_text: str, config: Config) -> JoinedMesh:
+async def join(
+    home: Home, invite_text: str, config: Config, separate: bool | None = None
+) -> JoinedMesh:
     """Create a node that is a member of the invite's mesh.
+
+    `separate` says whether it is a separate practice; by default the invite does.
 
     Can be repeated after a failure or a crash: the identity is stored before the invite is used,
     and an invite admits the same identity again.
@@ -277,6 +301,9 @@ async def join(home: Home, invite_text: str, config: Config) -> JoinedMesh:
         ).format(day=time.strftime("%d %B %Y", time.gmtime(invite.expires_s)))
     with home.lock():
         home.require_no_node()
+        if separate is None and invite.separate_practices:
+            separate = True
+        config = _with_browsing(home, config, separate)
         identity = _stored_or_new_identity(home)
         joined, through = await _ask_for_admission(invite, identity, config)
         roster = joined.roster

@@ -227,6 +227,7 @@ class Membership:
             role=role,
             expires_s=context.clock.wall_s() + expires_s,
             addresses=addresses[:MAX_ADDRESSES],
+            separate_practices="*" not in context.config.config.readers_browse,
         )
         log.info("invite_made", invite=short(invite.public), role=role.value, expires_s=expires_s)
         text = write_invite(invite)

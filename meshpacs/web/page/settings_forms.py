@@ -177,6 +177,47 @@ def _listening(config: Config) -> dict[str, Sequence[str]]:
     return {"web": web, "dicom": config.dicom_listen, "mesh": config.mesh_listen}
 
 
+class ReadersForm(Form):
+    """Has a box `KEY:ENTRY` for each clinic, and for each entry that names none, so it stays."""
+
+    name = "readers"
+    lists = ("readers.browse", "readers.blocked")
+
+    def _entries(self, config: Config, key: str) -> Iterator[str]:
+        """The entries of a list, with ids for the names of clinics."""
+        context = self.node.context
+        for entry in getattr(config, FIELDS[key]):
+            if (key, entry) != ("readers.browse", "*"):
+                named = (n.hex() for n in context.other_archives() if context.is_listed(n, [entry]))
+                yield next(named, entry)
+
+    def fields(self, config: Config) -> Fields:
+        ticked = {
+            f"{key}:{each}": "on" for key in self.lists for each in self._entries(config, key)
+        }
+        return ticked | {"browse": "all" if "*" in config.readers_browse else "chosen"}
+
+    def values(self, fields: Fields, _config: Config) -> dict[str, Value]:
+        boxes = [name.partition(":") for name in sorted(fields)]
+        values: dict[str, Value] = {
+            key: tuple(entry for of, _, entry in boxes if of == key) for key in self.lists
+        }
+        if fields.get("browse") == "all":
+            values["readers.browse"] = ("*",)
+        return values
+
+    def facts(self) -> Mapping[str, object]:
+        context, names = self.node.context, self.node.names()
+        clinics = {
+            n.hex(): names[n] for n in sorted(context.other_archives(), key=names.__getitem__)
+        }
+        choices = {key: dict(clinics) for key in self.lists}
+        for key, shown in choices.items():
+            for entry in self._entries(context.config.config, key):
+                shown.setdefault(entry, "")
+        return {"choices": choices}
+
+
 class ReplicationForm(Form):
     name = "replication"
     keys = (
@@ -292,7 +333,7 @@ class SettingsForms(Views):
 
     def views(self) -> Iterator[View]:
         yield from super().views()
-        for kind in (ClinicForm, NetworkForm, ReplicationForm, BackupForm, MailForm):
+        for kind in (ClinicForm, NetworkForm, ReadersForm, ReplicationForm, BackupForm, MailForm):
             form, path = kind(self._node), f"/settings/{kind.name}"
             yield View(path, partial(self.show, form), "GET", UserRole.ADMINISTRATOR)
             yield View(path, partial(self.save, form), "POST", UserRole.ADMINISTRATOR)

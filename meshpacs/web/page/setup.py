@@ -42,6 +42,9 @@ KEY_S = 15 * 60.0
 
 LAST_STEP = "/setup/modality"
 
+SEPARATE = {"separate": True, "one": False}
+"""The answers to "one organisation, or separate practices?"."""
+
 Form = Mapping[str, str]
 
 
@@ -142,13 +145,14 @@ class Setup:
             template = "setup_clinic.html"
             space = init_join.new_config(home, "-").copies_space_gib * GIB
             values |= {"ports": self._ports, "space": space, "home": home.folder}
-            values["fields"] = form or {"mesh": "found", "copies": "on"}
+            values["fields"] = form or {"mesh": "found", "founds_as": "one", "copies": "on"}
         elif step is Step.RECOVERY_KEY:
             template = "setup_recovery_key.html"
             founder = init_join.read_stored_identity(home).founder
             values["recovery_key"] = founder and founder.paper()
         else:
             values["mesh_name"] = home.facts().get("mesh_name", "")
+            values["separate"] = init_join.is_separate_practice(home)
         return HTMLResponse(render(request, template, **values), 400 if error else 200, HEADERS)
 
     async def _restore(self, request: Request) -> Response:
@@ -207,12 +211,14 @@ class Setup:
             text = form.get("invite", "")
             home.unconfirmed_key.unlink(missing_ok=True)  # left by an interrupted founding
             quoted = re.search(r"['\"](meshpacs:[^'\"]+)['\"]", text)
-            await init_join.join(home, quoted[1] if quoted else text, config)
+            separate = SEPARATE.get(form.get("joins_as", ""))
+            await init_join.join(home, quoted[1] if quoted else text, config, separate)
         else:
             with disk_faults(home.folder):
                 write_durably(home.unconfirmed_key, b"")
             mesh_name = form.get("mesh_name", "").strip() or name
-            await trio.to_thread.run_sync(init_join.found, home, config, mesh_name)
+            separate = SEPARATE.get(form.get("founds_as", ""))
+            await trio.to_thread.run_sync(init_join.found, home, config, mesh_name, separate)
         # `init` and `join` keep an existing `config.toml`, such as of an interrupted attempt.
         chosen |= {"name": name, "copies_least": copies, "prefetch_enabled": "prefetch" in form}
         values = {SETTINGS[field].key: value for field, value in chosen.items()}

@@ -44,10 +44,17 @@ def home(tmp_path: Path) -> Path:
     return folder
 
 
+def test_init_makes_a_separate_practice_and_says_so(tmp_path: Path) -> None:
+    created = meshpacs(tmp_path, "init", "--name", "Nord", "--separate-practices")
+    assert "Separate practices" in created.out
+    assert "\nbrowse = []\n" in (tmp_path / "config.toml").read_text(encoding="utf-8")
+
+
 def test_init_shows_the_recovery_key_and_the_next_step(tmp_path: Path) -> None:
     created = meshpacs(tmp_path, "init", "--name", "Nord", "--mesh-name", "Küste")
     assert "Nord has founded the mesh Küste." in created.out
     assert "recovery key" in created.out
+    assert "One organisation" in created.out
     assert "meshpacs up" in created.out
     again = meshpacs(tmp_path, "init", "--name", "Nord")
     assert again.code == 2

@@ -55,6 +55,7 @@ ROUTES = {
         POST /settings/users/remove  POST /settings/tokens  POST /settings/tokens/remove
         GET /settings/clinic  POST /settings/clinic
         GET /settings/network  POST /settings/network  GET /settings/authority.pem
+        GET /settings/readers  POST /settings/readers
         GET /settings/replication  POST /settings/replication
         GET /settings/migration  POST /settings/migration
         GET /settings/migration/state  GET /settings/migration/report

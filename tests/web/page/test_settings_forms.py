@@ -18,7 +18,7 @@ from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 
 HTML = '<img src=x onerror="a">'
-FORMS = ("clinic", "network", "replication", "backup", "mail")
+FORMS = ("clinic", "network", "readers", "replication", "backup", "mail")
 
 
 @pytest.fixture
@@ -43,6 +43,20 @@ async def save(browser, form, changes, **headers):
     fields = {name: html.unescape(text) for name, text in fields.items()} | changes
     sent = {name: text for name, text in fields.items() if text is not None}
     return await browser.post(f"/settings/{form}", sent, **headers)
+
+
+async def test_readers_are_chosen_and_an_entry_of_no_member_stays_until_it_is_unticked(browser):
+    async def saved(changes):
+        assert (await save(browser, "readers", changes)).status == 303
+        config = load_config(browser.home.config)
+        return config.readers_browse, config.readers_blocked
+
+    south = (await browser.mesh.member("Süd", browser.north)).context.node.hex()
+    await browser.north.service.change_settings({"readers.blocked": ("süd", "West")})
+    assert await saved({"browse": "chosen"}) == ((), ("süd", "West"))
+    changes = {f"readers.browse:{south}": "on", f"readers.blocked:{south}": None}
+    assert await saved(changes) == ((south,), ("West",))
+    assert await saved({"browse": "all", "readers.blocked:West": None}) == (("*",), ())
 
 
 async def test_a_form_that_is_saved_as_it_is_changes_nothing(browser):

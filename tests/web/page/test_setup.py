@@ -139,3 +139,29 @@ async def test_no_node_is_founded_in_the_home_of_an_interrupted_restore(home):
     await technician.post("/setup/restore", {"folder": "disk"})
     technician.now_s += 2 * KEY_S
     assert "<progress" in await technician.shown(), "a long restore does not end the set-up"
+
+
+@pytest.mark.parametrize("was_interrupted", [False, True])
+@pytest.mark.parametrize(("answer", "browse"), [("one", ("*",)), ("separate", ())])
+async def test_the_founder_chooses_who_may_browse(home, answer, browse, was_interrupted):
+    if was_interrupted:
+        home.config.write_text('name = "Old"\n', encoding="utf-8")
+    await (await opened(home)).post("/setup", CLINIC | {"founds_as": answer})
+    assert load_config(home.config).readers_browse == browse
+
+
+@pytest.mark.parametrize(
+    ("founder", "answer", "browse"),
+    [((), "invited", ()), (("West",), "invited", ()), (("*",), "invited", ("*",)),
+     ((), "one", ("*",)), (("*",), "separate", ())],
+)  # fmt: skip
+async def test_an_invite_carries_the_default_and_the_joiner_is_told_what_applies(
+    home, tmp_path, founder, answer, browse
+):
+    async with local_mesh(tmp_path) as mesh:
+        invite = await (await mesh.founder(readers_browse=founder)).invite()
+        technician = await opened(home)
+        form = {"mesh": "join", "invite": invite, "founds_as": "one", "joins_as": answer}
+        await technician.post("/setup", CLINIC | form)
+    assert load_config(home.config).readers_browse == browse
+    assert ("One organisation" if browse else "Separate practices") in await technician.shown()
