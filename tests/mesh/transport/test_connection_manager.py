@@ -271,10 +271,15 @@ async def test_after_an_error_a_member_that_nobody_can_dial_is_called(setup, mon
     control = await setup.serve(FakeLink(BERT))
     control.end(Unavailable("The link broke off."))
     await trio.testing.wait_all_tasks_blocked()
-    setup.answers[BERT] = FakeLink(BERT, LinkPurpose.DIRECT) if there else Unavailable("It is off.")
+    link = FakeLink(BERT, LinkPurpose.DIRECT, outbound=True)
+    setup.answers[BERT] = link if there else Unavailable("It is off.")
     setup.manager.dial(BERT)
     await trio.testing.wait_all_tasks_blocked()
     assert setup.dialled == [(BERT, LinkPurpose.DIRECT)]
+    if there:
+        assert link.posted == [Ping(0)]
+        link.say(Pong(0, 1))
+        await trio.testing.wait_all_tasks_blocked()
     assert meter.last_error == ("" if there else "It is off.")
     assert bool(meter.unreached_us) is not there
 
