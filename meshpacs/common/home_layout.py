@@ -78,6 +78,10 @@ class HomeLayout:
         YES,
         STOPS,
     )
+    damaged_decisions = HomeFile(
+        "decisions.sqlite.damaged", "mark: the table was lost; the start says what to do", YES,
+        STOPS, patients=True,
+    )  # fmt: skip
     damaged_stores = HomeFile(
         "*.damaged", "a damaged database, after a new one was made", YES, UNREAD, patients=True
     )
@@ -156,13 +160,20 @@ class HomeLayout:
         "notes.sqlite", "signed erasures, legal holds, restrictions and corrections", KEPT, ANEW,
         imported=True,
     )  # fmt: skip
+    decisions = HomeFile(
+        "decisions.sqlite", "restrictions, opt-outs, consents, unreleased studies", KEPT, STOPS,
+        imported=True, patients=True,
+    )  # fmt: skip
     restrictions_file = HomeFile(
-        "restrictions.json", "restricted patients", KEPT, STOPS, imported=True, patients=True
+        "restrictions.json", "current emergency access", KEPT, STOPS, imported=True, patients=True
     )
     unreleased = HomeFile(
-        "unreleased.sqlite", "migrated studies that stay inside", KEPT, STOPS, imported=True
+        "unreleased.sqlite", "of 0.3.0; moves into `decisions.sqlite`", YES, STOPS, imported=True
     )
-    opt_outs_file = HomeFile("opt-outs.json", "opt-outs of research", KEPT, FAILS, patients=True)
+    opt_outs_file = HomeFile(
+        "opt-outs.json", "of 0.3.0; moves into `decisions.sqlite`", YES, FAILS, imported=True,
+        patients=True,
+    )  # fmt: skip
     patient_links_file = HomeFile(
         "patients.json", "which patients are one person", KEPT, FAILS, patients=True
     )

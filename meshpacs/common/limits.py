@@ -439,8 +439,8 @@ the oldest are forgotten first."""
 MAX_PATIENT_LINKS = 20_000
 """Linked Patient IDs, 150 bytes each. All are written again when one changes: 3 MB."""
 MAX_RESTRICTED_PATIENTS = 5_000
-"""Patients whose studies stay inside this clinic, 200 bytes each. All are written again when one
-changes: 1 MB. Each search for another clinic looks for their studies."""
+"""Patients whose studies stay inside this clinic, 200 bytes each, including withdrawn
+consents. Each search for another clinic looks for their studies."""
 MAX_IDS_OF_PERSON = 20
 """Patient IDs that are linked as one person's. More are a mistake, such as a test patient."""
 MAX_KNOWN_PATIENTS = 1_000
@@ -464,6 +464,9 @@ MAX_COLLECTION_TEXT_CHARACTERS = 1_000
 MAX_COUNTS_A_MONTH = 100
 """Cohort counts that one member may ask for in a month."""
 MAX_OPT_OUTS = 20_000
+
+CONSENTS_AT_ONCE = 1_000
+"""Changed consents whose studies are looked up. After more, all studies are evaluated anew."""
 
 MAX_DIAGNOSIS_CHARACTERS = 200
 MAX_DISCUSSION_CHARACTERS = 8_000

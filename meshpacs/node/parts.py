@@ -85,9 +85,15 @@ from meshpacs.node.research.datasets.datasets import Datasets
 from meshpacs.node.research.reviews.reviews import Reviews
 from meshpacs.node.research.teaching.case_search import CaseSearch
 from meshpacs.node.research.teaching.publishing import Publishing
+from meshpacs.node.restrictions.consents import Consents
+from meshpacs.node.restrictions.copy_search import CopySearch
 from meshpacs.node.restrictions.emergency_access import Emergencies
+from meshpacs.node.restrictions.emergency_file import EmergencyFile
+from meshpacs.node.restrictions.opt_outs import OptOuts
+from meshpacs.node.restrictions.patient_studies import PatientStudies
+from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.restrictions.restrictions import Restrictions
-from meshpacs.node.restrictions.table import RestrictionTable
+from meshpacs.node.restrictions.table import DecisionTable
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.s3.service import S3Service
 from meshpacs.node.search.finder import Finder, ask_everyone, locate_study
@@ -112,7 +118,8 @@ class Stores(NamedTuple):
 
     commitments: CommitmentStore
     notes: NoteStore
-    restricted: RestrictionTable
+    decisions: DecisionTable
+    emergencies: EmergencyFile
     work_items: WorkItems
     unreleased: UnreleasedStudies
 
@@ -215,15 +222,25 @@ class NodeParts:
             audit,
             PatientTraces(context, self.patients, ownership, exchange.store, self.performed_steps),
         )
-        self.restrictions = restrictions = Restrictions(
-            context, stores.restricted, exchange, erasures, audit, gate, ownership, self._links,
-            self.manifest_store, stores.unreleased,
-        )  # fmt: skip
-        self.emergencies = Emergencies(context, restrictions, exchange.store, erasures, audit)
+        resolver = PatientStudies(context, stores.decisions, stores.notes, ownership, self._links)
+        search = CopySearch(context, self.manifest_store, ownership)
+        shared = context, stores.decisions, resolver, exchange, audit, ownership, search
+        self.restrictions = restrictions = Restrictions(*shared, erasures, gate, stores.emergencies)
+        self.opt_outs = OptOuts(*shared)
+        self.consents = Consents(
+            context, stores.decisions, restrictions, self._links, exchange, audit
+        )
+        self.recipients = recipients = Recipients(
+            context, restrictions, self.opt_outs, self.consents, stores.unreleased
+        )
+        gate.rules.append(recipients.withheld)
+        self.emergencies = Emergencies(
+            context, restrictions, recipients, exchange.store, erasures, audit
+        )
         self.corrections = Corrections(context, exchange, self.holds, ownership)
         of_instances = InstanceErasures(erasures, exchange.store)
         self.rejections = Rejections(context, ownership, of_instances, gate, audit)
-        self.moves = SeriesMoves(context, ownership, of_instances, restrictions, gate, audit)
+        self.moves = SeriesMoves(context, ownership, of_instances, recipients, gate, audit)
 
     def _create_replication(
         self, context: NodeContext, notes: NoteStore, times: CopyTimes | None
@@ -231,14 +248,14 @@ class NodeParts:
         ownership, manifests = self.ownership, self.manifest_store
         rules = StudyRules(
             ownership.owns, ownership.owner_of, self.holds.is_held, self.erasures.is_erased,
-            self.restrictions.kept_inside, ownership.is_incomplete,
+            self.recipients.kept_inside, ownership.is_incomplete,
             partial(still_lost, context, notes), manifests.signed, self._hidden.held_by,
         )  # fmt: skip
         self.copies = copies = CopyService(
             context, self.membership, self._fetcher, self._bulk_server, self._sources, manifests,
             rules, times,
         )  # fmt: skip
-        lost = LostStudies(context, notes, lambda: copies.lost, self.restrictions.withholds)
+        lost = LostStudies(context, notes, lambda: copies.lost, self.recipients.withholds)
         context.engine_driver.count_lost = lost.count
         ask = partial(ask_everyone, context)
         self.study_states = StudyStates(
@@ -262,13 +279,16 @@ class NodeParts:
         )
 
     def _create_research(self, context: NodeContext, notes: NoteStore) -> None:
-        kept_inside, crypto = self.restrictions.kept_inside, self._network.crypto
-        cohorts = Cohorts(context, self.ownership, notes, self._links, kept_inside)
+        crypto = self._network.crypto
+        cohorts = Cohorts(
+            context, self.ownership, notes, self._links, self.recipients, self.opt_outs
+        )
         shared = Shared(
             context, self.gate, self.transcoder, self.audit, crypto, cohorts.has_changed,
             self._codecs,
         )  # fmt: skip
-        self.collections = Collections(shared, cohorts, self.reviews)
+        self.collections = Collections(shared, cohorts, self.reviews, self._exchange)
+        self.erasures.laboratories = self.collections.sent.laboratories
         self.collections.notify = self.notifier.send
         self.datasets = Datasets(self.collections)
         self.cases = CaseSearch(self.collections, self.retrievals)
@@ -278,13 +298,12 @@ class NodeParts:
         gate, audit, patients = self.gate, self.audit, self.patients
         self._text_indexing = TextIndexing(context)
         self.prefetch = Prefetcher(
-            context, patients, self.restrictions, self.erasures.is_restricted, self._fetcher,
+            context, patients, self.recipients, self.erasures.is_restricted, self._fetcher,
             PrefetchLinks(context, self._sources, self._codecs), audit,
         )  # fmt: skip
         self.copies.pinned.append(self.prefetch.kept)
-        opted_out = self.collections.opt_outs.studies
         self.exports = Exports(
-            context, gate, self.retrievals, patients, self.transcoder, self.reviews, opted_out
+            context, gate, self.retrievals, patients, self.transcoder, self.reviews, self.recipients
         )
         self.attachments = Attachments(
             self.finder,
@@ -297,8 +316,9 @@ class NodeParts:
             stores.unreleased,
         )
         self.patient_corrections = PatientCorrections(
-            context, self.corrections, audit, self.finder.find_quickly, patients, self.restrictions
-        )
+            context, self.corrections, audit, self.finder.find_quickly, patients, self.restrictions,
+            self.opt_outs,
+        )  # fmt: skip
         self.link_rules = LinkRules(context, stores.notes)
         self.viewer_links = ViewerLinks(context)
         self.delivery = DeliveryService(context, self.membership, gate)
@@ -310,18 +330,29 @@ class NodeParts:
         self.migration = Migration(context, stores.notes, self.ownership, unreleased, audit)
         self.s3 = S3Service(context, unreleased)
         self.access_changes = AccessChanges(context, exchange, audit)
-        self.audit_requests = AuditRequests(context, audit, self.restrictions.withholds)
+        self.audit_requests = AuditRequests(context, audit, self.recipients.withholds)
         self.founders = Founders(context, self.membership)
-        self.departures = Departures(context, self.membership, states, unreleased)
+        self.departures = Departures(
+            context,
+            self.membership,
+            states,
+            self.recipients.count_without_notes,
+            self.collections.sent.readers_of,
+        )
         self.deletion = StudyDeletion(
             context, services, self._fetcher, self.holds, states, self._retention, self._hidden
         )
         self.backups = Backups(context, services, exchange, self._erased, audit)
         self.backup_schedule = BackupSchedule(context.home, context.config)
         self.old_home_import = partial(
-            OldHomeImport, context, services, exchange, self.restrictions, unreleased
-        )
-        self._restored = RestoredHome(context, exchange, self.gate, self.restrictions.catch_up)
+            OldHomeImport, context, services, exchange, self.restrictions, self.opt_outs,
+            self.consents, unreleased,
+        )  # fmt: skip
+        self._restored = RestoredHome(context, exchange, self.gate, self._apply_notes)
+
+    async def _apply_notes(self) -> None:
+        for part in (self.restrictions, self.opt_outs, self.consents):
+            await part.catch_up()
 
     def _add_checks(self) -> None:
         context = self.context
@@ -343,6 +374,8 @@ class NodeParts:
         add(Report.HEALTH, *of_context(unsent_entries, databases_on_share), in_thread=True)
         # These take long in a large archive, and their alerts must not be left out.
         add(Report.HEALTH, self.emergencies.problems, self.handovers.problems, limit_s=inf)
+        add(Report.HEALTH, self.consents.problems, limit_s=inf)
+        add(Report.HEALTH, self.opt_outs.problems, self.collections.sent.problems)
 
     def _workers(self) -> Iterator[Worker]:
         """The workers that start once the node serves members."""
@@ -360,6 +393,7 @@ class NodeParts:
         ):  # fmt: skip
             yield part.worker
         yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)
+        yield from (*self.opt_outs.workers, self.consents.worker)
         yield from archive_workers(context)
         yield last_heard.last_heard_worker(context)
         yield manifest_worker(context, self._services, self._exchange, self.erasures)

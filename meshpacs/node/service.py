@@ -125,7 +125,7 @@ class NodeService(NodeParts):
         async with self._imports:
             archive, old_homes = self.context.archive, self.old_home_import()
             source = Import(archive, paths, issuer=issuer, screen=old_homes.screen)
-            importing = RunningImport(source, lambda: old_homes.restricted)
+            importing = RunningImport(source, lambda: (old_homes.restricted, old_homes.opted_out))
             try:
                 yield importing
                 with logged("corrections_stopped"):

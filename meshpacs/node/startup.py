@@ -21,7 +21,9 @@ from meshpacs.node.membership.relay_links import RelayTimes
 from meshpacs.node.network import Network
 from meshpacs.node.parts import Stores
 from meshpacs.node.replication.intervals import CopyTimes
-from meshpacs.node.restrictions.table import RestrictionTable
+from meshpacs.node.restrictions.emergency_file import EmergencyFile, OpenEmergencies
+from meshpacs.node.restrictions.former_files import move_decisions
+from meshpacs.node.restrictions.table import DecisionTable
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.service import NodeService
 from meshpacs.node.signed_notes.store import NoteStore
@@ -36,7 +38,7 @@ ARCHIVE_CLOSE_S = 2.5
 STORE_CLOSE_S = 0.4
 """Seconds to close each SQLite file beside the archive; includes its own `CLOSE_S`."""
 
-Store = TypeVar("Store", bound=SqliteStore | UnreleasedStudies)
+Store = TypeVar("Store", bound=SqliteStore | DecisionTable)
 
 
 @asynccontextmanager
@@ -80,11 +82,11 @@ async def open_node(
             values.corrections,
         )
         try:
-            restricted = RestrictionTable(home.restrictions_file)
+            emergencies = EmergencyFile(home.restrictions_file, OpenEmergencies)
 
             def borrowed() -> list[str]:
                 now_s = wall_us() // SECOND
-                return [e.study_uid for e in restricted.now.borrowed if now_s < e.until_s]
+                return [e.study_uid for e in emergencies.now.borrowed if now_s < e.until_s]
 
             async with (
                 _closed(await CommitmentStore.open(home.commitments, wall_us)) as commitments,
@@ -92,14 +94,14 @@ async def open_node(
                     await NoteStore.open(home.notes, stored_identity, wall_us, borrowed)
                 ) as notes,
                 _closed(WorkItems(home.work_items)) as work_items,
-                _closed(
-                    UnreleasedStudies(home.unreleased, executor.archive.unreleased)
-                ) as unreleased,
+                _closed(DecisionTable(home.decisions)) as decisions,
             ):
+                move_decisions(home, decisions, emergencies)
+                unreleased = UnreleasedStudies(decisions, executor.archive.unreleased)
                 network = Network(
                     home, config, stored_identity, executor, await executor.boots(), settings
                 )
-                stores = Stores(commitments, notes, restricted, work_items, unreleased)
+                stores = Stores(commitments, notes, decisions, emergencies, work_items, unreleased)
                 service = NodeService(network, stores, copy_times, relay_times)
                 async with service.run():
                     if is_whole:

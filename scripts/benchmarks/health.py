@@ -14,7 +14,6 @@ from benchmarks.measurement import BenchmarkContext, Figure, Stopwatch
 from meshpacs.archive.archive import ROW_MOST
 from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, Digest, NodeId
-from meshpacs.common.json_file import JsonFile
 from meshpacs.common.patient_id import PatientId
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.mesh.replication.lease_table import LEASE_S
@@ -23,7 +22,11 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_identity, read_stored_identity
 from meshpacs.node.replication.archive_watcher import POSITION
 from meshpacs.node.replication.database import CopyStore
-from meshpacs.node.restrictions.table import Restricted, RestrictedPatient
+from meshpacs.node.restrictions.table import (
+    DecisionTable,
+    Objection,
+    Purpose,
+)
 from meshpacs.node.signed_notes.store import NoteStore
 from testbed.images import Study, stock
 from testbed.nodes import NodeProcess, ending, found_and_join
@@ -83,8 +86,9 @@ async def _fill(homes: list[Home], count: int, decided: int) -> None:
         await notes.write(Act.APPROVE, erasure.digest, as_founder=True)
     await notes.close()
     patients = (PatientId(Study(decided + number).patient_id, "") for number in range(decided))
-    restricted = Restricted(tuple(RestrictedPatient(each, "", 0) for each in patients))
-    JsonFile(home.restrictions_file, Restricted).write(restricted)
+    decisions = DecisionTable(home.decisions)
+    decisions.change(Purpose.CARE, lambda now: now.adding(Objection(e, "", 0) for e in patients))
+    await decisions.close()
     home.backups.write_text(json.dumps({"/backup": wall_us()}), encoding="utf-8")
 
 

@@ -35,6 +35,7 @@ from meshpacs.node.backup.old_home import OldHome
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import pending_changes
+from meshpacs.node.restrictions.table import Purpose
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.web.page.study_filters import kept_filters
 from meshpacs.web.sharing.shares import Shares
@@ -51,11 +52,12 @@ H = HomeLayout
 AFTER_A_FAULT = {
     H.temporary, H.damaged_stores, H.former, H.unconfirmed_key, H.torn_roster, H.next_viewer,
     H.replaced, H.restoring, H.damaged_unreleased, H.inherited_backup, H.backup_work,
+    H.damaged_decisions,
 }  # fmt: skip
 """Rows of which a home has no file while all goes well."""
 
-ELSEWHERE = {H.logs, H.images_path, H.s3_key_entered}
-"""Those that need Windows or a second disk, or last only until `s3 move`."""
+ELSEWHERE = {H.logs, H.images_path, H.s3_key_entered, H.unreleased, H.opt_outs_file}
+"""Those that need Windows, a second disk or an earlier release, or last only until `s3 move`."""
 
 
 def quiet(*_):
@@ -116,7 +118,7 @@ def test_an_import_reads_the_files_that_the_table_says(used, monkeypatch):
 
     monkeypatch.setattr(OldHome, "_path", noting)
     with closing(OldHome(used.home.folder)) as old:
-        assert all((old.notes, old.unreleased, old.restricted_patients(), old.study_uids()))
+        assert all((old.notes, old.unreleased, *map(old.objections, Purpose), old.study_uids()))
     assert read == {row for row in HOME_FILES if row.imported}
 
 
@@ -192,7 +194,6 @@ FEATURES = {
     H.s3_writer: lambda node: S3Files(node.home.folder).writer_id,
     H.s3_credentials: lambda node: S3Files(node.home.folder).credentials(),
     H.s3_address: lambda n: n.home.s3_address.exists() and S3Files(n.home.folder).address(),
-    H.opt_outs_file: lambda node: node.service.collections.opt_outs.all(),
     H.patient_links_file: lambda node: node.service.patients.decisions.all(),
     H.moves_file: undoable,
     H.scheduled: lambda node: entry_files(node.home),

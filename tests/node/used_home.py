@@ -74,7 +74,9 @@ async def _decide_about_patients(node):
     )
     await service.patients.decide("1.2.826.0.1.4", "1.2.826.0.1.5", "eva", same=True)
     await service.restrictions.restrict("ID77F")
-    await service.collections.opt_outs.change(PatientId("ID77E", ""), is_on=True)
+    await service.opt_outs.add([PatientId("ID77E", "")])
+    await service.consents.give("ID77D")
+    await service.restrictions.change(lambda now: now)  # as emergency access does
     await service.holds.hold(STUDY, "court")
     await rejections.send(node, rejections.instance(rejections.WRONG))
     await rejections.send(node, rejections.note())

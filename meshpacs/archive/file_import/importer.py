@@ -270,10 +270,12 @@ def summary_of(counts: ImportCounts, *, finished: bool) -> ImportSummary:
 class RunningImport:
     """An import that runs in worker threads, group by group, for a trio task."""
 
-    def __init__(self, source: Import, restricted: Callable[[], int | None] = lambda: None) -> None:
-        """The import starts when it is iterated. `restricted` is for the summary."""
+    def __init__(
+        self, source: Import, adopted: Callable[[], tuple[int | None, int]] = lambda: (None, 0)
+    ) -> None:
+        """The import starts when it is iterated. `adopted` counts restrictions and opt-outs."""
         self._source = source
-        self._restricted = restricted
+        self._adopted = adopted
         self._groups: Generator[Sequence[ImportedFile]] | None = None
         self._finished = False
 
@@ -281,7 +283,8 @@ class RunningImport:
     def summary(self) -> ImportSummary:
         """Counts of the files so far, by outcome."""
         summary = summary_of(self._source.tally, finished=self._finished)
-        return replace(summary, restricted=self._restricted())
+        restricted, opted_out = self._adopted()
+        return replace(summary, restricted=restricted, opted_out=opted_out)
 
     def __aiter__(self) -> AsyncIterator[Sequence[ImportOutcome]]:
         """The outcome of each file, in groups; see `Import.groups`."""

@@ -44,3 +44,4 @@ class ImportSummary(Frozen):
     """Skipped files that are erased, damaged or inactive in another node's archive."""
     restricted: int | None = None
     """Restricted patients that were taken over from old homes; None if there was no old home."""
+    opted_out: int = 0

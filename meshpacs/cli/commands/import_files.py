@@ -220,4 +220,6 @@ def import_lines(summary: Json, not_stored: list[Json]) -> Lines:
     if restricted:
         patients = plural(restricted, "restricted patient")
         yield f"{patients} taken over: check `meshpacs restrict --list`."
+    if opted_out := summary.get("opted_out"):
+        yield f"{plural(opted_out, 'opt-out')} taken over: check `meshpacs patient opt-out --list`."
     yield from listed([f"{file['name']}: {file['reason'] or CONFLICT}" for file in not_stored])

@@ -103,7 +103,8 @@ def retire(who: str, *, yes: bool, except_restricted: bool, home: Home) -> Outpu
             ask(f"Retire {look['name']}? It cannot be undone.")
     left = client.post("/v1/retire", {"who": who, "confirmed": True}, answer_s=FIND_S)
     is_copied = left["complete"] and not (left["only_there"] or left["unreleased"])
-    can_leave = is_copied and (except_restricted or not left["restricted"])
+    kept_inside = left["restricted"] or left.get("without_consent")
+    can_leave = is_copied and (except_restricted or not kept_inside)
     yield Answer(left, incomplete=not can_leave)
     name = left["name"]
     yield f"{name} ({left['node'][:8]}) is retired."
@@ -111,7 +112,7 @@ def retire(who: str, *, yes: bool, except_restricted: bool, home: Home) -> Outpu
     yield _offer_handover(left)
     yield "Until it is revoked, it can delete other clinics' studies: meshpacs copies remove"
     revoke_it = f"meshpacs revoke {quoting.quote(name)}"
-    if is_copied and left["restricted"]:
+    if is_copied and kept_inside:
         yield "Other clinics have all its other studies. Keep its home or a backup of it for"
         yield f"its successor to import. Then nothing is lost without it: {revoke_it}"
     elif is_copied:

@@ -139,7 +139,7 @@ def links(home: Home) -> Output:
 @click.option("--off", is_flag=True, help="End the opt-out.")
 @click.option("--list", "listing", is_flag=True, help="List all who have opted out.")
 def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> Output:
-    """Keep a patient out of this clinic's counts and collections. Treatment is not affected.
+    """Keep a patient out of research and teaching, also at holders. Treatment is not affected.
 
     Released studies are withdrawn. Exits with 1 if this clinic owns no study of the patient, and
     until all who have received any have confirmed their deletion; repeat it to look again.
@@ -157,16 +157,62 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> 
         found = client.post("/v1/patients/opt-out", body, answer_s=None)
     views = [from_json(OptOutView, each) for each in found["patients"]]
     is_open = any(each.deleted < each.studies for view in views for each in view.receipts)
+    is_open |= not listing and any(view.unreachable for view in views)
     is_unknown = not listing and not any(view.studies or view.receipts for view in views)
     yield Answer(found, incomplete=not off and (is_open or is_unknown))
     for view in views:
-        names = ", ".join(map(person_name, view.names))
-        who = f"{view.patient} ({names})" if names else view.patient
+        who = _named(view.patient, view.names)
         yield f"{who} has opted out of research and teaching here on {day(view.at_us)}."
         yield from indented(finding for finding, _ in opt_out_findings(view))
     if not views:
         ended = "The opt-out has ended. Withdrawn studies wait for a new release."
         yield ended if off else "Nobody has opted out."
+
+
+@node_command(patient)
+@click.argument("patient_id", required=False)
+@click.option("--date", default="", help="When the patient has agreed. Default: today.")
+@click.option("--withdraw", is_flag=True, help="Withdraw it: other clinics hide their copies.")
+@click.option("--list", "listing", is_flag=True, help="List all consents.")
+def consent(
+    patient_id: str | None, date: str, *, withdraw: bool, listing: bool, home: Home
+) -> Output:
+    """Record that a patient agrees to share studies with other clinics.
+
+    With readers.consent = "opt-in" no study leaves this clinic without that. A withdrawal restricts
+    the patient until the next consent, and exits with 1 while a clinic may still show a study.
+    """
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.restrictions import findings
+    from meshpacs.node.restrictions.views import ConsentView, RestrictionView
+
+    if listing == (patient_id is not None) or listing + withdraw + bool(date) > 1:
+        raise click.UsageError("Give a PATIENT_ID, with --date or --withdraw if needed; or --list.")
+    client, body = Client(home), {"patient": patient_id}
+    if listing:
+        yield Answer(found := client.get("/v1/patients/consents", may_take_long=True))
+        for each in found["patients"]:
+            yield f"{_patient_id(each['patient'])}  {each['date']}  recorded by {each['by']}"
+        yield f"{plural(len(found['patients']), 'consent')}."
+    elif withdraw:
+        found = client.post("/v1/patients/consent/withdraw", body, answer_s=None)
+        kept = from_json(RestrictionView, found)
+        yield Answer(found, incomplete=kept.is_open)
+        who = _named(_patient_id(found), kept.patient_names)
+        yield f"Consent of {who} withdrawn: {count_studies(kept.studies)} restricted."
+        yield from indented(findings.restriction_doubts(kept))
+        yield from indented(findings.restriction_findings(kept))
+    else:
+        found = client.post("/v1/patients/consent", body | {"date": date}, answer_s=None)
+        yield Answer(found)
+        view = from_json(ConsentView, found)
+        who, studies = _named(view.patient, view.patient_names), count_studies(view.studies)
+        yield f"{who} has consented on {found['consent']['date']}: {studies}, and all future ones."
+        yield from indented(findings.consent_findings(view))
+
+
+def _named(patient_id: object, names: tuple[str, ...]) -> str:
+    return f"{patient_id} ({', '.join(map(person_name, names))})" if names else str(patient_id)
 
 
 def _patient(view: Json) -> str:

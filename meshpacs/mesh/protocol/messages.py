@@ -483,6 +483,7 @@ class Unreleased(Message, tag=176):
     """The number of unreleased studies. Their UIDs stay inside the sender's clinic."""
 
     studies: int
+    without_consent: int = 0
 
 
 # ---------------------------------------------------------------- delivery links (PROTOCOL 12)

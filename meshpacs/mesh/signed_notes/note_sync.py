@@ -21,6 +21,7 @@ from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.signed_notes.study_notes import (
     AUTOMATIC,
     ERASURES,
+    OPT_OUTS,
     WITHDRAWALS,
     Act,
     ErasureState,
@@ -170,6 +171,8 @@ class NoteTable:
     def can_sign(self, by: bytes, act: Act) -> bool:
         """Whether a signer is below its limit of notes. A tenth is reserved for users' actions."""
         most = MAX_NOTES_PER_MEMBER
+        if act in OPT_OUTS:  # they may be many, and must leave room for erasures and their receipts
+            most -= most // 4
         return self._signed.get(by, 0) < (most - most // 10 if act in AUTOMATIC else most)
 
     def learnt_s(self, signed: SignedNote) -> int:

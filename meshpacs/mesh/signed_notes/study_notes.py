@@ -88,6 +88,14 @@ class Act(StrEnum):
     """Corrects the metadata of a study; `sealed` has the old and the new values."""
     RESTRICT = "restrict"
     """Erases all copies but that of the signer, until it is ended."""
+    OPT_OUT = "opt-out"
+    """No member may use the study for research or teaching, until this is ended."""
+    PATIENT_OPT_OUT = "patient-opt-out"
+    """Like `PATIENT`, for an opt-out."""
+    OPT_IN = "opt-in"
+    """The signer shares only the studies of patients who have consented."""
+    RELEASED = "released"
+    """The signer has released studies of a collection to the reader in `about`."""
     REMOVE = "remove"
     """The signer has removed the user, token or link whose keyed digest is `about`."""
     RECORDED = "recorded"
@@ -101,6 +109,8 @@ ERASURES = (Act.ERASE, Act.WITHDRAW)
 
 WITHDRAWALS = (*ERASURES, Act.RESTRICT)
 """The acts that remove copies."""
+
+OPT_OUTS = (Act.OPT_OUT, Act.PATIENT_OPT_OUT)
 
 AUTOMATIC = (*RECEIPTS, Act.RECORDED)
 """The acts that nodes sign without a user. They change nothing in other nodes' archives."""

@@ -320,7 +320,7 @@ class _Backup(Component):
             ).format(archive=self._home.archive)
         files, hidden = {}, self._archive.images.hidden
         # Copied after the index: a migration lists a study in this file before storing its images.
-        last = self._home.unreleased
+        last = self._home.decisions
         first = (each for each in _files(self._home, self._archive.folder) if each != last)
         for path in (*first, *sorted(self._hidden()[1]), index, last):
             with suppress(FileNotFoundError):  # removed meanwhile, or never made

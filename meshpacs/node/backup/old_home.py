@@ -19,7 +19,10 @@ from meshpacs.node.backup.folder import INDEX, BackupFolder, open_index
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_identity
 from meshpacs.node.patients.person import patient_id_in
-from meshpacs.node.restrictions.table import RestrictionTable
+from meshpacs.node.restrictions import table
+from meshpacs.node.restrictions.former_files import read_former
+from meshpacs.node.restrictions.unreleased import LISTED
+from meshpacs.node.restrictions.views import Consent
 
 UNKNOWN = NodeId(bytes(32))
 """The node of a home whose key cannot be read."""
@@ -84,21 +87,43 @@ class OldHome:
         with self._lock, _readable(self._home.folder / INDEX):
             return _select(self._index, query, values)
 
+    def _read(self, file: Path, query: str, *values: object) -> list[Any]:
+        if (con := self._open(file)) is None:
+            return []
+        with closing(con), _readable(file):
+            return _select(con, query, values)
+
+    def _decided(self, query: str, *values: object) -> list[Any]:
+        return self._read(self._home.decisions, query, *values)
+
     @cached_property
     def notes(self) -> frozenset[bytes]:
         """The signed notes, not verified."""
-        if (con := self._open(self._home.notes)) is None:
-            return frozenset()
-        with closing(con), _readable(self._home.notes):
-            return frozenset(signed for (signed,) in _select(con, "SELECT signed FROM notes", ()))
+        return frozenset(e for (e,) in self._read(self._home.notes, "SELECT signed FROM notes"))
 
     @cached_property
     def unreleased(self) -> frozenset[str]:
         """The migrated studies that had to stay inside the clinic."""
-        if (con := self._open(self._home.unreleased)) is None:
-            return frozenset()
-        with closing(con), _readable(self._home.unreleased):
-            return frozenset(uid for (uid,) in _select(con, "SELECT study_uid FROM unreleased", ()))
+        former = self._read(self._home.unreleased, "SELECT study_uid FROM unreleased")
+        return frozenset(uid for (uid,) in (*former, *self._decided(LISTED)))
+
+    @cached_property
+    def consents(self) -> dict[PatientId, Consent]:
+        return {each.patient: each for each in table.read_consents(self._decided)}
+
+    @cached_property
+    def issuers(self) -> set[str]:
+        """The Issuers of Patient ID that the old node has had since release 0.4.0."""
+        rows = self._decided("SELECT value FROM facts WHERE name = ?", table.ISSUERS)
+        return {issuer for (issuer,) in rows}
+
+    def has_consent(self, study_uid: str) -> bool:
+        ids = self.patients(study_uid)
+        ids = [PatientId(each.number, "") if each.issuer in self.issuers else each for each in ids]
+        return bool(ids) and all(each in self.consents for each in ids)
+
+    def requires_consent(self) -> bool:
+        return bool(self._decided("SELECT 1 FROM facts WHERE name = ?", table.OPT_IN))
 
     def check_complete(self, own: Home) -> None:
         """Raise `LocalFault` if it has images in a bucket whose key this node lacks."""
@@ -114,9 +139,11 @@ class OldHome:
                 "repeat the import, and then run `meshpacs s3 move URL`.",
             )
 
-    def restricted_patients(self) -> list[PatientId]:
-        path = self._path(self._home.restrictions_file)
-        return [each.patient for each in RestrictionTable(path).now.patients] if path else []
+    def objections(self, purpose: table.Purpose) -> list[table.Objection]:
+        is_care = purpose is table.Purpose.CARE
+        path = self._path(self._home.restrictions_file if is_care else self._home.opt_outs_file)
+        former = read_former(path).patients if path else ()
+        return [*former, *table.read_objections(self._decided, purpose).patients]
 
     def study_uids(self) -> list[str]:
         return [uid for (uid,) in self._rows("SELECT DISTINCT study_uid FROM studies")]

@@ -1,4 +1,4 @@
-"""`OldHomeImport`: keeps erasures, restrictions and corrections when a node's files are imported.
+"""`OldHomeImport`: keeps the decisions about studies and patients when a node's files are imported.
 
 A clinic that has joined again imports its old home or a backup. The images alone do not say what
 was decided about them, so the decisions are taken over before the first one is stored.
@@ -24,6 +24,9 @@ from meshpacs.mesh.protocol.messages import ExchangeNotes
 from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, SignedNote, origin_of
 from meshpacs.node.backup.old_home import UNKNOWN, OldHome, OldImage
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.restrictions.consents import Consents
+from meshpacs.node.restrictions.objections import Objections
+from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.signed_notes.exchange import NoteExchange
@@ -41,6 +44,8 @@ class OldHomeImport(Component):
     _services: FetchServices
     _exchange: NoteExchange
     _restrictions: Restrictions
+    _opt_outs: OptOuts
+    _consents: Consents
     _unreleased: UnreleasedStudies
 
     def __post_init__(self) -> None:
@@ -52,6 +57,8 @@ class OldHomeImport(Component):
         """The studies that these folders list as unreleased: their home may be lost."""
         self._listed = lru_cache(MANIFESTS_AT_ONCE)(self._origins)
         self._corrected = lru_cache(STUDIES_AT_ONCE)(self._correct)
+        self._needing_consent: set[OldHome] = set()
+        self.opted_out = 0
         self.restricted: int | None = None
         """The restricted patients of the old homes; None until one was found."""
 
@@ -118,6 +125,8 @@ class OldHomeImport(Component):
         if self._is_withheld(home, uid) or (is_erased and root not in self._listed(home, uid)):
             raise _left_out("It is erased, or restricted to another clinic.")
         is_inside = uid in self._inside or (home is not None and uid in home.unreleased)
+        if home in self._needing_consent and (image is None or image.own):
+            is_inside |= not home.has_consent(uid)
         if is_inside and self._context.archive.absent_studies([uid]):
             self._unreleased.add(uid)
         self._corrected(home, uid)
@@ -204,9 +213,9 @@ class OldHomeImport(Component):
         for at in range(0, len(packed), MAX_NOTES_PER_MESSAGE):
             some = tuple(packed[at : at + MAX_NOTES_PER_MESSAGE])
             await self._exchange.answer(home.node, ExchangeNotes(some, ()))
-        patients = await trio.to_thread.run_sync(self._restricted, home)
-        await self._restrictions.adopt(patients)
-        self.restricted = (self.restricted or 0) + len(patients)
+        self.restricted = (self.restricted or 0) + await self._adopt(home, self._restrictions)
+        self.opted_out += await self._adopt(home, self._opt_outs)
+        await self._adopt_consents(home)
         await self._sign_corrections(home)
         self._exchange.contact()
 
@@ -229,21 +238,52 @@ class OldHomeImport(Component):
                     verified.append((signed.note.at_s, packed))
         return [packed for _, packed in sorted(verified)]
 
-    def _restricted(self, home: OldHome) -> set[PatientId]:
-        """The patients that the old node has restricted, as they must be named here."""
-        store, notes = self._store, self._store.table.notes
-        patients = set(home.restricted_patients())
-        for uid in home.study_uids() if notes.all(Act.RESTRICT) else ():
-            restrictions = notes.restrictions(store.digest(uid))
-            if any(self._is_old(home, each.note.by) for each in restrictions):
+    async def _adopt(self, home: OldHome, objections: Objections) -> int:
+        """Take over the old node's restrictions or opt-outs, and return their number."""
+        old = await trio.to_thread.run_sync(home.objections, objections.PURPOSE)
+        ids = {each.patient for each in old}
+        patients = await trio.to_thread.run_sync(self._objecting, home, ids, objections.STUDY_ACT)
+        new = patients.difference(each.patient for each in objections.entries())
+        firm = {each.patient.number for each in old if not each.is_withdrawal}
+        numbers = {each.number for each in ids} - firm
+        withdrawn = {each for each in new if each.number in numbers}
+        await objections.add(withdrawn, is_withdrawal=True)
+        await objections.add(new - withdrawn)
+        return len(patients)
+
+    async def _adopt_consents(self, home: OldHome) -> None:
+        """Consents pass only to the same clinic. At another, studies without one are unreleased."""
+        await self._consents.catch_up()
+        is_same = self._restrictions.resolver.is_this_clinic(home.node)
+        consents, issuers, was_required = await trio.to_thread.run_sync(
+            lambda: (home.consents, home.issuers, home.requires_consent())
+        )
+        if is_same:
+            await self._consents.adopt(consents.values(), issuers)
+        notes = self._store.table.notes
+        noted = (each for each in notes.all(Act.OPT_IN) if self._is_old(home, each.note.by))
+        was_required |= not all(map(notes.ends, noted))
+        if was_required and not (is_same and self._consents.is_required):
+            self._needing_consent.add(home)
+
+    def _open_notes(self, study_uid: str, act: Act) -> list[SignedNote]:
+        notes = self._store.table.notes
+        return [e for e in notes.about(self._store.digest(study_uid), act) if not notes.ends(e)]
+
+    def _objecting(self, home: OldHome, listed: set[PatientId], act: Act) -> set[PatientId]:
+        """The patients of the old node's table and notes, as they must be named here."""
+        old_issuer = self._context.roster.issuers.get(home.node)
+        renamed = (each for each in listed if each.issuer in home.issuers)
+        patients = listed | {PatientId(each.number, old_issuer or "") for each in renamed}
+        for uid in home.study_uids() if self._store.table.notes.all(act) else ():
+            if any(self._is_old(home, each.note.by) for each in self._open_notes(uid, act)):
                 patients.update(  # including linked Patient IDs
                     patient
                     for patient in home.patients(uid)
                     if not any(_covers(each, patient) for each in patients)
                 )
         # Images that name no issuer get this clinic's, until a handover says otherwise.
-        old_issuer = self._context.roster.issuers.get(home.node)
-        if old_issuer and self._is_other_clinic(home, patients):
+        if old_issuer and self._is_other_clinic(home, patients, act):
             patients = {PatientId(each.number, each.issuer or old_issuer) for each in patients}
         elif old_issuer != self._issuer:
             patients = {
@@ -252,19 +292,19 @@ class OldHomeImport(Component):
             }
         return {each for each in patients if each.number}
 
-    def _is_other_clinic(self, home: OldHome, restricted: Collection[PatientId]) -> bool:
+    def _is_other_clinic(self, home: OldHome, patients: Collection[PatientId], act: Act) -> bool:
         """Whether this is a successor with its own patients, to whom those IDs do not apply.
 
-        The restricted studies must have their notes, which cover them under any issuer.
+        Their studies must have their notes, which cover them under any issuer.
         """
         store, node, names = self._store, self._context.node, self._context.chosen_names()
-        numbers = {each.number for each in restricted}
+        numbers = {each.number for each in patients}
         return (
             node in store.table.notes.line_of(home.node)
             and names.get(home.node) != names.get(node)
             and self._issuer not in ("", self._context.roster.issuers.get(home.node))
             and all(
-                store.table.notes.restrictions(store.digest(uid))
+                self._open_notes(uid, act)
                 for uid in home.study_uids()
                 if any(each.number in numbers for each in home.patients(uid))
             )

@@ -228,6 +228,11 @@ class Config(Frozen):
         "Members that get no study of this clinic, from here or from a holder: names or ids.",
         kind="members",
     )] = ()
+    readers_consent: Annotated[Literal["opt-out", "opt-in"], Setting(
+        "readers.consent", '"opt-in"',
+        '"opt-in": a study leaves this clinic only after its patient\'s consent was recorded. '
+        '"opt-out": unless the patient is restricted.',
+    )] = "opt-out"
     copies_least: Annotated[int, Setting(
         "copies.least", f"{COPIES_LEAST}",
         "How many clinics store each study, including this one. 1: our studies are not replicated. "

@@ -28,7 +28,7 @@ from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.outgoing.gate import Gate, LocalUser, OpenStudy
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.patients.person import PERSON_TAGS
-from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.node.restrictions.recipients import No, Recipients
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.query import Query
 from meshpacs.transcoding.moved_instance import moved, study_values
@@ -61,7 +61,7 @@ class SeriesMoves(Component):
     _context: NodeContext
     _ownership: Ownership
     _erasures: InstanceErasures
-    _restrictions: Restrictions
+    _recipients: Recipients
     _gate: Gate
     _audit: AuditLog
 
@@ -117,14 +117,24 @@ class SeriesMoves(Component):
                 "Some of these images are not in this archive.",
                 f"First: `meshpacs fetch {source}`.",
             )
-        if source in self._restrictions.unreleased and target not in self._restrictions.unreleased:
+
+        def escapes(no: No) -> bool:
+            studies = self._recipients.studies(no)
+            return source in studies and target not in studies
+
+        if escapes(No.UNRELEASED):
             raise LocalFault(
                 f"The study {source} was migrated and is not released, unlike the study {target}.",
                 f"First: `meshpacs migrate --release-study {source}`.",
             )
-        restricted = self._restrictions.studies()
         same_person = not all(are_two(each, after[0]) for each in before)
-        if source in restricted and target not in restricted and same_person:
+        if same_person and escapes(No.OPTED_OUT):
+            raise LocalFault(
+                "The patient has opted out of research. That does not cover the study {target}, "
+                "which may be of the same person.",
+                "First: `meshpacs patient opt-out PATIENT_ID`.",
+            ).format(target=target)
+        if same_person and escapes(No.RESTRICTED):
             raise LocalFault(
                 f"The study {source} is restricted to this clinic. The study {target} is not, and "
                 "may be of the same person.",

@@ -30,6 +30,7 @@ from meshpacs.node.corrections.views import (
 )
 from meshpacs.node.patients import identity
 from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, patient_id_in
+from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.query import typed_patient
 from meshpacs.query.delivery import is_uid
@@ -86,6 +87,7 @@ class PatientCorrections(Component):
     _search: identity.Search
     _patients: identity.Patients
     _restrictions: Restrictions
+    _opt_outs: OptOuts
 
     async def correct(
         self,
@@ -140,7 +142,7 @@ class PatientCorrections(Component):
         selects, came_from = partial(_is_selected, patient_id, part), self._context.node.hex()
         scope = 2 if part.instances else 1 if part.series else 0
         wanted = {uid: PatientCorrection(uid, values, selects, came_from, scope) for uid in studies}
-        await self._check_restricted(studies, wanted)
+        await self._keep_objections(studies, wanted, confirmed=confirmed)
         views = []
         for uid, match in studies.items():
             work = partial(archive.correct_patient, wanted[uid], confirmed=confirmed)
@@ -254,20 +256,29 @@ class PatientCorrections(Component):
         members: Collection[NodeId] = owners or match.holders
         return tuple(sorted(names.get(node, short(node)) for node in members))
 
-    async def _check_restricted(
-        self, studies: Mapping[str, Match], wanted: Mapping[str, PatientCorrection]
+    async def _keep_objections(
+        self,
+        studies: Mapping[str, Match],
+        wanted: Mapping[str, PatientCorrection],
+        *,
+        confirmed: bool,
     ) -> None:
-        """Check that no restricted patient gets an unrestricted Patient ID."""
+        """Check that no restricted patient gets an unrestricted ID, and carry opt-outs over."""
         archive, executor = self._context.archive, self._context.executor
         restricted = await executor.read(self._restrictions.studies)
+        opted_out = (await self._opt_outs.coverage()).by_present_id if confirmed else ()
         for uid, match in studies.items():
-            if uid in restricted:
+            if uid in restricted or uid in opted_out:
                 preview = partial(archive.correct_patient, wanted[uid], confirmed=False)
                 changes = (await executor.read(preview)).differences
                 after = {**match.record, **{each.tag: each.used for each in changes}}
-                same_id = patient_id_in(after) == patient_id_in(match.record)
-                if not same_id and not are_two(match.record, after):
-                    await self._restrictions.check_stays(restricted[uid], patient_id_in(after))
+                new_id = patient_id_in(after)
+                if new_id == patient_id_in(match.record) or are_two(match.record, after):
+                    continue
+                if uid in restricted:
+                    await self._restrictions.check_stays(restricted[uid], new_id)
+                if uid in opted_out and new_id.number and not await self._opt_outs.covering(new_id):
+                    await self._opt_outs.add([new_id])
 
     async def _check_one_person(
         self, studies: Mapping[str, Match], values: Mapping[int, str]

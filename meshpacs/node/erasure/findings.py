@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from meshpacs.common.phrases import counted, naming, phrase
 from meshpacs.node.core.view_json import member_json
-from meshpacs.node.erasure.views import EraseView, ErasureView, TracesView
+from meshpacs.node.erasure.views import EraseView, ErasureView, Laboratories, TracesView
 
 RECEIPTS = {
     "deleted": "Copies deleted at {names}.",
@@ -15,6 +15,18 @@ RECEIPTS = {
     "unsupported": "Ask {names} to update, or to delete the copy: that version does not know this "
     "erasure.",
 }
+
+
+def laboratory_findings(view: Laboratories) -> Iterator[str]:
+    """The readers of collections that still have, or may have, a pseudonymised copy."""
+    yield from naming(
+        "Pseudonymised copies at {names}: their deletion is not confirmed yet.", view.unconfirmed
+    )
+    yield from naming(
+        "A former owner has released studies to {names}, perhaps this patient's. This clinic "
+        "cannot withdraw them: ask there to end the collection.",
+        view.unreachable,
+    )
 
 
 def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
@@ -28,6 +40,7 @@ def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
         yield phrase("Hidden copies are deleted on {day}{condition}.", day=day, condition=condition)
     for state in RECEIPTS:  # noqa: PLC0206 - the test of translations follows only subscripts
         yield from naming(RECEIPTS[state], (each.name for each in receipts if each.state == state))
+    yield from laboratory_findings(view.laboratories)
 
 
 def plan_findings(view: EraseView) -> Iterator[str]:
@@ -51,6 +64,7 @@ def plan_findings(view: EraseView) -> Iterator[str]:
         "No answer from {names}. They erase their copies when they are back.", unheard
     )
     yield from naming(RECEIPTS["unsupported"], unsupporting)
+    yield from laboratory_findings(view.laboratories)
     yield from _traces(view.traces, phrase("Removed" if view.ids else "This also removes"))
 
 

@@ -1,7 +1,7 @@
 """`Erasures`: signs, stops and lists erasures (PROTOCOL 11); see also `apply_erasures.py`."""
 
 from calendar import timegm
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from datetime import date
 from functools import cache, partial
 
@@ -34,7 +34,7 @@ from meshpacs.node.erasure.patient_traces import PatientTraces
 from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
-from meshpacs.node.erasure.views import EraseView, ErasureView, ExpiredErasure
+from meshpacs.node.erasure.views import EraseView, ErasureView, ExpiredErasure, Laboratories
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
@@ -61,6 +61,8 @@ class Erasures(Component):
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
+        self.laboratories: Callable[..., Awaitable[Mapping[str, Laboratories]]]
+        """`SentStudies.laboratories`, which is created later."""
 
     async def erase(
         self,
@@ -116,6 +118,7 @@ class Erasures(Component):
             patients=await patients_of(self._context, plan),
             owners=tuple(map(name_of, plan.owners)),
             former_owners=tuple(map(name_of, filter(self._ownership.has_left, plan.owners))),
+            laboratories=(await self.laboratories([study_uid], is_planned=True))[study_uid],
             traces=traces.view,
             names=self._context.names(),
         )
@@ -355,6 +358,7 @@ class Erasures(Component):
         uids = await self._store.call(self._store.table.study_uids)
         name_of, receipts = cache(self._context.name_of), Receipts(self._context, self._exchange)
         holders = [each.node for each in self._context.roster.members().values() if each.answers]
+        sent = await self.laboratories({uids.get(each.note.about, "") for each in found})
 
         def view(erasure: SignedNote) -> ErasureView:
             by, holds = NodeId(erasure.note.by), self._store.table.notes.holds(erasure.note.about)
@@ -370,6 +374,7 @@ class Erasures(Component):
                 receipts=tuple(receipts.of(erasure, each) for each in holders),
                 kept_by=name_of(self._ownership.owner_of(by)) * (erasure.note.act == Act.RESTRICT),
                 instances=len(parts_of(erasure.note)),
+                laboratories=sent[uids.get(erasure.note.about, "")],
                 held_by=tuple(sorted(name_of(hold.note.by) for hold in holds)),
             )
 

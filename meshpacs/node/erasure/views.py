@@ -1,6 +1,6 @@
 """Results of `delete`, `expired`, `erase` and `hold`, and the reasons for erasures and holds."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.structs import Frozen, Mutable, field
@@ -46,6 +46,20 @@ class ExpiredErasure(Frozen):
     """The reason for each study that stays."""
 
 
+class Laboratories(Frozen):
+    """The readers of collections that have pseudonymised copies of some studies."""
+
+    unconfirmed: tuple[str, ...] = ()
+    """Readers that got one from this node, and have not confirmed its deletion."""
+    unreachable: tuple[str, ...] = ()
+    """Readers that may have got one from a former owner. No member can withdraw that."""
+
+    @classmethod
+    def union(cls, parts: Iterable["Laboratories"]) -> "Laboratories":
+        columns = zip(*((each.unconfirmed, each.unreachable) for each in parts), strict=True)
+        return cls(*(tuple(sorted(set().union(*column))) for column in columns))
+
+
 class ErasureView(Frozen):
     """The erasure of a study at all members."""
 
@@ -69,6 +83,7 @@ class ErasureView(Frozen):
     """Clinics whose legal holds keep the hidden copies from being deleted."""
     kept_by: str = ""
     """For a restriction: the owner, which keeps its copy."""
+    laboratories: Laboratories = Laboratories()
 
 
 class ErasedPatient(Frozen):
@@ -118,6 +133,7 @@ class EraseView(Frozen):
     """The `owners` that have left the mesh."""
     ids: tuple[str, ...] = ()
     """The ids of the erasure, for `stop`."""
+    laboratories: Laboratories = Laboratories()
     traces: TracesView = field(default_factory=TracesView)
     names: Mapping[NodeId, str] = field(default_factory=dict)
 

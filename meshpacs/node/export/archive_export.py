@@ -33,7 +33,7 @@ from meshpacs.node.export.study_files import state_of, write_study
 from meshpacs.node.export.views import ArchiveExportView, Omission, OmissionKind
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld, noted_as
 from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.query.matching import universal
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Query, Rules
@@ -83,7 +83,7 @@ class Node(Protocol):
     ownership: Ownership
     erasures: Erasures
     holds: LegalHolds
-    restrictions: Restrictions
+    recipients: Recipients
 
     @property
     def copies(self) -> _Replication: ...
@@ -178,7 +178,7 @@ class ArchiveExport:
                     self._erased_here.add(each.study_uid)
         conflicts = await self._read(self._archive.conflicts)
         self._inactive = Counter(each.study_uid for each in conflicts if not each.equal)
-        self._restricted = await self._read(self._node.restrictions.kept_inside)
+        self._restricted = await self._read(self._node.recipients.kept_inside)
         await self._read_losses()
 
     async def _read_losses(self) -> None:

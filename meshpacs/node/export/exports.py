@@ -3,7 +3,7 @@
 import hashlib
 import secrets
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 
 import trio
 
@@ -23,6 +23,7 @@ from meshpacs.node.outgoing.gate import Gate, LinkVisitor, LocalUser, Recipient,
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.patients.identity import Patients, parse_patient_id
 from meshpacs.node.research.reviews import reviews
+from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.query.query import Query, Status
 from meshpacs.transcoding.worker_pool import Transcoder
 
@@ -39,8 +40,7 @@ class Exports(Component):
     _patients: Patients
     _transcoder: Transcoder
     _reviews: reviews.Reviews
-    _opted_out: Callable[[], Collection[str]]
-    """Returns, in a thread, the studies of patients who object to research."""
+    _recipients: Recipients
 
     def __post_init__(self) -> None:
         self.archive_lock = trio.Lock()
@@ -64,7 +64,7 @@ class Exports(Component):
         The same studies continue their review, and keep its pseudonym, until it expires.
         """
         missing, _ = await self._fetch(study_uids, patient_id)
-        await self._check_no_opt_out(missing)
+        await self._context.executor.read(self._recipients.check_deidentified_export, missing)
         await self.discard_old_reviews()
         name = REVIEW + hashlib.sha256(" ".join(sorted(missing)).encode()).hexdigest()[:16]
         key = secrets.token_bytes(KEY_BYTES)
@@ -94,17 +94,10 @@ class Exports(Component):
             raise LocalFault("The review lets no instance leave.", "Look at the review again.")
         _, subjects = await self._reviews.subjects(name)
         missing, unheard = await self._fetch([each.study_uid for each in subjects])
-        await self._check_no_opt_out(missing)
+        await self._context.executor.read(self._recipients.check_deidentified_export, missing)
         return DeidentifiedMedium(
             self._reviews, self._transcoder, name, view, missing, sorted(unheard)
         )
-
-    async def _check_no_opt_out(self, study_uids: Collection[str]) -> None:
-        opted_out = await self._context.executor.read(self._opted_out)
-        if any(uid in opted_out for uid in study_uids):
-            raise LocalFault(
-                "This patient has opted out of research.", "Export only for the patient."
-            )
 
     async def discard_review(self, name: str) -> None:
         """Delete the review of an export, with its key."""

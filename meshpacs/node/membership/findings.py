@@ -22,5 +22,17 @@ def departure_findings(view: DepartureView) -> Iterator[str]:
             "copies. Ask it to keep a backup, or to run: meshpacs migrate --release",
             view.unreleased,
         )
+    if view.without_consent:
+        yield about(
+            "{name} has {studies} without consent, which no other clinic gets.",
+            view.without_consent,
+        )
+    if view.released_to:
+        yield phrase(
+            "{name} has released studies to {readers}. Nobody can withdraw them once it has left. "
+            "To do so now, it runs: meshpacs collection decline NAME",
+            name=view.name,
+            readers=", ".join(view.released_to),
+        )
     if view.only_there:
         yield about("No other clinic that answered has all of {studies}:", len(view.only_there))

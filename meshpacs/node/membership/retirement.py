@@ -3,7 +3,7 @@
 Its copies no longer count, and the others replace them (PROTOCOL 10.2). Then it can be revoked.
 """
 
-from collections.abc import Iterator, Sized
+from collections.abc import Callable, Iterator
 from typing import Protocol
 
 import trio
@@ -37,8 +37,15 @@ class Departures:
     """Retires members, and finds the studies that only they have."""
 
     def __init__(
-        self, context: NodeContext, membership: Membership, states: MemberStudies, unreleased: Sized
+        self,
+        context: NodeContext,
+        membership: Membership,
+        states: MemberStudies,
+        unreleased: Callable[[], tuple[int, int]],
+        readers_of: Callable[[NodeId], tuple[str, ...]],
     ) -> None:
+        """`unreleased` counts, in a thread, the unreleased studies and those without consent."""
+        self._readers_of = readers_of
         self._context = context
         self._membership = membership
         self._states = states
@@ -46,9 +53,9 @@ class Departures:
         context.requests.serve(AskUnreleased, self._answer)
 
     async def _answer(self, _peer: NodeId, _question: AskUnreleased) -> Unreleased:
-        return Unreleased(len(self._unreleased))
+        return Unreleased(*await self._context.executor.read(self._unreleased))
 
-    async def _unreleased_at(self, node: NodeId) -> int | None:
+    async def _unreleased_at(self, node: NodeId) -> Unreleased | None:
         """The number of a member's unreleased studies; None if it does not answer."""
         answers = await ask_members(
             self._context.connections,
@@ -59,8 +66,8 @@ class Departures:
         )
         answer = answers.get(node, NoAnswer.UNSUPPORTED)
         if isinstance(answer, Unreleased):
-            return answer.studies
-        return 0 if answer is NoAnswer.UNSUPPORTED else None  # such a node cannot migrate
+            return answer
+        return Unreleased(0) if answer is NoAnswer.UNSUPPORTED else None  # it cannot migrate
 
     async def retire(self, who: str, *, confirmed: bool) -> DepartureView:
         """Retire a member, if `confirmed`, and list the studies that only it has.
@@ -90,7 +97,9 @@ class Departures:
             complete=complete and unreleased is not None,
             only_there=tuple(sorted(only_there)),
             restricted=self._states.restricted_by(node),
-            unreleased=unreleased or 0,
+            unreleased=unreleased.studies if unreleased else 0,
+            without_consent=unreleased.without_consent if unreleased else 0,
+            released_to=self._readers_of(node),
         )
 
 

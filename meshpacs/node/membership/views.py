@@ -82,3 +82,7 @@ class DepartureView(Frozen):
     """Further studies that it has restricted: no other clinic gets copies of them."""
     unreleased: int = 0
     """Further studies that it has migrated and not released: they have no copies either."""
+    without_consent: int = 0
+    """Further studies that have no copies, because their patients have not consented."""
+    released_to: tuple[str, ...] = ()
+    """Readers of collections that have studies which only this member can withdraw."""

@@ -35,7 +35,7 @@ from meshpacs.node.patients.person import patient_id_in, study_uid_of
 from meshpacs.node.prefetch.appointments import Appointment, Plan, own_studies, select_priors
 from meshpacs.node.prefetch.connections import PrefetchLinks
 from meshpacs.node.prefetch.views import PriorsView
-from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.node.restrictions.recipients import No, Recipients
 from meshpacs.query.merge import Match
 from meshpacs.query.order import moment_of
 
@@ -78,7 +78,7 @@ class Prefetcher(Component):
 
     _context: NodeContext
     _patients: Patients
-    _restrictions: Restrictions
+    _recipients: Recipients
     _is_restricted: Callable[[str], bool]
     """Says whether another clinic has restricted a study."""
     _fetcher: FetchManager
@@ -202,13 +202,13 @@ class Prefetcher(Component):
                 is_same = plan is not None and (plan.appointment, plan.person) == (each, person)
                 plans[each.key] = plan if plan is not None and is_same else Plan(each, person)
         numbers = [number for plan in plans.values() for number in plan.person.numbers]
-        restricted = await self._restrictions.covered(numbers) if numbers else set()
+        restricted = await self._recipients.secret_patients(numbers) if numbers else set()
         self._plans = {k: p for k, p in plans.items() if restricted.isdisjoint(p.person.numbers)}
 
     async def _search(self, plans: Sequence[Plan]) -> None:
         node, link = self._context.node, self._context.connections.control
         unlinked = {each for each in self._context.other_archives() if link(each) is None}
-        borrowed = {each.study_uid for each in self._restrictions.borrowed()}
+        borrowed = await trio.to_thread.run_sync(self._recipients.studies, No.RESTRICTED_ELSEWHERE)
 
         def is_excluded(uid: str) -> bool:
             return uid in self._stored.arrived or uid in borrowed or self._is_restricted(uid)

@@ -1,1 +1,1 @@
-"""Patients whose studies stay inside this clinic, and emergency access to them."""
+"""The owner's decisions (restrictions, opt-outs, consent), and which recipient gets what."""

@@ -27,8 +27,9 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.patients.person import BIRTH_DATE
+from meshpacs.node.restrictions.emergency_file import BorrowedStudy, OpenedPatient, OpenEmergencies
+from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.restrictions.restrictions import Restrictions
-from meshpacs.node.restrictions.table import BorrowedStudy, OpenedPatient, Restricted
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.matching import universal
@@ -76,6 +77,7 @@ class EmergencyView(Frozen):
 class Emergencies(Component):
     _context: NodeContext
     _restrictions: Restrictions
+    _recipients: Recipients
     _store: NoteStore
     _erasures: Erasures
     _audit: AuditLog
@@ -172,9 +174,7 @@ class Emergencies(Component):
         if not reason or len(reason) > REASON_CHARACTERS or not _names_patient(message.query):
             raise PeerFault("An emergency has no reason, or names no patient.")
         executor = self._context.executor
-        restricted = await executor.read(self._restrictions.studies)
-        unreleased = self._restrictions.unreleased
-        restricted = {uid: each for uid, each in restricted.items() if uid not in unreleased}
+        restricted = await executor.read(self._recipients.for_emergencies)
         if not restricted:
             return EmergencyAccess(())
         rows, _ = await executor.search(message.query)
@@ -240,13 +240,13 @@ def _names_patient(query: Query) -> bool:
     )
 
 
-def _borrow(now: Restricted, studies: Collection[str], until_s: int) -> Restricted:
+def _borrow(now: OpenEmergencies, studies: Collection[str], until_s: int) -> OpenEmergencies:
     others = tuple(each for each in now.borrowed if each.study_uid not in studies)
     added = tuple(BorrowedStudy(uid, until_s) for uid in studies)
     return replace(now, borrowed=(*others, *added))
 
 
-def _open(now: Restricted, opened: tuple[OpenedPatient, ...], now_s: int) -> Restricted:
+def _open(now: OpenEmergencies, opened: tuple[OpenedPatient, ...], now_s: int) -> OpenEmergencies:
     """Add the newly opened entries, and drop expired ones."""
     added = {(each.node, each.patient) for each in opened}
     others = tuple(

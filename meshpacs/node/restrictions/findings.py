@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 
 from meshpacs.common.phrases import naming, phrase
-from meshpacs.node.restrictions.views import RestrictionView
+from meshpacs.node.erasure.findings import laboratory_findings
+from meshpacs.node.restrictions.views import ConsentView, RestrictionView
 
 
 def restriction_doubts(view: RestrictionView) -> Iterator[str]:
@@ -64,3 +65,23 @@ def restriction_findings(view: RestrictionView) -> Iterator[str]:
         "can hand its studies to this clinic: meshpacs handover OLD --to NEW",
         view.former_owners,
     )
+    yield from laboratory_findings(view.laboratories)
+
+
+def consent_findings(view: ConsentView) -> Iterator[str]:
+    """Signs that a consent does not have the effect that was meant."""
+    if not view.patient_names:
+        yield phrase(
+            "This clinic owns no study with this Patient ID. Check it, unless the patient is still"
+            " to come."
+        )
+    yield from naming(
+        "Studies under {names} are not covered. If that is the same person, record a consent for "
+        "that ID, too.",
+        view.not_covered,
+    )
+    if not view.required:
+        yield phrase(
+            "This clinic shares studies also without consent. To change that: `meshpacs config set "
+            "readers.consent=opt-in`."
+        )

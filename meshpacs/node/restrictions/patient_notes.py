@@ -1,4 +1,4 @@
-"""`PatientNotes`: a signed note for each restricted patient, which outlives the loss of the home.
+"""`PatientNotes`: a signed note for each objection, which outlives the loss of the home.
 
 Other members only keep these notes, and return them after a restore. The key is this node's alone.
 """
@@ -9,10 +9,9 @@ import msgspec
 
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import replace
-from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote, seal, unseal
+from meshpacs.mesh.signed_notes.study_notes import OPT_OUTS, Act, SignedNote, seal, unseal
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.restrictions.table import Restricted, RestrictedPatient
+from meshpacs.node.restrictions.table import Objection, ObjectionList
 from meshpacs.node.signed_notes.store import NoteStore
 
 KEY_PURPOSE = b"meshpacs/patients/1"
@@ -27,42 +26,41 @@ MOST_BYTES = 6 * PADDED_BYTES
 class PatientNotes:
     """Reads and writes this node's notes about patients. One task at a time may use it."""
 
-    def __init__(self, context: NodeContext, store: NoteStore) -> None:
+    def __init__(self, context: NodeContext, store: NoteStore, act: Act) -> None:
+        self._act = act
+        self._issuers: set[str] = set()
         self._context = context
         self._store = store
         self._key = context.stored_identity.identity.secret_key(KEY_PURPOSE)
-        self._entries: dict[Digest, RestrictedPatient | None] = {}
+        self._entries: dict[Digest, Objection | None] = {}
         """The unsealed entry of each note; None if it was sealed before a key rotation."""
 
-    def _read(self) -> list[tuple[SignedNote, RestrictedPatient, bool]]:
+    def _read(self) -> list[tuple[SignedNote, Objection, bool]]:
         """Each note, its entry, and whether this node has ended it; a founder's end is ignored."""
         notes, node, found = self._store.table.notes, self._context.node, []
-        for each in notes.all(Act.PATIENT):
+        for each in notes.all(self._act):
             if each.note.by != node:
                 continue
             if each.digest not in self._entries:
                 content = unseal(self._key, "", each.note.sealed)
-                self._entries[each.digest] = (
-                    msgspec.json.decode(content, type=RestrictedPatient) if content else None
-                )
+                self._entries[each.digest] = None
+                if content:
+                    self._entries[each.digest] = msgspec.json.decode(content, type=Objection)
+                    self._issuers.add(msgspec.json.decode(content).get("own_issuer", ""))
             if entry := self._entries[each.digest]:
                 found.append((each, entry, any(end.note.by == node for end in notes.ends(each))))
         return found
 
-    def applied_to(self, now: Restricted) -> Restricted:
-        """The table, completed with the restrictions and liftings that the notes record."""
+    def applied_to(self, now: ObjectionList) -> ObjectionList:
+        """The list, completed with the objections and ends that the notes record."""
         noted = self._read()
-        ended = dict.fromkeys(entry for _, entry, is_ended in noted if is_ended)
-        patients: dict[PatientId, RestrictedPatient] = {}
-        for entry in (*now.patients, *(entry for _, entry, _ in noted)):
-            if entry not in ended:
-                patients.setdefault(entry.patient, entry)
-        lifted = dict.fromkeys((*now.lifted, *(entry.patient for entry in ended)))
-        return replace(
-            now,
-            patients=tuple(patients.values()),
-            lifted=tuple(each for each in lifted if each not in patients),
-        )
+        now = now.ending(entry for _, entry, is_ended in noted if is_ended)
+        return now.adding(entry for _, entry, _ in noted)
+
+    def issuers(self) -> set[str]:
+        """The Issuers of Patient ID that this clinic had when it signed the notes."""
+        self._read()
+        return self._issuers
 
     def new_time(self) -> Micros:
         """The time of a new entry. It differs from all earlier ones, whatever the clock says."""
@@ -72,14 +70,20 @@ class PatientNotes:
             at_us += 1
         return at_us
 
-    async def sign(self, entries: tuple[RestrictedPatient, ...]) -> bool:
+    async def sign(self, entries: tuple[Objection, ...]) -> bool:
         """Sign a note for each entry that has none; return whether there was one."""
         noted, signed = {entry for _, entry, _ in self._read()}, False
-        for content in [msgspec.json.encode(each) for each in entries if each not in noted]:
+        own = {"own_issuer": self._context.config.config.issuer}
+        for entry in (each for each in entries if each not in noted):
+            if self._act in OPT_OUTS and not self._store.table.can_sign(
+                self._context.node, self._act
+            ):
+                break
+            content = msgspec.json.encode(msgspec.to_builtins(entry) | own)
             if len(content) <= MOST_BYTES:
                 sealed = seal(self._key, "", content + b" " * (-len(content) % PADDED_BYTES))
                 about = Digest(hashlib.sha256(sealed).digest())
-                await self._store.write(Act.PATIENT, about, sealed=sealed)
+                await self._store.write(self._act, about, sealed=sealed)
                 signed = True
         return signed
 

@@ -11,9 +11,10 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.mesh_erasure import Erasures
+from meshpacs.node.erasure.views import Laboratories
 from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.restrictions.restricted_studies import Coverage
-from meshpacs.node.restrictions.table import RestrictedPatient
+from meshpacs.node.restrictions.patient_studies import Coverage
+from meshpacs.node.restrictions.table import Objection
 from meshpacs.node.restrictions.views import MovedStudy, RestrictionView
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.study_state.views import ReceiptState
@@ -29,7 +30,7 @@ class RestrictionReports(Component):
 
     async def views(
         self,
-        entries: Sequence[RestrictedPatient],
+        entries: Sequence[Objection],
         coverage: Coverage,
         unheard: Mapping[PatientId, Collection[NodeId]],
     ) -> tuple[RestrictionView, ...]:
@@ -82,7 +83,7 @@ class RestrictionReports(Component):
         return tuple(found)
 
     def _view(
-        self, entry: RestrictedPatient, studies: Sequence[str], coverage: Coverage
+        self, entry: Objection, studies: Sequence[str], coverage: Coverage
     ) -> RestrictionView:
         """The part of a view that comes from the archive. Runs in a worker thread."""
         archive, issuers = self._context.archive, self._context.roster.issuers
@@ -135,7 +136,8 @@ class RestrictionReports(Component):
         self, view: RestrictionView, studies: Collection[str]
     ) -> RestrictionView:
         states: dict[str, set[ReceiptState]] = {}
-        for note in await self._erasures.own_restrictions(studies):
+        notes = await self._erasures.own_restrictions(studies)
+        for note in notes:
             for receipt in note.receipts:
                 if receipt.node != self._context.node:
                     states.setdefault(receipt.name, set()).add(receipt.state)
@@ -151,6 +153,7 @@ class RestrictionReports(Component):
         return replace(
             view,
             hidden=tuple(hidden),
+            laboratories=Laboratories.union(each.laboratories for each in notes),
             deleted=tuple(name for name in hidden if ReceiptState.HIDDEN not in states[name]),
             waiting=tuple(waiting),
             unsupporting=tuple(unsupporting),

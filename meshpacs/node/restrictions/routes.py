@@ -1,6 +1,7 @@
-"""Routes of the admin API for restricted patients."""
+"""Routes of the admin API for restrictions and consents."""
 
 from meshpacs.node.core.routes import Routes
+from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.restrictions import Restrictions
 
 ROUTES = Routes()
@@ -10,3 +11,16 @@ ROUTES.call("GET /v1/restrictions", "restrictions", Restrictions.all, "patients"
 @ROUTES.add("POST /v1/restrict")
 async def _restrict(restrictions: Restrictions, *, patient: str, off: bool = False) -> object:
     return await (restrictions.lift if off else restrictions.restrict)(patient)
+
+
+ROUTES.call("GET /v1/patients/consents", "consents", Consents.all, "patients")
+
+
+@ROUTES.add("POST /v1/patients/consent")
+async def _consent(consents: Consents, *, patient: str, date: str = "") -> object:
+    return await consents.give(patient, date)
+
+
+@ROUTES.add("POST /v1/patients/consent/withdraw")
+async def _withdraw(consents: Consents, *, patient: str) -> object:
+    return await consents.withdraw(patient)

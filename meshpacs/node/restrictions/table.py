@@ -1,89 +1,259 @@
-"""The file of restricted patients and of current emergency access."""
+"""`DecisionTable`: the owner's decisions, in `decisions.sqlite`.
 
-from collections.abc import Callable
+| about | purpose | allowed | is |
+|---|---|---|---|
+| patient | care | no | a restriction, or a withdrawn consent |
+| patient | care | yes | a consent |
+| patient | research | no | an opt-out |
+| study | care | no | an unreleased study |
+
+A no of a patient is an *objection*. Objections are also kept in memory; consents are not.
+"""
+
+import sqlite3
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
+from enum import StrEnum
 from pathlib import Path
+from threading import RLock
+from typing import Any
 
-from meshpacs.common.errors import LocalFault
+import trio
+
+from meshpacs.common import limits
+from meshpacs.common.disk import disk_fault
+from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.ids import Micros
-from meshpacs.common.json_file import JsonFile
-from meshpacs.common.limits import MAX_RESTRICTED_PATIENTS
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, replace
+from meshpacs.node.core.sqlite_store import open_sqlite
+from meshpacs.node.restrictions.views import Consent
+
+SCHEMA = """
+CREATE TABLE IF NOT EXISTS decisions (
+    about      TEXT    NOT NULL,            -- 'patient' or 'study'
+    purpose    TEXT    NOT NULL,            -- 'care' or 'research'
+    allowed    INTEGER NOT NULL,
+    id         TEXT    NOT NULL,            -- Patient ID or Study Instance UID
+    issuer     TEXT    NOT NULL DEFAULT '',
+    user       TEXT    NOT NULL DEFAULT '',
+    at_us      INTEGER NOT NULL DEFAULT 0,
+    withdrawal INTEGER NOT NULL DEFAULT 0,  -- a no by which a consent was withdrawn
+    ended      INTEGER NOT NULL DEFAULT 0,
+    day        TEXT    NOT NULL DEFAULT '', -- the date of a consent
+    PRIMARY KEY (about, purpose, allowed, id, issuer, user, at_us)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS decisions_ended ON decisions (about) WHERE ended;
+-- Named sets of texts, such as the Issuers of Patient ID that this clinic has had.
+CREATE TABLE IF NOT EXISTS facts (name TEXT, value TEXT, PRIMARY KEY (name, value)) WITHOUT ROWID;
+"""
+
+CONSENTS = "decisions WHERE about = 'patient' AND purpose = 'care' AND allowed = 1"
+OBJECTIONS = "decisions WHERE about = 'patient' AND purpose = ? AND allowed = 0"
+UNRELEASED = "decisions WHERE about = 'study' AND purpose = 'care' AND allowed = 0"
+
+ISSUERS = "issuers"
+"""The fact with all Issuers of Patient ID that this clinic has had."""
+
+OPT_IN = "opt-in"
+"""The fact that is set while `readers.consent` is "opt-in"."""
+
+Select = Callable[..., list[Any]]
+"""Runs a statement with its values, and returns the rows."""
 
 
-class RestrictedPatient(Frozen):
-    """A patient whose studies stay inside this clinic."""
+class Purpose(StrEnum):
+    CARE = "care"
+    RESEARCH = "research"
+
+
+class Objection(Frozen):
+    """A patient's no."""
 
     patient: PatientId
     """Without an issuer: any patient with this ID here."""
     by: str
     at_us: Micros
+    is_withdrawal: bool = False
+    """Whether it withdraws a consent, so that a new consent ends it."""
 
 
-class OpenedPatient(Frozen):
-    """A restricted patient whose studies another clinic can have in an emergency."""
+class ObjectionList(Frozen):
+    """The objections to one purpose."""
 
-    patient: PatientId
-    """The Patient ID as in the table of restricted patients."""
-    node: bytes
-    user: str
-    until_s: int
+    patients: tuple[Objection, ...] = ()
+    ended: frozenset[Objection] = frozenset()
+
+    @property
+    def lifted(self) -> set[PatientId]:
+        """Patients who have objected. A note about an unlisted one shows that the list is stale."""
+        return {each.patient for each in self.ended} - {each.patient for each in self.patients}
+
+    def adding(self, entries: Iterable[Objection]) -> "ObjectionList":
+        """The list with further entries, and without ended ones.
+
+        A patient keeps the first, but a restriction replaces a withdrawal, which staff can end.
+        """
+        patients, replaced = dict[PatientId, Objection](), set()
+        for each in (each for each in (*self.patients, *entries) if each not in self.ended):
+            if patients.setdefault(each.patient, each).is_withdrawal and not each.is_withdrawal:
+                replaced.add(patients[each.patient])
+                patients[each.patient] = each
+        return ObjectionList(tuple(patients.values()), self.ended | replaced)
+
+    def ending(self, entries: Iterable[Objection]) -> "ObjectionList":
+        return replace(self, ended=self.ended.union(entries)).adding(())
 
 
-class BorrowedStudy(Frozen):
-    """A restricted study of another clinic that this one can have in an emergency."""
+def read_objections(select: Select, purpose: Purpose) -> ObjectionList:
+    rows = select(
+        f"SELECT id, issuer, user, at_us, withdrawal, ended FROM {OBJECTIONS} ORDER BY at_us",
+        purpose,
+    )
+    found: tuple[list[Objection], list[Objection]] = [], []
+    for number, issuer, by, at_us, withdrawal, ended in rows:
+        found[ended].append(Objection(PatientId(number, issuer), by, at_us, bool(withdrawal)))
+    return ObjectionList(tuple(found[0]), frozenset(found[1]))
 
-    study_uid: str
-    until_s: int
+
+def read_consents(select: Select, *number: str) -> list[Consent]:
+    """All consents, or those with one Patient ID."""
+    statement = f"SELECT id, issuer, user, at_us, day FROM {CONSENTS}" + " AND id = ?" * len(number)
+    return [Consent(PatientId(n, issuer), *rest) for n, issuer, *rest in select(statement, *number)]
 
 
-class Restricted(Frozen):
-    patients: tuple[RestrictedPatient, ...] = ()
-    opened: tuple[OpenedPatient, ...] = ()
-    borrowed: tuple[BorrowedStudy, ...] = ()
-    lifted: tuple[PatientId, ...] = ()
-    """Formerly restricted patients. A note about an unlisted one shows that this file is stale."""
-    searched: tuple[str, ...] = ()
-    """Restricted and linked Patient IDs whose studies all members were asked for."""
+class DecisionTable:
+    """The open file. Its methods are for any thread, and changes are durable on return."""
 
-    def entry(self, wanted: PatientId) -> RestrictedPatient | None:
-        """The entry that a user means.
+    def __init__(self, path: Path) -> None:
+        """Open the file; the first change creates a missing one.
 
         Raises:
-            LocalFault: there are several.
+            Damaged: it is, or was and nobody has looked into that.
         """
-        found = [each for each in self.patients if each.patient == wanted] or [
-            each
-            for each in self.patients
-            if each.patient.number.casefold() == wanted.number.casefold()
-            and wanted.issuer in ("", each.patient.issuer)
-        ]
-        if len(found) > 1:
-            raise LocalFault(
-                "{wanted} is the Patient ID of {n} restricted patients.",
-                "`meshpacs restrict --list` shows all, with their issuers.",
-            ).format(wanted=wanted, n=len(found))
-        return found[0] if found else None
+        self._path = path
+        self._lock = RLock()
+        self._con = open_sqlite(path, SCHEMA)[0] if path.exists() else None
+        self._closed = False
+        if (damaged := path.with_name(f"{path.name}.damaged")).exists():
+            self._close()
+            raise Damaged(
+                "{path} was damaged. It has the restrictions, opt-outs, consents and unreleased "
+                "studies.",
+                "Restore it from a backup, then delete {damaged}. If you only delete that file, "
+                "consents are lost; the rest returns from signed notes and the list beside the "
+                "images.",
+            ).format(path=path, damaged=damaged)
+        self.objections = {each: read_objections(self.select, each) for each in Purpose}
+        self._facts: dict[str, frozenset[str]] = {}
+        self.on_consent: Callable[[Collection[str]], None] = lambda _numbers: None
+        """Gets the Patient IDs whose consent may have changed."""
 
+    async def close(self) -> None:
+        await trio.to_thread.run_sync(self._close, abandon_on_cancel=True)
 
-class RestrictionTable(JsonFile[Restricted]):
-    """The open file, which the running node alone reads and writes."""
+    def _close(self) -> None:
+        with self._lock:
+            self._closed = True
+            if self._con is not None:
+                self._con.close()
 
-    def __init__(self, file: Path) -> None:
-        super().__init__(file, Restricted, "restrict the patients again")
+    @contextmanager
+    def transaction(self) -> Iterator[sqlite3.Connection]:
+        with self._lock:
+            if self._closed:
+                raise Unavailable("{name} is closed.", "Try again later.").format(
+                    name=self._path.name
+                )
+            if self._con is None:
+                self._con, _ = open_sqlite(self._path, SCHEMA)
+            try:
+                with self._con:
+                    self._con.execute("BEGIN")
+                    yield self._con
+            except sqlite3.Error as error:
+                raise disk_fault(error, self._path) from error
 
-    def change(self, change: Callable[[Restricted], Restricted]) -> None:
-        """Change the content; durable when this returns. Call it in a thread, one at a time.
+    def select(self, statement: str, *values: object) -> list[Any]:
+        if self._con is None:
+            return []
+        with self.transaction() as con:
+            return con.execute(statement, values).fetchall()
+
+    def fact(self, name: str) -> frozenset[str]:
+        if name not in self._facts:
+            rows = self.select("SELECT value FROM facts WHERE name = ?", name)
+            self._facts.setdefault(name, frozenset(value for (value,) in rows))
+        return self._facts[name]
+
+    def set_fact(self, name: str, values: Iterable[str], *, add: bool = False) -> None:
+        with self._lock:
+            old = self.fact(name)
+            if (new := frozenset(values).union(old if add else ())) != old:
+                with self.transaction() as con:
+                    delete = "DELETE FROM facts WHERE name = ? AND value = ?"
+                    con.executemany(delete, [(name, each) for each in old - new])
+                    insert = "INSERT INTO facts VALUES (?, ?)"
+                    con.executemany(insert, [(name, each) for each in new - old])
+                self._facts[name] = new
+
+    def change(self, purpose: Purpose, change: Callable[[ObjectionList], ObjectionList]) -> None:
+        """Change the objections to one purpose.
+
+        An objection to care that is new to the table replaces the patient's consent, even if it has
+        ended: the table is then from a backup that was made before it.
 
         Raises:
-            LocalFault: there would be too many patients.
+            LocalFault: there would be too many.
         """
-        changed = change(self.now)
-        if changed == self.now:
-            return
-        if len(changed.patients) > max(len(self.now.patients), MAX_RESTRICTED_PATIENTS):
-            raise LocalFault(
-                "{n} patients are restricted, which is the limit.",
-                "`meshpacs restrict --list` shows them.",
-            ).format(n=len(self.now.patients))
-        self.write(changed)
+        is_care = purpose is Purpose.CARE
+        with self._lock:
+            old, own = self.objections[purpose], self.fact(ISSUERS)
+            if (new := change(old)) == old:
+                return
+            most = limits.MAX_RESTRICTED_PATIENTS if is_care else limits.MAX_OPT_OUTS
+            if len(new.patients) > max(len(old.patients), most):
+                raise _too_many(purpose, len(old.patients))
+            unknown = {*new.patients, *new.ended}.difference(old.patients, old.ended)
+            with self.transaction() as con:
+                for each in unknown | (new.ended - old.ended):
+                    number, issuer = each.patient.number, each.patient.issuer
+                    con.execute(
+                        "REPLACE INTO decisions VALUES ('patient', ?, 0, ?, ?, ?, ?, ?, ?, '')",
+                        (purpose, number, issuer, each.by, each.at_us, each.is_withdrawal,
+                         each in new.ended),
+                    )  # fmt: skip
+                    if is_care and each in unknown:
+                        con.execute(
+                            f"DELETE FROM {CONSENTS} AND id = ? AND (? OR issuer = ?)",
+                            (number, not issuer, "" if issuer in own else issuer),
+                        )
+            self.objections[purpose] = new
+        self.on_consent([each.patient.number for each in unknown if is_care])
+
+    def set_consents(self, given: Collection[Consent], ended: Iterable[PatientId] = ()) -> None:
+        ids = [(each.number, each.issuer) for each in (*ended, *(e.patient for e in given))]
+        with self.transaction() as con:
+            con.executemany(f"DELETE FROM {CONSENTS} AND id = ? AND issuer = ?", ids)
+            con.executemany(
+                "REPLACE INTO decisions VALUES ('patient', 'care', 1, ?, ?, ?, ?, 0, 0, ?)",
+                ((e.patient.number, e.patient.issuer, e.by, e.at_us, e.date) for e in given),
+            )
+        self.on_consent([number for number, _ in ids])
+
+
+def add_unreleased(con: sqlite3.Connection, uids: Iterable[str], *, ended: bool = False) -> None:
+    """`ended`: they are released, and replication was not told yet."""
+    con.executemany(
+        "REPLACE INTO decisions (about, purpose, allowed, id, ended)"
+        " VALUES ('study', 'care', 0, ?, ?)",
+        ((uid, ended) for uid in uids),
+    )
+
+
+def _too_many(purpose: Purpose, count: int) -> LocalFault:
+    if purpose is Purpose.RESEARCH:
+        return LocalFault("{n} patients have opted out.", "End an old one.").format(n=count)
+    return LocalFault(
+        "{n} patients are restricted, which is the limit.", "`meshpacs restrict --list` shows them."
+    ).format(n=count)

@@ -1,7 +1,9 @@
-"""The state of a restriction. Field names are keys of the admin API's JSON."""
+"""The state of a restriction or consent. Field names are keys of the admin API's JSON."""
 
 from meshpacs.common.ids import Micros
+from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
+from meshpacs.node.erasure.views import Laboratories
 
 
 class MovedStudy(Frozen):
@@ -51,9 +53,37 @@ class RestrictionView(Frozen):
     """Clinics that have received and restricted one of the studies, too. Their users see it."""
     still_restricted: tuple[str, ...] = ()
     """After the end of a restriction: restricted Patient IDs that cover some of its studies."""
+    laboratories: Laboratories = Laboratories()
 
     @property
     def is_open(self) -> bool:
         """Whether a clinic may still show a study, or one stays restricted after the end."""
         showing = self.waiting or self.unsupporting or self.other_owners or self.former_owners
         return bool(showing or self.still_restricted)
+
+
+class Consent(Frozen):
+    """A patient's yes to care at other clinics."""
+
+    patient: PatientId
+    """Without an issuer: the ID that this clinic has issued."""
+    by: str
+    at_us: Micros
+    date: str
+    """The day on which the patient has agreed, as YYYY-MM-DD."""
+
+
+class ConsentView(Frozen):
+    """Whether a patient has agreed to care at other clinics."""
+
+    patient: PatientId
+    consent: Consent | None
+    required: bool
+    """Whether `readers.consent` is "opt-in"."""
+    restricted: bool
+    """Whether an administrator has restricted the patient."""
+    patient_names: tuple[str, ...]
+    studies: int
+    """The patient's studies at this clinic that lack no consent."""
+    not_covered: tuple[str, ...]
+    """The same Patient ID with other issuers, in this clinic's studies without consent."""

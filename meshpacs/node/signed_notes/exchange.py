@@ -101,12 +101,13 @@ class NoteExchange:
         )
 
     def _newest_withdrawal_s(self) -> int:
-        """When this node got its newest own erasure or restriction.
+        """When this node got its newest own erasure, restriction or opt-out.
 
         Commands wait for each member until this node has compared notes with it since.
         """
         table, node = self.store.table, self._context.node
-        own = (each for act in WITHDRAWALS for each in table.notes.all(act) if each.note.by == node)
+        acts = (*WITHDRAWALS, Act.OPT_OUT)
+        own = (each for act in acts for each in table.notes.all(act) if each.note.by == node)
         return max(map(table.learnt_s, own), default=0)
 
     def contact(self, nodes: Iterable[NodeId] | None = None) -> None:

@@ -36,7 +36,7 @@ class NoteStore(SqliteStore):
         self._key = study_notes.notes_key(identity.secret, identity.mesh)
         self.table = NoteTable(self.connect(), self._spares, self.has_left)
         self.withdrawals = 0
-        """Erasures and restrictions that this node has signed since its start."""
+        """Erasures, restrictions and opt-outs that this node has signed since its start."""
 
     def _spares(self, restriction: study_notes.StudyNote) -> bool:
         """Whether a restriction does not concern this node. For any thread."""
@@ -135,7 +135,8 @@ class NoteStore(SqliteStore):
                 )
             now_s = self.now_s
             self.table.add([signed], now_s)
-            if act in study_notes.WITHDRAWALS:  # or members would seem to have this note already
+            # Or members would seem to have this note already.
+            if act in (*study_notes.WITHDRAWALS, study_notes.Act.OPT_OUT):
                 self.table.compare_again(now_s)
                 self.withdrawals += 1
 

@@ -12,6 +12,7 @@ from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.patients.person import Known, Person, study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.patients.views import PatientLink, PatientView, StudyPatient
+from meshpacs.node.service import NodeService
 from meshpacs.web.page.study_rows import issuer_name, study_row
 from meshpacs.web.page.timeline import timeline_values
 from meshpacs.web.page.view_base import PageWriter, Views, caller_of, get, post, read_form, redirect
@@ -26,6 +27,14 @@ class _Decided(Frozen):
     names: tuple[str, ...]
     number: str
     clinic: str
+
+
+async def own_patient_id(node: NodeService, person: Person) -> PatientId | None:
+    """The Patient ID under which this clinic decides. Another clinic's may be somebody else's."""
+    own = [each for each in person.numbers if each.issuer == (node.patients.own_issuer or None)]
+    if await node.context.executor.read(node.ownership.owns, study_uid_of(person.study)):
+        own.insert(0, person.numbers[0])
+    return next((each for each in own if each.number), None)
 
 
 class PatientViews(Views):
@@ -78,6 +87,7 @@ class PatientViews(Views):
             is_incomplete="absent" in asked,
             patient=study_row(node, person.study, names),
             has_issuer=bool(person.patient.number and person.patient.issuer),
+            agreed=await node.consents.if_required(await own_patient_id(node, person)),
             decided=self._decided(person),
             found=[
                 (

@@ -15,7 +15,9 @@ from meshpacs.node.erasure.views import EraseView
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.parser import parse_query
+from meshpacs.web.page.patients import own_patient_id
 from meshpacs.web.page.settings import settings_page
+from meshpacs.web.page.study_filters import day_in
 from meshpacs.web.page.view_base import Views, choice, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
@@ -56,15 +58,11 @@ class PrivacyViews(Views):
         """The address names a study, as it must not name a patient."""
         node, uid = self._node, _study_in(request)
         person = await node.patients.person_of(uid)
-        # Another clinic's Patient ID may be that of somebody else here.
-        own = [each for each in person.numbers if each.issuer == (node.patients.own_issuer or None)]
-        if await node.context.executor.read(lambda: node.ownership.owns(uid)):
-            own.insert(0, person.numbers[0])
-        own = [each for each in own if each.number]
+        own = await own_patient_id(node, person)
         restrictions = [
             view
             for view in await node.restrictions.all()
-            for each in own[:1]
+            for each in filter(None, [own])
             if str(each) in view.linked
             or (view.number == each.number and view.issuer in ("", each.issuer))
         ]
@@ -77,7 +75,7 @@ class PrivacyViews(Views):
             uid=uid,
             study=studies.get(uid),
             studies=sorted(studies.items(), key=lambda each: each[1]["StudyDate"], reverse=True),
-            patient_id=str(own[0]) if own else "",
+            patient_id=str(own) if own else "",
             restrictions=restrictions,
             opt_outs=await node.collections.reports.opt_outs(person.numbers),
         )
@@ -91,6 +89,18 @@ class PrivacyViews(Views):
         study = form.get("study", "")
         back = f"/privacy/patient/{quote(study, safe='')}" if study else "/settings/privacy"
         return self._writer.page(request, "restricted.html", view=view, back=back)
+
+    @post("/privacy/consent", UserRole.STAFF)
+    async def consent(self, request: Request) -> Response:
+        """Record or withdraw a consent, and return to a `study`'s patient or a `day`."""
+        form, consents = await read_form(request), self._node.consents
+        study, day = quote(form.get("study", ""), safe=""), day_in(form.get("day", ""))
+        back = f"/patients/{study}" if study else f"/scheduled?day={day}"
+        if "withdraw" in form:
+            view = await consents.withdraw(form.get("patient", ""))
+            return self._writer.page(request, "restricted.html", view=view, back=back)
+        await consents.give(form.get("patient", ""), form.get("date", ""))
+        return redirect(request, back)
 
     # ------------------------------------------------------------ a study
 

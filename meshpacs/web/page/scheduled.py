@@ -31,6 +31,7 @@ from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timelines
 from meshpacs.node.patients.views import Relation
 from meshpacs.node.prefetch.views import PriorsView
+from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.mpps_store import PerformedView
 from meshpacs.query.merge import Match
@@ -66,6 +67,7 @@ class _Row(Frozen):
     performed: list[PerformedView]
     has_entry: bool
     prefetched: PriorsView | None
+    consent: ConsentView | None
 
 
 class ScheduledViews(Views):
@@ -133,6 +135,7 @@ class ScheduledViews(Views):
             [await self._node.performed_steps.view(each) for each in progress.steps],
             examination.has_entry,
             prefetched,
+            await self._node.consents.if_required(timeline.person.patient.patient_id),
         )
 
     # ------------------------------------------------------------ the form
@@ -171,9 +174,11 @@ class ScheduledViews(Views):
             entry = checked_entry(typed, datetime.now(UTC).astimezone())
             if "anyway" not in form:
                 await self._node.patients.check_unused(entry.patient, entry.accession)
+            if "consent" in form:  # first, as sending the form again repeats it without harm
+                await self._node.consents.give(entry.patient_id)
             entry = await trio.to_thread.run_sync(save_entry, home, typed, old)
         except LocalFault as fault:
-            return await self._form(request, typed, fault)
+            return await self._form(request, typed, fault, agrees="consent" in form)
         return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
 
     @post("/scheduled/{entry}/cancel", UserRole.STAFF)
@@ -183,7 +188,12 @@ class ScheduledViews(Views):
         return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
 
     async def _form(
-        self, request: Request, entry: Entry, error: LocalFault | None = None
+        self,
+        request: Request,
+        entry: Entry,
+        error: LocalFault | None = None,
+        *,
+        agrees: bool = False,
     ) -> Response:
         family, _, given = entry.patient_name.partition("^")
         usual = sorted(await self._node.finder.modalities())
@@ -197,6 +207,8 @@ class ScheduledViews(Views):
             modalities=list(dict.fromkeys((*usual, *MODALITIES))),
             stations=await trio.to_thread.run_sync(self._stations),
             error=error,
+            asks_consent=self._node.consents.is_required,
+            agrees=agrees,
             doubtful=isinstance(error, InUse),
             iso_day=_iso_day,
         )

@@ -7,6 +7,7 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.routes import Body, Routes
 from meshpacs.node.core.view_json import Json
 from meshpacs.node.outgoing.gate import LinkVisitor
+from meshpacs.node.restrictions.recipients import No
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
 from meshpacs.web.sharing.share_state import present_state
@@ -62,7 +63,15 @@ class ShareRequests:
             raise LocalFault(
                 "The study is not in this clinic's archive.", f"First: `meshpacs fetch {study}`."
             )
-        if study in self._node.restrictions.unreleased:
+        why = await self._node.context.executor.read(
+            self._node.recipients.why, LinkVisitor(), study
+        )
+        if why is No.NO_CONSENT:
+            raise LocalFault(
+                "The patient's consent is not recorded.",
+                "If the patient agrees: `meshpacs patient consent PATIENT_ID`.",
+            )
+        if why is No.UNRELEASED:
             raise LocalFault(
                 "The study was migrated from another PACS, and is not released.",
                 f"First: `meshpacs migrate --release-study {study}`.",

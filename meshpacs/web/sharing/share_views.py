@@ -74,7 +74,7 @@ class ShareViews(Views):
             address=address,
             places=[names[each] for each, member in members.items() if member.meeting_place],
             restricted=study in await node.gate.withheld(LinkVisitor()),
-            unreleased=study in node.restrictions.unreleased,
+            why=await node.context.executor.read(node.recipients.why, LinkVisitor(), study),
             valid=VALID_S,
             links=links,
             shared=shared,

@@ -51,9 +51,9 @@ async def test_a_damaged_key_never_replaces_the_good_one_and_new_images_are_save
 
 
 async def test_a_first_backup_names_a_damaged_file_and_keeps_it_damaged(nord, backup):
-    nord.home.opt_outs_file.write_bytes(b'{"patients": [')
-    assert (await save(nord, backup)).kept == (("opt-outs.json", "damaged", None),)
-    assert restored(backup).opt_outs_file.read_bytes() == b'{"patients": ['
+    nord.home.moves_file.write_bytes(b'{"patients": [')
+    assert (await save(nord, backup)).kept == (("moves.json", "damaged", None),)
+    assert restored(backup).moves_file.read_bytes() == b'{"patients": ['
 
 
 @pytest.mark.expensive
@@ -75,7 +75,7 @@ async def test_a_list_that_is_begun_again_after_its_loss_does_not_displace_the_f
     nord, backup
 ):
     for text in ('{"patients": [1]}', '{"patients": [1, 2]}', "", '{"patients": [3]}'):
-        nord.home.opt_outs_file.write_text(text)
+        nord.home.moves_file.write_text(text)
         done = await save(nord, backup)
     assert [each.copy.read_text() for each in done.kept] == ['{"patients": [1, 2]}']
 

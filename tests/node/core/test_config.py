@@ -162,6 +162,7 @@ def test_every_key_of_the_file_takes_effect():
         relay_day_gib=4,
         relay_limits=("sun 2 Mbit/s",),
         access_share=("Ost",),
+        readers_consent="opt-in",
         readers_browse=("Ost",),
         readers_blocked=("West",),
         research_count_for=("Lab",),

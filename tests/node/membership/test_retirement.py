@@ -93,7 +93,7 @@ async def test_unreleased_studies_are_counted_and_their_uids_stay_inside(tmp_pat
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
-        sued.service.restrictions.unreleased.add(ONE)
+        sued.service.recipients._unreleased.add(ONE)
         await sued.take_in(tmp_path / "in", {"1": study(1)})
         look = await nord.service.departures.retire("Sued", confirmed=True)
         assert (look.complete, look.only_there) == (True, ())

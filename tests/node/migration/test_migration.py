@@ -19,6 +19,7 @@ from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.migration import work
 from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, LinkVisitor, OtherMember
 from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.restrictions.table import DecisionTable
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.query.parser import parse_query
 from tests.dataset.small_files import CT, EXPLICIT, dataset
@@ -86,7 +87,7 @@ async def test_migrated_studies_stay_inside_until_released_but_shared_ones_stay_
     pacs.add("1.3", patient="3")
     await nord.take_in(tmp_path / "in", {"1": pacs.file(pacs.rows[0])})
     seen = []
-    pacs.on_sent = lambda uid: seen.append(uid[:3] in nord.service.restrictions.unreleased)
+    pacs.on_sent = lambda uid: seen.append(uid[:3] in nord.service.recipients._unreleased)
     assert (await migrate(migration)).unreleased == 2
     assert sorted(seen) == [False, True, True]
     await until(lambda: held(sued, "1.1") == 2)
@@ -186,7 +187,7 @@ async def test_those_migrated_after_a_backup_stay_inside_if_a_restore_keeps_thei
 async def test_either_list_of_unreleased_studies_replaces_the_other(nord, pacs):
     pacs.add("1.1")
     await migrate(nord.service.migration)
-    for lost in (nord.home.unreleased, nord.context.archive.unreleased.path) * 2:
+    for lost in (nord.home.decisions, nord.context.archive.unreleased.path) * 2:
         await nord.stop()
         lost.unlink()
         await nord.start()
@@ -202,24 +203,22 @@ async def test_a_damaged_list_of_unreleased_studies_releases_nothing(tmp_path):
     beside_images = UnreleasedList(tmp_path)
     for _ in range(2):
         with pytest.raises(Damaged, match="Restore it"):
-            UnreleasedStudies(tmp_path / "list", beside_images)
+            DecisionTable(tmp_path / "list")
     beside_images.path.write_bytes(b'"1.')  # a crash has cut it off
     beside_images.add("1.1")
-    with pytest.raises(Damaged, match="has the same list"):
-        UnreleasedStudies(tmp_path / "list", beside_images)
     (tmp_path / "list.damaged").unlink()
-    unreleased = UnreleasedStudies(tmp_path / "list", beside_images)
+    unreleased = UnreleasedStudies(table := DecisionTable(tmp_path / "list"), beside_images)
     assert [*unreleased] == ["1.1"]
-    await unreleased.close()
+    await table.close()
 
 
 async def test_a_start_unites_the_lists_of_unreleased_studies_only_if_one_has_changed(tmp_path):
     home, beside_images = tmp_path / "list", UnreleasedList(tmp_path)
 
     async def start():
-        unreleased = UnreleasedStudies(home, beside_images)
+        unreleased = UnreleasedStudies(table := DecisionTable(home), beside_images)
         listed = sorted(unreleased)
-        await unreleased.close()
+        await table.close()
         assert sorted(beside_images) == listed
         return listed, beside_images.path.stat().st_ino
 
@@ -233,9 +232,9 @@ async def test_a_start_unites_the_lists_of_unreleased_studies_only_if_one_has_ch
     beside_images.path.unlink()
     assert (await start())[0] == ["1.1", "1.2"]
     old_file = beside_images.path.read_bytes()
-    unreleased = UnreleasedStudies(home, beside_images)
+    unreleased = UnreleasedStudies(table := DecisionTable(home), beside_images)
     unreleased.add("1.3")
-    await unreleased.close()
+    await table.close()
     beside_images.path.write_bytes(old_file)
     assert (await start())[0] == ["1.1", "1.2", "1.3"]
 
@@ -247,7 +246,7 @@ async def test_a_release_reaches_replication_after_a_crash(nord, pacs):
     await migrate(nord.service.migration)
     table = nord.service.copies.store._con
     await until(lambda: table.execute("SELECT wanted FROM studies").fetchall() == [(-1,)])
-    nord.service.restrictions.unreleased.release()
+    nord.service.recipients._unreleased.release()
     await nord.stop()
     await nord.start()
     await attach(nord, pacs)

@@ -7,7 +7,7 @@ from meshpacs.common.problems import Health
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.core.init_join import default_issuer
 from tests.node.ownership.test_handovers import states
-from tests.node.restrictions.test_restricted_studies import notes
+from tests.node.restrictions.test_covered_studies import notes
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until
 

@@ -148,7 +148,7 @@ async def test_a_restriction_survives_a_restart_and_is_lifted_only_by_its_number
 
 @pytest.mark.expensive
 async def test_a_restriction_survives_the_restore_of_an_older_backup(tmp_path, monkeypatch):
-    monkeypatch.setattr("meshpacs.node.restrictions.restrictions.LOOK_S", 0.05)
+    monkeypatch.setattr("meshpacs.node.restrictions.objections.LOOK_S", 0.05)
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
@@ -160,9 +160,9 @@ async def test_a_restriction_survives_the_restore_of_an_older_backup(tmp_path, m
         await until(lambda: len(sued.service.erasures._store.table.notes.all(Act.RESTRICT)) == 2)
         await nord.stop()
         nord.home.notes.write_bytes(notes)
-        nord.home.restrictions_file.unlink()
+        nord.home.decisions.unlink()
         await nord.start()
-        await until(nord.service.restrictions._patients)
+        await until(nord.service.restrictions.entries)
         (view,) = await nord.service.restrictions.all()
         assert (view.number, view.studies) == ("7", 2)
         assert not (await sued.find()).matches

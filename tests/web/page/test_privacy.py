@@ -97,7 +97,7 @@ async def test_no_more_is_erased_than_the_plan_has_shown(browser, tmp_path):
 
 async def test_a_clinic_is_revoked_after_a_look_at_what_only_it_has(browser):
     node = browser.south.context.node
-    browser.south.service.restrictions.unreleased.add("1.99")
+    browser.south.service.recipients._unreleased.add("1.99")
     page = text(await browser.get(f"/mesh/revoke?node={node.hex()}"))
     assert "has all of 1 study" in page
     assert "has not released 1 study from its migration" in page
@@ -113,3 +113,20 @@ async def test_a_node_on_loopback_makes_an_invite_for_this_host_and_says_so(brow
     assert "only on this computer" in page
     invite = re.search(r">(meshpacs:\w+)<", page)[1]
     assert "0.0.0.0" not in page.partition(invite)[2]
+
+
+@pytest.mark.expensive
+async def test_consent_is_one_click_at_the_patient_and_when_scheduling(browser):
+    assert "/privacy/consent" not in text(await browser.get("/patients/1.1"))
+    await browser.node.change_settings({"readers.consent": "opt-in"})
+    assert "/privacy/consent" not in text(await browser.get("/patients/1.2"))
+    form = {"patient": value(text(await browser.get("/patients/1.1")), "patient"), "study": "1.1"}
+    text(await browser.post("/privacy/consent", form), 303)
+    assert len((await browser.south.find()).matches) == 2
+    text(await browser.post("/privacy/consent", form | {"withdraw": "1"}))
+    assert len((await browser.south.find()).matches) == 1
+    entry = {"family": "Neu", "patient_id": "9", "modality": "CT", "date": "2099-01-05"}
+    entry |= {"description": "Knee", "consent": "on"}
+    text(await browser.post("/scheduled/new", entry), 303)
+    assert "Consent to sharing" in text(await browser.get("/scheduled?day=2099-01-05"))
+    assert [(e.patient.number, e.by) for e in await browser.node.consents.all()] == [("9", "eva")]

@@ -45,6 +45,7 @@ ROUTES = {
         GET /publish  POST /publish  GET /publish/{name}  POST /publish/{name}
         POST /patients/{study}/find  POST /patients/{study}/link  POST /patients/{study}/unlink
         GET /scheduled/{entry}  POST /scheduled/{entry}  POST /scheduled/{entry}/cancel
+        POST /privacy/consent
     """,
     "administrator": """
         GET /patients/{study}/correct  POST /patients/{study}/correct

@@ -1,21 +1,21 @@
 """`Cohorts`: which studies of this clinic may be counted or released, and whose they are."""
 
 import hmac
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.outgoing.gate import AnyOf
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.patients.linked_patients import PatientLinks
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.research.collections.opt_outs import OptOuts
 from meshpacs.node.research.collections.state import Original
 from meshpacs.node.research.reviews.reviews import Subject
+from meshpacs.node.restrictions.opt_outs import OptOuts
+from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.signed_notes.store import NoteStore
 
 
@@ -38,22 +38,16 @@ class Cohorts(Component):
     _ownership: Ownership
     _notes: NoteStore
     _links: PatientLinks
-    _restricted: Callable[[], Collection[str]]
-
-    def __post_init__(self) -> None:
-        self.opt_outs = OptOuts(self._context, self._links)
+    recipients: Recipients
+    opt_outs: OptOuts
 
     def state(self) -> object:
         """A value that changes whenever an offer may have to end. For any thread."""
         return self._context.archive.transactions, len(self._notes.table.notes), self._links.all()
 
-    def excluded(self) -> Collection[str]:
-        """The studies that stay inside this clinic, and those of patients who have opted out."""
-        return AnyOf(self._restricted(), self.opt_outs.studies())
-
     def eligible(self, study_uids: Iterable[str]) -> dict[str, StudyPatient]:
         """The given studies that this clinic owns and may release, with their patients."""
-        excluded, notes, owners = self.excluded(), self._notes, self._ownership
+        excluded, notes, owners = self.recipients.kept_from_research(), self._notes, self._ownership
         found = self._context.archive.study_patients(u for u in study_uids if u not in excluded)
         return {
             uid: patient_in(study.records[0])

@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 
 from meshpacs.common.phrases import counted, naming, phrase
+from meshpacs.node.erasure.findings import laboratory_findings
+from meshpacs.node.erasure.views import Laboratories
 from meshpacs.node.research.collections.views import OptOutView, OwnPartView
 
 
@@ -20,11 +22,20 @@ def opt_out_findings(view: OptOutView) -> Iterator[tuple[str, bool]]:
         yield received, is_open
     if view.receipts:
         yield phrase("Data sets that were exported cannot be recalled."), False
-    elif view.studies:
+    elif view.studies and not view.unreachable:
         yield phrase("Nobody has received a study from this clinic."), False
-    else:
+    elif not view.studies:
         unknown = "This clinic owns no study with this Patient ID. Check it, and its case."
         yield phrase(unknown), True
+    for finding in (
+        *laboratory_findings(Laboratories(unreachable=view.unreachable)),
+        *naming("No word yet from {names}.", view.waiting),
+        *naming(
+            "The release at {names} ignores this opt-out. Ask there to update, or to enter it.",
+            view.unsupporting,
+        ),
+    ):
+        yield finding, True
     if names := ", ".join(view.other_owners):
         elsewhere = "The opt-out does not hold for the studies of {names}: enter it there, too."
         yield phrase(elsewhere, names=names), True

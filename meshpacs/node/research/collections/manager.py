@@ -15,12 +15,14 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.workers import RETRY, UNTIL_WOKEN, Worker, logged
 from meshpacs.mesh.protocol.messages import OpenCollection, WantCount
+from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.member_requests import NoAnswer
 from meshpacs.node.research.collections.cohorts import Cohorts
 from meshpacs.node.research.collections.collection_archive import Collection, Shared
 from meshpacs.node.research.collections.counts import Counts, check_terms
 from meshpacs.node.research.collections.documents import Definition, sign
+from meshpacs.node.research.collections.laboratories import SentStudies
 from meshpacs.node.research.collections.readers import Readers, ask_all
 from meshpacs.node.research.collections.registry import CLOSE_S, Registry
 from meshpacs.node.research.collections.reports import Reports
@@ -29,6 +31,7 @@ from meshpacs.node.research.collections.sources import Sources, review_name
 from meshpacs.node.research.collections.state import State
 from meshpacs.node.research.collections.views import OptOutView
 from meshpacs.node.research.reviews.reviews import Reviews
+from meshpacs.node.signed_notes.exchange import NoteExchange
 
 ROUND_S = 3600.0
 
@@ -48,7 +51,9 @@ END_NOTICE = timedelta(days=30)
 class Collections(Registry):
     """The collections of a node, with the parts that work on them."""
 
-    def __init__(self, shared: Shared, cohorts: Cohorts, reviews: Reviews) -> None:
+    def __init__(
+        self, shared: Shared, cohorts: Cohorts, reviews: Reviews, exchange: NoteExchange
+    ) -> None:
         super().__init__(shared)
         context = self._context = shared.context
         self._reviews = reviews
@@ -56,10 +61,11 @@ class Collections(Registry):
         self.sources = Sources(self, cohorts, reviews)
         self.readers = Readers(self)
         self.counts = Counts(self, cohorts)
-        self.reports = Reports(self, self.sources)
+        self.sent = SentStudies(self, cohorts, exchange)
+        self.reports = Reports(self, self.sources, self.sent)
         self.notify: Callable[[Iterable[Problem]], Awaitable[None]] | None = None
         """Sends an alert to the administrator."""
-        shared.gate.rules.append(self.opt_outs.withheld)
+        exchange.on_new({Act.OPT_OUT, Act.PATIENT_OPT_OUT}, self.look_again)
         context.requests.serve_opened(WantCount, self.counts.serve)
         context.requests.serve_opened(OpenCollection, CollectionServer(self, self.sources).serve)
         context.events.deleted.add(self.sources.withdraw_deleted)
@@ -220,22 +226,28 @@ class Collections(Registry):
     async def remove(self, collection: Collection) -> None:
         collection.scope.cancel()
         await self._reviews.discard(review_name(collection))
+        with logged("collection_not_updated"):
+            await self.sent.sign(collection, is_ended=True)
         await super().remove(collection)
 
     async def opt_out(self, patient: PatientId, *, is_on: bool = True) -> list[OptOutView]:
         """Begin or end an opt-out. Readers that are online get a moment to confirm."""
-        await self.opt_outs.change(patient, is_on=is_on)
-        what = "opted out of research and teaching" if is_on else "opt-out ended"
-        self.shared.audit.note(Event.CHANGED, patient=patient, detail=what)
-        await self.look_again()  # also if this call fails or is cancelled
+        patient = await self.opt_outs.resolver.as_stored(patient)
+        try:
+            await (self.opt_outs.add([patient]) if is_on else self.opt_outs.end(patient))
+        finally:
+            await self.look_again()  # also if this call fails or is cancelled
         for collection in self.all():
             await self.sources.refresh(collection)
         if is_on and self.unopened:
             cause, remedy = self._not_open()
             raise LocalFault("The opt-out is entered. {cause}", remedy).format(cause=cause)
+        if is_on:
+            with trio.move_on_after(RECEIPTS_S), suppress(MeshError):  # a worker repeats it
+                await self.opt_outs.search(patient)
         views = await self.reports.opt_outs([patient])
         with trio.move_on_after(RECEIPTS_S):
-            while any(each.deleted < each.studies for view in views for each in view.receipts):
+            while any(v.waiting or any(e.deleted < e.studies for e in v.receipts) for v in views):
                 await trio.sleep(RECEIPTS_S / 20)
                 views = await self.reports.opt_outs([patient])
         return views
@@ -286,6 +298,7 @@ class Collections(Registry):
             await self.sources.refresh(collection)
             if not collection.is_saved:
                 await collection.save()
+            await self.sent.sign(collection)
             is_done = True
         if collection.is_source:
             await self._notify(collection)

@@ -1,14 +1,15 @@
 """`Reports`: the state of collections and opt-outs, from recorded transfers and receipts."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
+from itertools import chain
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.node.research.collections.collection_archive import Collection
 from meshpacs.node.research.collections.counts import check_terms
-from meshpacs.node.research.collections.opt_outs import OptOut
+from meshpacs.node.research.collections.laboratories import SentStudies
 from meshpacs.node.research.collections.registry import Registry
 from meshpacs.node.research.collections.sources import Sources, review_name
 from meshpacs.node.research.collections.state import Answer, Offer
@@ -19,10 +20,13 @@ from meshpacs.node.research.collections.views import (
     Receipt,
     SourceView,
 )
+from meshpacs.node.restrictions.patient_studies import Coverage
+from meshpacs.node.restrictions.table import Objection
 
 
 class Reports:
-    def __init__(self, registry: Registry, sources: Sources) -> None:
+    def __init__(self, registry: Registry, sources: Sources, sent: SentStudies) -> None:
+        self._sent = sent
         self._registry = registry
         self._sources = sources
         self._context = registry.shared.context
@@ -81,42 +85,44 @@ class Reports:
     ) -> OwnPartView:
         state = collection.state
         withdrawn = sum(bool(each.withdrawn) for each in state.offers.values())
-        owing = {
-            reader
-            for offer, reader, is_deleted in await self._sent(collection)
-            if offer.withdrawn and not is_deleted
-        }
         return OwnPartView(
             state.decision, state.reason, state.work, *await self._sources.progress(collection),
             review_name(collection), max(state.issued.values(), default=0),
             len(state.offers) - withdrawn, withdrawn, len(state.left_out),
-            tuple(sorted(map(self._context.name_of, owing))), patients, studies, rare, is_partial,
+            await self._sent.owing(collection), patients, studies, rare, is_partial,
         )  # fmt: skip
-
-    async def _sent(self, collection: Collection) -> list[tuple[Offer, NodeId, bool]]:
-        """Each study that a reader has got bytes of, and whether it has confirmed a deletion."""
-        select, state = "SELECT study_uid, reader FROM sent WHERE collection = ?", collection.state
-        rows = await self._registry.store.execute(select, collection.id)
-        return [
-            (offer, reader, 0 < offer.withdrawn <= state.receipts.get(reader.hex(), 0))
-            for uid, reader in rows
-            if (offer := state.offers.get(uid))
-        ]
 
     async def opt_outs(self, of: Sequence[PatientId] | None = None) -> list[OptOutView]:
         """All opt-outs, the newest first, or those of some Patient IDs."""
-        entries = await self._context.executor.read(self._sources.cohorts.opt_outs.all)
-        wanted = None if of is None else {*of, *(PatientId(each.number, "") for each in of)}
-        chosen = [each for each in reversed(entries) if wanted is None or each.patient in wanted]
-        sent = {each: await self._sent(each) for each in self._registry.all()} if chosen else {}
-        return await self._context.executor.read(lambda: [self._opt_out(e, sent) for e in chosen])
+        opt_outs = self._sources.cohorts.opt_outs
+        found = await self._context.executor.read(opt_outs.read)
+        wanted = {patient for each in of or () for patient in (each, *found.covering(each))}
+        chosen = [e for e in reversed(opt_outs.entries()) if of is None or e.patient in wanted]
+        sent = {each: await self._sent.of(each) for each in self._registry.all()} if chosen else {}
+
+        def read() -> list[OptOutView]:
+            studies, numbers = defaultdict(set), defaultdict(set)
+            for uid, patients in (*found.patients.items(), *found.foreign.items()):
+                for patient in patients:
+                    studies[patient].add(uid)
+            for each, patient in chain.from_iterable(found.ids.values()):
+                numbers[patient].add(each.number)
+            return [
+                self._opt_out(each, numbers[each.patient], studies[each.patient], found, sent)
+                for each in chosen
+            ]
+
+        return await self._context.executor.read(read)
 
     def _opt_out(
-        self, entry: OptOut, sent: Mapping[Collection, list[tuple[Offer, NodeId, bool]]]
+        self,
+        entry: Objection,
+        numbers: set[str],
+        studies: set[str],
+        found: Coverage,
+        sent: Mapping[Collection, list[tuple[Offer, NodeId, bool]]],
     ) -> OptOutView:
-        context, opt_outs = self._context, self._sources.cohorts.opt_outs
-        numbers = [each.number for each in opt_outs.ids_of([entry.patient])]
-        studies = opt_outs.studies_of([entry.patient])
+        context, own = self._context, [uid for uid in studies if uid in found.studies]
         owners = [self._sources.cohorts.owners(uid) for uid in studies]
         received, deleted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
         for collection, rows in sent.items():
@@ -129,7 +135,8 @@ class Reports:
                     deleted[key] += is_deleted
         return OptOutView(
             entry.patient, entry.by, entry.at_us, context.archive.patient_names(studies),
-            sum(context.node in each for each in owners),
+            len(own),
             tuple(sorted({context.name_of(n) for each in owners for n in each - {context.node}})),
             tuple(Receipt(*key, n, deleted[key]) for key, n in received.items()),
+            *self._sources.cohorts.opt_outs.unbound(own), self._sent.unreachable(own),
         )  # fmt: skip

@@ -146,6 +146,8 @@ class CollectionServer:
             if state.receipts.get(peer.hex()) != number:
                 state.receipts[peer.hex()] = number
                 await collection.save()
+                if all(each.withdrawn for each in state.offers.values()):
+                    collection.worker.wake()  # to end the note about this reader
         async with collection.changing:  # a release is sent once it is durable
             own = collection.releases.get(context.node)
         release = own.packed if own is not None and own.digest != message.applied else b""

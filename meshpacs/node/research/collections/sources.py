@@ -26,6 +26,7 @@ from meshpacs.node.research.collections.readers import ask_all
 from meshpacs.node.research.collections.registry import Registry
 from meshpacs.node.research.collections.state import Offer, Work
 from meshpacs.node.research.reviews.reviews import Reviews, Subject
+from meshpacs.node.restrictions.recipients import No
 
 REMOVE_S = 2.0
 
@@ -431,9 +432,10 @@ class Sources:
 
     def _excluded(self, collection: Collection, offers: dict[str, Offer]) -> list[str]:
         cohorts = self.cohorts
-        opted_out = cohorts.opt_outs.ids_of([each.patient for each in cohorts.opt_outs.all()])
-        absent = self.absent_of(collection, offers.values(), [e.number for e in opted_out])
-        excluded = AnyOf(cohorts.excluded(), absent)
+        absent = self.absent_of(collection, offers.values(), cohorts.opt_outs.read().ids)
+        # A missing consent only withholds: it may have been lost. Its withdrawal is a restriction.
+        refused = cohorts.recipients.studies(No.OPTED_OUT, No.RESTRICTED, No.UNRELEASED)
+        excluded = AnyOf(refused, absent)
         return [u for u, e in offers.items() if e.original and e.original.study_uid in excluded]
 
     def absent_of(

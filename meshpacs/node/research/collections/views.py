@@ -98,5 +98,11 @@ class OptOutView(Frozen):
     studies: int
     """This patient's studies that this clinic owns."""
     other_owners: tuple[str, ...]
-    """Other owners of this patient's studies in this archive. The opt-out does not bind them."""
+    """Other owners of this patient's studies in this archive. They may have further ones."""
     receipts: tuple[Receipt, ...]
+    waiting: tuple[str, ...] = ()
+    """Clinics that have not heard of the opt-out yet."""
+    unsupporting: tuple[str, ...] = ()
+    """Clinics whose release ignores the opt-outs of others."""
+    unreachable: tuple[str, ...] = ()
+    """Readers that may have got a study from its former owner. No member can withdraw that."""

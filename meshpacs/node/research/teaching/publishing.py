@@ -38,6 +38,7 @@ from meshpacs.node.research.reviews.reviews import (
 )
 from meshpacs.node.research.teaching.case import Case, case_file, describing, read_case, rendered
 from meshpacs.node.research.teaching.case_search import community_named, own_study
+from meshpacs.node.restrictions.recipients import No
 from meshpacs.transcoding.jobs import Rendering
 
 THUMBNAIL_SIDE, THUMBNAIL_QUALITY = 256, 75
@@ -97,9 +98,12 @@ class Publishing:
         cohorts = self._sources.cohorts
         if subjects := cohorts.subjects([study_uid]):
             return subjects[0]
-        if study_uid in cohorts.opt_outs.studies():
+        why = cohorts.recipients.why(CollectionReader(), study_uid)
+        if why is No.NO_CONSENT:
+            raise LocalFault("The patient's consent is not recorded.")
+        if why is No.OPTED_OUT:
             raise LocalFault("The patient has opted out of research and teaching.")
-        if study_uid in cohorts.excluded():
+        if why is not None:
             raise LocalFault(
                 "A restricted study cannot be published.",
                 "Nor can a migrated one before its release.",

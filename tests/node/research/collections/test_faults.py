@@ -36,7 +36,6 @@ async def test_a_study_that_is_deleted_during_the_release_is_not_released(asked,
 async def test_a_damaged_list_of_opt_outs_does_not_hold_up_a_restriction(released):
     north = released.north
     north.home.opt_outs_file.touch(0o600)
-    north.service.collections.opt_outs._all = None
     await north.service.restrictions.restrict("ID77A")
     await until(lambda: held(released) == 2)
 

@@ -215,7 +215,7 @@ async def test_a_restored_source_learns_what_it_has_released_and_withdrawn(asked
     await asked.settled(north)
     await north.stop()
     shutil.rmtree(north.home.collections)
-    for lost in (*file.parent.glob(f"{file.name}*"), north.home.opt_outs_file):
+    for lost in (*file.parent.glob(f"{file.name}*"), north.home.decisions):
         lost.unlink()
     await north.start()
     await asked.lab.service.collections.act(asked.at(asked.lab), "ask")
@@ -343,4 +343,4 @@ async def test_an_opt_out_names_the_clinics_for_which_it_does_not_hold(asked):
     await asked.north.fetch("1.2.826.0.1.3")
     opt_out = asked.north.service.collections.opt_out
     views = [(await opt_out(PatientId(each, "")))[0] for each in ("ID77C", "id77a", "ID77A")]
-    assert [(e.studies, e.other_owners) for e in views] == [(0, ("South",)), (0, ()), (1, ())]
+    assert [(e.studies, e.other_owners) for e in views] == [(0, ("South",)), (1, ()), (1, ())]

@@ -1,0 +1,295 @@
+"""`Consents`: with `readers.consent = "opt-in"`, only studies of patients who have agreed leave.
+
+A consent is a row of the table and has no note, so a lost one means no. A withdrawal is a
+restriction. The setting has a note, so that an older backup does not switch it off.
+
+A yes is read more narrowly than a no: it covers only a study's present Patient ID, with its issuer,
+and a study of two patients needs the consent of both.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from datetime import UTC, datetime
+from threading import Lock
+
+import trio
+
+from meshpacs.common import limits
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Digest
+from meshpacs.common.logger import log
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import counted
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Component
+from meshpacs.common.workers import Worker, logged
+from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.config_change import change_settings
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.patients.identity import parse_patient_id
+from meshpacs.node.patients.linked_patients import PatientLinks
+from meshpacs.node.patients.views import PatientLink
+from meshpacs.node.restrictions.patient_studies import StudiesWhere
+from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.node.restrictions.table import ISSUERS, OPT_IN, DecisionTable, Purpose, read_consents
+from meshpacs.node.restrictions.views import Consent, ConsentView, RestrictionView
+from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.query.typed_patient import read_birth_date
+
+LOOK_S = 2.0
+"""Seconds until replication hears of a changed setting or link. The gate obeys them at once."""
+
+KNOWN_NOTES = "opt-in notes"
+"""The fact with the notes about the setting that this home has applied."""
+
+
+class Consents(Component):
+    """Records and withdraws consents, and knows the studies that lack one."""
+
+    _context: NodeContext
+    _table: DecisionTable
+    _restrictions: Restrictions
+    _links: PatientLinks
+    _exchange: NoteExchange
+    _audit: AuditLog
+
+    def __post_init__(self) -> None:
+        self._resolver, self._store = self._restrictions.resolver, self._exchange.store
+        self._lock = Lock()
+        self._lacks: dict[str, bool] = {}
+        """By study, whether it lacks consent. Entries are dropped when that may have changed."""
+        self._transaction = -1
+        """The last transaction of the index whose studies were dropped."""
+        self._basis: object = None
+        self._linked: tuple[PatientLink, ...] = ()
+        self._told_links: tuple[PatientLink, ...] | None = None
+        self._changed: list[str] = []
+        """Patient IDs whose studies are still to be dropped."""
+        self._table.on_consent = self._changed.extend
+        self._deciding, self._reconciling = trio.Lock(), trio.Lock()
+        self._exchange.on_new({Act.OPT_IN}, self._apply_new)
+        self.worker = Worker("consents", self.catch_up, LOOK_S)
+
+    # ------------------------------------------------------------ which studies
+
+    @property
+    def is_required(self) -> bool:
+        return self._is_set or bool(self._unknown_notes())
+
+    def of(self, patient_id: PatientId) -> Consent | None:
+        """The consent under this Patient ID, or a linked one. For worker threads."""
+        return self._first(self._resolver.person(patient_id))
+
+    def _first(self, person: Iterable[PatientId]) -> Consent | None:
+        for wanted in dict.fromkeys(map(self._resolver.shortened, person)):
+            for each in read_consents(self._table.select, wanted.number):
+                if each.patient == wanted:
+                    return each
+        return None
+
+    def lacking(self) -> Collection[str]:
+        """This clinic's studies that need a consent and have none, also those that arrive later."""
+        if not self.is_required:
+            return ()
+        links, basis = self._links.all(), self._resolver.ownership_state()
+        if basis != self._basis or links is not self._linked:
+            with self._lock:
+                numbers = _numbers({*links} ^ {*self._linked})
+                if basis != self._basis or "" in numbers:  # a study without a Patient ID
+                    self._lacks.clear()
+                self._changed.extend(numbers)
+                self._basis, self._linked = basis, links
+        return StudiesWhere(self._context.archive, self._is_lacking)
+
+    def _is_lacking(self, study_uid: str) -> bool:
+        """A set that was made before a search would miss the studies that arrive during it."""
+        archive = self._context.archive
+        with self._lock:
+            begun, ended = archive.transactions
+            if begun != self._transaction or self._changed:
+                numbers = self._changed[:]
+                if len(numbers) > limits.CONSENTS_AT_ONCE:
+                    self._lacks.clear()
+                elif self._lacks:
+                    changed = archive.studies_since(self._transaction)
+                    for uid in (*changed, *self._studies_with(numbers)):
+                        self._lacks.pop(uid, None)
+                del self._changed[: len(numbers)]
+                self._transaction = ended
+            if (lacks := self._lacks.get(study_uid)) is None:
+                people = self._resolver.people_in(study_uid)
+                lacks = not all(map(self._first, people or ()))
+                if people is not None:
+                    self._lacks[study_uid] = lacks
+            return lacks
+
+    def _studies_with(self, numbers: Collection[str]) -> Collection[str]:
+        """The studies whose consent can depend on these Patient IDs, of any issuer."""
+        if not numbers:
+            return ()
+        ids = {PatientId(each, "") for each in numbers if each}
+        linked = (each for link in self._links.all() for each in (link.first, link.second))
+        return self._resolver.of(ids.union(e for e in linked if e.number in numbers)).studies
+
+    async def problems(self) -> tuple[Problem, ...]:
+        if not self.is_required:
+            return ()
+        if not (count := await self._context.executor.read(lambda: len(self.lacking()))):
+            return ()
+        notice = Problem(
+            Health.FINE,
+            "{studies} without the patient's consent: only backups, as no copies are made.",
+            "Make backups: `meshpacs backup FOLDER`. `meshpacs patient consent PATIENT_ID` records "
+            "a consent.",
+        ).format(studies=counted(count, "study", "studies"))
+        return (notice,)
+
+    # ------------------------------------------------------------ commands
+
+    async def give(self, patient_id: str, date: str = "") -> ConsentView:
+        """Record a consent of today or an earlier day. It ends the patient's withdrawal.
+
+        Raises:
+            LocalFault: a value is wrong, or an administrator has restricted the patient.
+        """
+        day = self._checked_day(date)
+        patient = await self._resolver.as_stored(parse_patient_id(patient_id))
+        async with self._deciding:
+            for each in await self._withdrawals(patient):
+                await self._restrictions.lift(str(each))
+            by, at_us = acting_user().name, self._context.clock.wall()
+            await self._add([Consent(self._resolver.shortened(patient), by, at_us, day)])
+        self._audit.note(Event.CHANGED, patient=patient, detail=f"consent of {day} recorded")
+        return await self.view(patient)
+
+    def _checked_day(self, typed: str) -> str:
+        today = datetime.fromtimestamp(self._context.clock.wall_s(), UTC).astimezone().date()
+        try:
+            day = read_birth_date(typed, today) if typed.strip() else f"{today:%Y%m%d}"
+        except LocalFault:
+            raise LocalFault(
+                "The date of the consent is unclear, or in the future.", "Write it like 2026-01-31."
+            ) from None
+        return f"{day[:4]}-{day[4:6]}-{day[6:]}"
+
+    async def _withdrawals(self, patient: PatientId) -> list[PatientId]:
+        """Raise `LocalFault` for a restriction; return the Patient IDs of mere withdrawals."""
+        entries = await self._restrictions.covering(patient)
+        for each in entries:
+            if not each.is_withdrawal:
+                raise LocalFault(
+                    "The patient is restricted to this clinic.",
+                    "An administrator can lift that: `meshpacs restrict {patient} --off`.",
+                ).format(patient=each.patient)
+        return [each.patient for each in entries]
+
+    async def withdraw(self, patient_id: str) -> RestrictionView:
+        """Restrict a patient, even without a recorded consent: it may have been lost."""
+        patient = await self._resolver.as_stored(parse_patient_id(patient_id))
+        async with self._deciding:
+            view = await self._restrictions.restrict(str(patient), is_withdrawal=True)
+            person = await self._context.executor.read(self._resolver.person, patient)
+            ids = map(self._resolver.shortened, person)
+            await trio.to_thread.run_sync(self._table.set_consents, (), ids)
+        self._audit.note(Event.CHANGED, patient=patient, detail="consent withdrawn")
+        return view
+
+    async def adopt(self, consents: Iterable[Consent], issuers: Iterable[str]) -> None:
+        """Take over the consents of this clinic's old home, unless a patient has objected here."""
+        await trio.to_thread.run_sync(lambda: self._table.set_fact(ISSUERS, issuers, add=True))
+        now = self._table.objections[Purpose.CARE]
+        objected = {each.patient.number for each in (*now.patients, *now.ended)}
+        await self._add([each for each in consents if each.patient.number not in objected])
+
+    async def _add(self, consents: Sequence[Consent]) -> None:
+        numbers = {each.patient.number for each in consents}
+        studies = await self._context.executor.read(self._studies_with, numbers)
+        await self._tell_replication(studies)  # in case of a crash after the next line
+        await trio.to_thread.run_sync(self._table.set_consents, consents)
+        await self._tell_replication(studies)
+
+    async def all(self) -> list[Consent]:
+        return await trio.to_thread.run_sync(read_consents, self._table.select)
+
+    async def if_required(self, patient: PatientId | None) -> ConsentView | None:
+        """For the page: a patient's consent, if this clinic asks for one."""
+        return await self.view(patient) if patient and patient.number and self.is_required else None
+
+    async def view(self, patient: PatientId) -> ConsentView:
+        objections = await self._restrictions.covering(patient)
+
+        def read() -> ConsentView:
+            full = self._resolver.with_issuer(patient, self._context.node)
+            studies, lacking = self._resolver.of([full]).by_present_id, self.lacking()
+            others = self._resolver.owned([patient.number])
+            namesakes = {e.patient for e in others if e.study_uid not in studies and not e.former}
+            return ConsentView(
+                patient,
+                None if objections else self.of(patient),
+                self.is_required,
+                any(not each.is_withdrawal for each in objections),
+                self._context.archive.patient_names(studies),
+                sum(uid not in lacking for uid in studies),
+                tuple(sorted(str(each) for each in namesakes if not self.of(each))),
+            )
+
+        return await self._context.executor.read(read)
+
+    # ------------------------------------------------------------ the setting
+
+    @property
+    def _is_set(self) -> bool:
+        return self._context.config.config.readers_consent == "opt-in"
+
+    def _open_notes(self) -> list[SignedNote]:
+        notes, is_ours = self._store.table.notes, self._resolver.is_this_clinic
+        return [
+            each
+            for each in notes.all(Act.OPT_IN)
+            if is_ours(each.note.by)
+            and not any(is_ours(end.note.by) for end in notes.about(each.digest, Act.END))
+        ]
+
+    def _unknown_notes(self) -> set[str]:
+        """The notes that show the setting to be older than this clinic's choice of opt-in."""
+        return {each.digest.hex() for each in self._open_notes()} - self._table.fact(KNOWN_NOTES)
+
+    async def _apply_new(self) -> None:
+        with logged("consents_not_updated"):
+            await self.catch_up()
+
+    async def catch_up(self) -> None:
+        """Reconcile the setting with its note, and tell replication what has changed."""
+        context, table, run = self._context, self._table, trio.to_thread.run_sync
+        async with self._reconciling:
+            if self._is_set and not self._open_notes():
+                await self._store.write(Act.OPT_IN, Digest(context.node))
+                self._exchange.contact()
+            if unknown := self._unknown_notes():
+                if not self._is_set:
+                    await run(change_settings, context.home.config, {"readers.consent": "opt-in"})
+                    context.config.reload()
+                    log.warning("opt_in_restored")
+                await run(table.set_fact, KNOWN_NOTES, table.fact(KNOWN_NOTES) | unknown)
+            for each in () if (is_required := self.is_required) else self._open_notes():
+                await self._store.write(Act.END, each.digest)
+                self._exchange.contact()
+            if is_required != bool(table.fact(OPT_IN)):  # also after the loss of the table
+                uids = await context.executor.read(context.archive.study_uids)
+                await context.executor.write(context.archive.note_changed, uids)
+                await run(table.set_fact, OPT_IN, ["on"] * is_required)
+            if is_required and (links := self._links.all()) is not self._told_links:
+                numbers = _numbers({*links} ^ {*(self._told_links or ())})
+                studies = await context.executor.read(self._studies_with, numbers)
+                await self._tell_replication(studies)
+                self._told_links = links
+
+    async def _tell_replication(self, study_uids: Collection[str]) -> None:
+        if study_uids and self.is_required:
+            await self._context.executor.write(self._context.archive.note_changed, study_uids)
+
+
+def _numbers(links: Iterable[PatientLink]) -> set[str]:
+    return {each.number for link in links for each in (link.first, link.second)}

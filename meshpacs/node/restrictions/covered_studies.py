@@ -1,0 +1,181 @@
+"""`CoveredStudies`: the studies that the objections to one purpose cover (PROTOCOL 11.8).
+
+These are the patients' studies, and those with a note of this node, a predecessor or a former
+member, unless that was lifted here.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+from threading import Lock
+
+import msgspec
+
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component, replace
+from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.restrictions.patient_studies import Coverage, NotedStudy, PatientStudies
+from meshpacs.node.restrictions.table import (
+    DecisionTable,
+    ObjectionList,
+    Purpose,
+)
+from meshpacs.node.signed_notes.store import NoteStore
+
+RELEASED = "released"
+"""The reason of an `end` note after which the former Patient IDs of a study do not count."""
+
+
+class CoveredStudies(Component):
+    """Computes the `Coverage`, and caches it: the gate needs it for each batch of chunks."""
+
+    _context: NodeContext
+    _table: DecisionTable
+    _store: NoteStore
+    _ownership: Ownership
+    _resolver: PatientStudies
+    _purpose: Purpose
+    _act: Act
+
+    def __post_init__(self) -> None:
+        self._lock = Lock()
+        self._generation = 0
+        self._notes: tuple[object, list[SignedNote]] = None, []
+        self._coverage: tuple[object, Coverage] = None, Coverage()
+        self._uids: dict[Digest, str] = {}
+        """Study UIDs by the digests in notes."""
+        self._sought: tuple[object, Collection[Digest], int] = None, (), -1
+        """The last search: the archive, the digests sought, and the last transaction searched."""
+        self._patients: dict[Digest, PatientId | None] = {}
+        """The unsealed content of notes."""
+        self._were_unclaimed: dict[str, PatientId] = {}
+
+    def refresh(self, uids: Mapping[Digest, str]) -> None:
+        """Learn the studies behind digests, and compute anew next time. For any thread."""
+        self._uids.update(uids)
+        self._generation += 1
+
+    def _notes_state(self) -> object:
+        notes = self._store.table.notes
+        return notes, len(notes), self._context.roster.state, self._generation
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it is known without the index that nothing is covered. For any thread."""
+        return not self._table.objections[self._purpose].patients and self._notes == (
+            self._notes_state(),
+            [],
+        )
+
+    def read(self) -> Coverage:
+        """The present coverage. For worker threads."""
+        with self._lock:
+            now, state = self._table.objections[self._purpose], self._notes_state()
+            if self._notes[0] != state:
+                self._notes = state, list(self._open_notes())
+            if not now.patients and not self._notes[1]:
+                return Coverage()
+            archive = self._context.archive
+            begun, ended = archive.transactions
+            key = state, now, self._resolver.state(), ended
+            if self._coverage[0] != key or begun != ended:
+                self._find_uids(ended)
+                self._coverage = key, self._compute(now)
+            return self._coverage[1]
+
+    def _compute(self, now: ObjectionList) -> Coverage:
+        found = self._resolver.of([each.patient for each in now.patients], self._is_released)
+        found.notes, lifted = list(self._noted()), now.lifted
+        for each in found.notes:
+            if each.signed.note.by != self._context.node or each.patient not in lifted:
+                found.add_study(each.study_uid, each.patient)
+        self._add_unclaimed(found)
+        return found
+
+    def _add_unclaimed(self, found: Coverage) -> None:
+        """Add the studies whose owners were lost with the index.
+
+        One that turns out to be this clinic's is covered, even if it has lost its Patient ID by
+        a correction, or because a forgotten owner had corrected it.
+        """
+        archive, node = self._context.archive, self._context.node
+        is_open = archive.lacks_manifests()
+        for each in archive.patient_studies(found.ids if is_open else ()):
+            patients = found.covering(self._resolver.with_issuer(each.patient, node))
+            if patients and not each.origins and each.study_uid not in found.studies:
+                self._were_unclaimed[each.study_uid] = patients[0]
+        for uid, patient in self._were_unclaimed.items():
+            if not found.numbers(patient) or self._is_released(uid):
+                continue
+            if self._ownership.owns(uid):
+                found.add_study(uid, patient)
+            elif is_open and uid not in found.studies and not self._ownership.origins(uid):
+                found.unclaimed.add(uid)
+
+    def _is_released(self, study_uid: str) -> bool:
+        notes = self._store.table.notes
+        return any(
+            end.note.reason == RELEASED and self._ownership.is_ours(end.note.by)
+            for each in notes.about(self._store.digest(study_uid), self._act)
+            for end in notes.about(each.digest, Act.END)
+        )
+
+    # ------------------------------------------------------------ by note
+
+    def _open_notes(self) -> Iterator[SignedNote]:
+        """The open notes of this node and of former members."""
+        for each in self._store.table.notes.all(self._act):
+            by = NodeId(each.note.by)
+            if (by == self._context.node or self._ownership.has_left(by)) and self.is_open(each):
+                yield each
+
+    def is_open(self, signed: SignedNote) -> bool:
+        """Whether a note is not ended. This node's `end` counts here, even if nowhere else."""
+        notes, node = self._store.table.notes, self._context.node
+        ends = notes.about(signed.digest, Act.END)
+        return not notes.ends(signed) and not any(end.note.by == node for end in ends)
+
+    def unseen(self) -> int:
+        """Inherited covered studies that this node has never had. Call `read` before."""
+        node, notes = self._context.node, (each.note for each in self._notes[1])
+        inherited = {n.about for n in notes if n.by != node and self._ownership.is_ours(n.by)}
+        return len(inherited.difference(self._uids.copy()))
+
+    def _find_uids(self, transaction: int) -> None:
+        """Search the archive for the UIDs of noted studies, which a restore or import brings."""
+        archive = self._context.archive
+        unknown = {each.note.about for each in self._notes[1]}.difference(self._uids.copy())
+        sought_in, sought, since = self._sought
+        if unknown:
+            is_same = sought_in is archive and unknown.issubset(sought)
+            for uid in archive.studies_since(since if is_same else -1):
+                if (digest := self._store.digest(uid)) in unknown:
+                    self._uids[digest] = uid
+        self._sought = archive, unknown, transaction
+
+    def _noted(self) -> Iterator[NotedStudy]:
+        for each in self._notes[1]:
+            uid = self._uids.get(each.note.about)
+            if uid and (self._ownership.is_ours(each.note.by) or self._ownership.owns(uid)):
+                if each.digest not in self._patients:
+                    self._patients[each.digest] = self._unsealed(uid, each)
+                if patient := self._patients[each.digest]:
+                    yield NotedStudy(uid, each, patient)
+
+    def _unsealed(self, study_uid: str, signed: SignedNote) -> PatientId | None:
+        """The patient in a note. Another clinic's patient 7 is not this clinic's."""
+        try:
+            content = self._store.unseal(study_uid, signed.note.sealed) or b""
+            patient = msgspec.json.decode(content, type=PatientId)
+        except msgspec.DecodeError:
+            return None
+        context, signer = self._context, NodeId(signed.note.by)
+        theirs = self._resolver.with_issuer(patient, signer)
+        if context.config.config.issuer in ("", theirs.issuer):
+            return patient
+        # A clinic that has joined again has the same patients, but perhaps a new default issuer.
+        has_rejoined = signer != context.node and self._resolver.is_this_clinic(signer)
+        if has_rejoined and theirs.issuer == context.roster.issuers.get(signer):
+            return replace(patient, issuer="")
+        return theirs

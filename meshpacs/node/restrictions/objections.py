@@ -1,0 +1,354 @@
+"""`Objections`: makes a patient's no last, and tells the holders (PROTOCOL 11.8).
+
+The table decides what this node does. From it follow signed notes: one about the patient, which
+returns after a restore, and one about each study, which binds its holders and a successor.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from math import inf
+from typing import ClassVar
+
+import msgspec
+import trio
+
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.logger import log
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component
+from meshpacs.common.workers import Worker, logged
+from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.restrictions.copy_search import CopySearch, FoundCopies
+from meshpacs.node.restrictions.covered_studies import RELEASED, CoveredStudies
+from meshpacs.node.restrictions.patient_notes import PatientNotes
+from meshpacs.node.restrictions.patient_studies import Coverage, PatientStudies
+from meshpacs.node.restrictions.table import (
+    ISSUERS,
+    DecisionTable,
+    Objection,
+    ObjectionList,
+    Purpose,
+)
+from meshpacs.node.signed_notes.exchange import NoteExchange
+
+LOOK_S = 10.0
+"""Seconds between two checks for studies that need a note. They are withheld even before."""
+
+BACK_S = 1.0
+"""Poll interval in seconds for the return of a member that missed a search for copies."""
+
+SEARCH_AGAIN_S = 600.0
+"""Seconds until an online member that has not answered is asked for copies again."""
+
+PATIENTS_A_SECOND = 200
+"""Objections that add one second to `LOOK_S`, as each check looks for the studies of all."""
+
+
+class Objections(Component):
+    """The part that restrictions and opt-outs share."""
+
+    PURPOSE: ClassVar[Purpose]
+    STUDY_ACT: ClassVar[Act]
+    PATIENT_ACT: ClassVar[Act]
+    WORKERS: ClassVar[tuple[str, str]]
+    AUDITED: ClassVar[str]
+
+    _context: NodeContext
+    _table: DecisionTable
+    resolver: PatientStudies
+    _exchange: NoteExchange
+    _audit: AuditLog
+    _ownership: Ownership
+    _copy_search: CopySearch
+
+    def __post_init__(self) -> None:
+        context, act = self._context, self.STUDY_ACT
+        self._store = store = self._exchange.store
+        self._studies = CoveredStudies(
+            context, self._table, store, self._ownership, self.resolver, self.PURPOSE, act
+        )
+        self._patient_notes = PatientNotes(context, store, self.PATIENT_ACT)
+        self._exchange.on_new({self.PATIENT_ACT, act, Act.END, Act.ACCEPT}, self._apply_new)
+        self._searched = f"searched for {self.PURPOSE}"
+        """The fact with the Patient IDs whose studies all members were asked for."""
+        self._told: set[str] = set()
+        self._publishing = trio.Lock()
+        self._unheard: dict[str, set[NodeId]] = {}
+        """By Patient ID, the members that have not answered a search for it."""
+        self._searched_s: dict[NodeId, float] = {}
+        """When each member in `_unheard` was last asked, in trio's clock."""
+        self._search_s = -inf
+        """When copies are searched for next, unless a member returns before."""
+        self.workers = (
+            Worker(self.WORKERS[0], self._keep_up, LOOK_S),
+            Worker(self.WORKERS[1], self._search_when_due, min(BACK_S, LOOK_S)),
+        )
+
+    @property
+    def _now(self) -> ObjectionList:
+        return self._table.objections[self.PURPOSE]
+
+    def entries(self) -> tuple[Objection, ...]:
+        return self._now.patients
+
+    def read(self) -> Coverage:
+        """The covered Patient IDs and studies. For worker threads."""
+        return self._studies.read()
+
+    def studies(self) -> Mapping[str, PatientId]:
+        """This clinic's covered studies, also those that are not here. For worker threads."""
+        return self.read().studies
+
+    async def coverage(self) -> Coverage:
+        if self._studies.is_empty:
+            return Coverage()
+        return await self._context.executor.read(self._studies.read)
+
+    async def covering(self, patient_id: PatientId) -> list[Objection]:
+        """The objections that cover a Patient ID, which is this clinic's if it has no issuer."""
+        patient_id = self.resolver.with_issuer(patient_id, self._context.node)
+        patients = (await self.coverage()).covering(patient_id)
+        return [each for each in self.entries() if each.patient in patients] if patients else []
+
+    # ------------------------------------------------------------ changes
+
+    async def add(self, patients: Collection[PatientId], *, is_withdrawal: bool = False) -> None:
+        """Enter objections, and sign their notes. A worker searches for further copies."""
+        async with self._publishing:
+            by, at_us = acting_user().name, self._patient_notes.new_time()
+            entries = [Objection(each, by, at_us, is_withdrawal) for each in sorted(patients)]
+            await self._change(lambda now: now.adding(entries))
+            for each in entries:
+                self._audit.note(Event.CHANGED, patient=each.patient, detail=self.AUDITED)
+            await self._publish()
+
+    async def search(self, patient: PatientId, study_uids: Collection[str] = ()) -> FoundCopies:
+        """Cover a patient's studies that only other members have, sooner than the worker."""
+        for number in (numbers := (await self.coverage()).numbers(patient)):
+            self._unheard.pop(number, None)
+        return await self._search(numbers, study_uids)
+
+    async def _change(self, change: Callable[[ObjectionList], ObjectionList]) -> None:
+        await trio.to_thread.run_sync(self._table.change, self.PURPOSE, change)
+
+    async def _end(self, patient: PatientId, coverage: Coverage) -> None:
+        """End an objection. Needs `_publishing`.
+
+        Former members' notes and the patient's note are ended before the table changes. In the
+        other order, a crash in between would let `_publish` enter the objection again.
+        """
+        for each in coverage.notes:
+            if each.patient == patient and each.signed.note.by != self._context.node:
+                await self._store.write(Act.END, each.signed.digest)
+        await self._patient_notes.end(patient)
+        searched = self._table.fact(self._searched) - coverage.numbers(patient)
+        await trio.to_thread.run_sync(self._table.set_fact, self._searched, searched)
+        await self._change(lambda now: now.ending(e for e in now.patients if e.patient == patient))
+        await self._note_changed([u for u, each in coverage.patients.items() if patient in each])
+        await self._publish(lifting=patient)
+
+    async def _release(self, patient: PatientId) -> set[str]:
+        """End the notes of a patient's studies that are covered only under another ID."""
+        coverage = await self.coverage()
+        owned = await self._context.executor.read(lambda: self.resolver.owned([patient.number]))
+        studies = {
+            each.study_uid
+            for each in owned
+            if not each.former and patient.issuer in ("", each.patient.issuer)
+            if each.study_uid in coverage.studies and each.study_uid not in coverage.by_present_id
+        }
+        for each in coverage.notes:
+            if each.study_uid in studies:
+                await self._store.write(Act.END, each.signed.digest, reason=RELEASED)
+        self._studies.refresh({})
+        await self._note_changed(studies)
+        return studies
+
+    # ------------------------------------------------------------ notes
+
+    async def _search_when_due(self) -> None:
+        is_back = self._unheard and self._back() & set().union(*self._unheard.values())
+        if is_back or trio.current_time() >= self._search_s:
+            await self._search_again()
+            self._search_s = trio.current_time() + self._pause_s
+
+    @property
+    def _pause_s(self) -> float:
+        return LOOK_S + len(self.entries()) // PATIENTS_A_SECOND
+
+    async def _keep_up(self) -> float:
+        await self.catch_up()
+        return self._pause_s
+
+    async def catch_up(self) -> None:
+        """Reconcile the table with the notes now."""
+        async with self._publishing:
+            await self._publish()
+
+    async def _apply_new(self) -> None:
+        with logged("restrictions_not_published"):
+            await self.catch_up()
+
+    async def _publish(self, lifting: PatientId | None = None) -> None:
+        """Reconcile the table with the signed notes. Needs `_publishing`.
+
+        Invariant: a study that stays covered never loses its last open note, or the holders
+        would show their hidden copies again. Hence the order:
+
+        1. The table takes over what the notes say, as it may be from an older backup.
+        2. Missing notes are signed, also for studies that another patient's objection covers.
+        3. The notes of lifted patients are ended, but only while this node has all notes, or if a
+           user is `lifting` that patient right now.
+
+        Each step follows from the table and the notes, so a later call completes a crashed one.
+        """
+        store, node = self._store, self._context.node
+        await trio.to_thread.run_sync(self._apply_patient_notes)
+        named = await store.call(store.table.study_uids)
+        self._studies.refresh(named)
+        await self._object_again(await self.coverage())
+        if self._ownership.owner_of(node) != node:
+            return  # its successor decides
+        if await self._patient_notes.sign(self.entries()):
+            self._exchange.contact()
+        coverage, lifted = await self.coverage(), self._now.lifted
+        own = [each for each in coverage.notes if each.signed.note.by == node]
+        for each in own:
+            if each.signed.note.about not in named:
+                await store.name_study(each.study_uid)
+        is_current = self._exchange.is_current
+        over = [e for e in own if e.patient in lifted and (is_current or e.patient == lifting)]
+        wanted, archive = dict(coverage.studies), self._context.archive
+        if over:
+            uids = [each.study_uid for each in over]
+            absent = await self._context.executor.read(archive.absent_studies, uids)
+            for each in (each for each in over if each.study_uid in absent):
+                for patient in coverage.covering(self.resolver.with_issuer(each.patient, node)):
+                    wanted.setdefault(each.study_uid, patient)  # another ID of this person
+        await self._sign(wanted, coverage)
+        # After a restore these studies already have notes, but replication does not know it.
+        if untold := wanted.keys() - self._told:
+            await self._note_changed(untold)
+            await self._announce(sorted(untold))
+        self._told = set(wanted)
+        if over:
+            # First, or a crash after ending the notes would leave replication uninformed.
+            await self._note_changed([each.study_uid for each in over])
+            for each in over:
+                await store.write(Act.END, each.signed.digest)
+            log.info("restrictions_ended", purpose=self.PURPOSE.value, studies=len(over))
+            self._studies.refresh({})
+            self._exchange.contact()
+
+    def _apply_patient_notes(self) -> None:
+        issuers = {self._context.config.config.issuer, *self._patient_notes.issuers()}
+        self._table.set_fact(ISSUERS, issuers - {""}, add=True)
+        self._table.change(self.PURPOSE, self._patient_notes.applied_to)
+
+    async def _sign(self, studies: Mapping[str, PatientId], coverage: Coverage) -> None:
+        """Sign a note for each given study that has none. Needs `_publishing`."""
+        store, lifted = self._store, self._now.lifted
+        signed = {
+            each.study_uid
+            for each in coverage.notes
+            if each.signed.note.by == self._context.node and each.patient not in lifted
+        }
+        signed -= await self._outdated(signed)
+        if not (added := [uid for uid in studies if uid not in signed]):
+            return
+        await self._note_changed(added)
+        count = 0
+        for uid in added:
+            if not await self._write_note(uid, store.seal(uid, msgspec.json.encode(studies[uid]))):
+                break
+            self._studies.refresh({store.digest(uid): uid})
+            count += 1
+        if count:
+            log.info("restrictions_signed", purpose=self.PURPOSE.value, studies=count)
+            await self._announce(added)
+            self._exchange.contact()
+
+    async def _write_note(self, study_uid: str, sealed: bytes) -> bool:
+        """Sign the note about a study; False if there is no room for it."""
+        raise NotImplementedError
+
+    async def _outdated(self, _noted: set[str]) -> set[str]:
+        """The studies that need another note."""
+        return set()
+
+    async def _note_changed(self, study_uids: Collection[str]) -> None:
+        """Called before and after the objections to these studies change."""
+
+    async def _announce(self, study_uids: list[str]) -> None:
+        """Called when these studies have become covered."""
+
+    async def _object_again(self, coverage: Coverage) -> None:
+        """Enter the patients whom notes about studies name, and the table does not.
+
+        The notes are of a former member, or the table is from an older backup.
+        """
+        context, now = self._context, self._now
+        known, lifted, added = {each.patient for each in now.patients}, now.lifted, []
+        for each in coverage.notes:
+            note = each.signed.note
+            if each.patient in known or (note.by == context.node and each.patient in lifted):
+                continue
+            is_own = note.by == context.node
+            at_us = note.at_s * SECOND if is_own else self._patient_notes.new_time()
+            added.append(Objection(each.patient, context.name_of(note.by), at_us))
+            known.add(each.patient)
+        if added:
+            await self._change(lambda now: now.adding(added))
+            log.warning(
+                "patients_restricted_again", purpose=self.PURPOSE.value, patients=len(added)
+            )
+
+    # ------------------------------------------------------------ studies that are not here
+
+    async def _search(
+        self, numbers: Collection[str], study_uids: Collection[str] = ()
+    ) -> FoundCopies:
+        """Cover the studies that only other members have, and note who has not answered."""
+        began_s = trio.current_time()
+        found = await self._copy_search.find(sorted(numbers), sorted(study_uids))
+        async with self._publishing:
+            coverage = await self.coverage()
+            studies = {
+                uid: patient
+                for uid, patient_id, origin in found.studies
+                for patient in coverage.covering(self.resolver.with_issuer(patient_id, origin))
+            }
+            archive = self._context.archive
+            absent = await self._context.executor.read(archive.absent_studies, studies)
+            await self._sign({uid: studies[uid] for uid in absent}, coverage)
+            for number in coverage.ids.keys() & numbers:
+                self._unheard[number] = self._unheard.get(number, found.unheard) & found.unheard
+            done = [number for number, nodes in self._unheard.items() if not nodes]
+            searched = self._table.fact(self._searched).difference(self._unheard).union(done)
+            await trio.to_thread.run_sync(self._table.set_fact, self._searched, searched)
+            for number in done:
+                del self._unheard[number]
+        self._searched_s |= dict.fromkeys(found.unheard, began_s)
+        return found
+
+    async def _search_again(self) -> None:
+        """Search for copies under new Patient IDs, and at members that missed a search."""
+        ids = (await self.coverage()).ids
+        self._unheard = {number: nodes for number, nodes in self._unheard.items() if number in ids}
+        back, numbers = self._back(), ids.keys() - self._table.fact(self._searched)
+        if due := [number for number in numbers if back & self._unheard.get(number, back)]:
+            await self._search(due)
+
+    def _back(self) -> set[NodeId]:
+        """The connected members, except those that recently failed to answer on their link."""
+        members, now_s = self._context.other_archives(), trio.current_time()
+        return {
+            link.peer
+            for link in self._context.connections.links()
+            if link.peer in members
+            and self._searched_s.get(link.peer, -inf) < max(link.ready_s, now_s - SEARCH_AGAIN_S)
+        }

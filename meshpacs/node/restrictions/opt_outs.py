@@ -1,0 +1,96 @@
+"""`OptOuts`: the patients of this clinic who object to research and teaching (PROTOCOL 11.8)."""
+
+from collections.abc import Collection, Iterator
+from math import inf
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.members import version_number
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.problems import Health, Problem
+from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.outgoing.gate import AnyOf
+from meshpacs.node.restrictions.former_files import move_opt_outs
+from meshpacs.node.restrictions.objections import Objections
+from meshpacs.node.restrictions.patient_studies import Coverage, StudiesWhere
+from meshpacs.node.restrictions.table import Purpose
+
+BINDS_SINCE = (0, 4)
+"""The first release that obeys the opt-outs of other clinics."""
+
+
+class OptOuts(Objections):
+    """Begins and ends opt-outs, and knows those of other owners."""
+
+    PURPOSE = Purpose.RESEARCH
+    STUDY_ACT, PATIENT_ACT = Act.OPT_OUT, Act.PATIENT_OPT_OUT
+    WORKERS = "opt_outs", "opted_out_copy_search"
+    AUDITED = "opted out of research and teaching"
+
+    async def end(self, wanted: PatientId) -> None:
+        """End an opt-out.
+
+        Raises:
+            LocalFault: there is none.
+        """
+        wanted = await self.resolver.as_stored(wanted)
+        meant = {wanted, *self.resolver.spellings(wanted)}
+        async with self._publishing:
+            await self._publish()
+            patients = [each.patient for each in self.entries() if each.patient in meant]
+            for patient in patients:
+                await self._end(patient, await self.coverage())
+            if not await self._release(wanted) and not patients:
+                raise LocalFault(
+                    "This patient has not opted out.",
+                    "`meshpacs patient opt-out --list` shows who has.",
+                )
+        self._exchange.contact()
+        self._audit.note(Event.CHANGED, patient=wanted, detail="opt-out ended")
+
+    def read(self) -> Coverage:
+        """Raises `Damaged` while the opt-outs of an earlier release cannot be read."""
+        move_opt_outs(self._context.home, self._table)
+        return super().read()
+
+    def of_any_owner(self) -> Collection[str]:
+        """The studies whose patients have opted out, here or at an owner. For worker threads."""
+        found, store = self.read(), self._store
+
+        def is_noted(study_uid: str) -> bool:
+            notes = store.table.notes.about(store.digest(study_uid), Act.OPT_OUT)
+            return any(map(self._studies.is_open, notes))
+
+        has_notes = store.table.notes.all(Act.OPT_OUT)
+        noted = StudiesWhere(self._context.archive, is_noted) if has_notes else ()
+        return AnyOf(found.studies, found.unclaimed, found.foreign, noted)
+
+    def unbound(self, study_uids: Collection[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """The clinics that have not heard of these studies' opt-out, and those too old to obey."""
+        context, table = self._context, self._store.table
+        if not study_uids:
+            return (), ()
+        noted = (table.notes.about(self._store.digest(uid), Act.OPT_OUT) for uid in study_uids)
+        signed_s = max(max(map(table.learnt_s, each), default=inf) for each in noted)
+        members, others = context.roster.members(), context.other_archives()
+        older = {n for n in others if () < version_number(members[n].version) < BINDS_SINCE}
+        waiting = {each for each in others if table.compared_s(each) < signed_s} - older
+        return (
+            tuple(sorted(map(context.name_of, waiting))),
+            tuple(sorted(map(context.name_of, older))),
+        )
+
+    def problems(self) -> Iterator[Problem]:
+        if self.entries() and not self._store.table.can_sign(self._context.node, Act.OPT_OUT):
+            yield Problem(
+                Health.DEGRADED,
+                "This clinic has signed the maximum number of notes about opt-outs. Further ones "
+                "hold only here.",
+                "Tell the other clinics of them, and make backups.",
+            )
+
+    async def _write_note(self, study_uid: str, sealed: bytes) -> bool:
+        if can_sign := self._store.table.can_sign(self._context.node, Act.OPT_OUT):
+            await self._store.name_study(study_uid)
+            await self._store.write(Act.OPT_OUT, self._store.digest(study_uid), sealed=sealed)
+        return can_sign

@@ -1,0 +1,225 @@
+"""`PatientStudies`: the one answer to "which studies are this patient's?".
+
+A study is a patient's if its Patient ID is the patient's or linked to it, if it had such an ID
+before a correction, or if it has none and staff have confirmed the patient. All Issuers of Patient
+ID that this clinic has ever had count as one.
+"""
+
+from collections.abc import Callable, Collection, Iterator
+from itertools import product
+
+from meshpacs.archive.archive import Archive
+from meshpacs.archive.index.patient_studies import PatientStudy, StudyPatients
+from meshpacs.common.ids import NodeId
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
+from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.init_join import is_default_issuer
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.patients.linked_patients import PatientLinks
+from meshpacs.node.patients.person import patient_in
+from meshpacs.node.restrictions.table import ISSUERS, DecisionTable
+from meshpacs.node.signed_notes.store import NoteStore
+
+
+class NotedStudy(Frozen):
+    """A note about a study, and the patient whom it names."""
+
+    study_uid: str
+    signed: SignedNote
+    patient: PatientId
+
+
+class Coverage(Mutable):
+    """The IDs and studies of some patients. Readers must not change it."""
+
+    ids: dict[str, list[tuple[PatientId, PatientId]]] = field(default_factory=dict)
+    """By ID without issuer: each given or linked Patient ID, and the given patient."""
+    patients: dict[str, list[PatientId]] = field(default_factory=dict)
+    """By study: the given patients that cover it."""
+    studies: dict[str, PatientId] = field(default_factory=dict)
+    """By study: the first given patient that covers it."""
+    by_present_id: set[str] = field(default_factory=set)
+    foreign: dict[str, list[PatientId]] = field(default_factory=dict)
+    """Like `patients`, for the studies in this archive that only other clinics own."""
+    unclaimed: set[str] = field(default_factory=set)
+    """Studies with these IDs whose owners were lost with the index. They may be this clinic's."""
+    notes: list[NotedStudy] = field(default_factory=list)
+    """The open notes, including this node's notes that are still to be ended."""
+
+    def covering(self, patient_id: PatientId) -> list[PatientId]:
+        """The given patients that cover a study with this Patient ID."""
+        ids = self.ids.get(patient_id.number, ())
+        return [patient for each, patient in ids if each.issuer in ("", patient_id.issuer)]
+
+    def numbers(self, patient: PatientId) -> set[str]:
+        """A given Patient ID and those linked to it, without their issuers."""
+        return {n for n, ids in self.ids.items() if any(each == patient for _, each in ids)}
+
+    def add_id(self, patient_id: PatientId, patient: PatientId) -> None:
+        if (patient_id, patient) not in (ids := self.ids.setdefault(patient_id.number, [])):
+            ids.append((patient_id, patient))
+
+    def add_study(self, study_uid: str, patient: PatientId) -> None:
+        self.studies.setdefault(study_uid, patient)
+        if patient not in (patients := self.patients.setdefault(study_uid, [])):
+            patients.append(patient)
+
+
+class StudiesWhere(Collection[str]):
+    """The studies that pass a test, made at each `in`. Iterating reads the whole archive."""
+
+    def __init__(self, archive: Archive, test: Callable[[str], bool]) -> None:
+        self._archive, self._test = archive, test
+
+    def __contains__(self, study_uid: object) -> bool:
+        return isinstance(study_uid, str) and self._test(study_uid)
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __iter__(self) -> Iterator[str]:
+        return filter(self._test, self._archive.study_uids())
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+
+class PatientStudies(Component):
+    """Methods that look at studies or links are for worker threads."""
+
+    _context: NodeContext
+    _table: DecisionTable
+    _store: NoteStore
+    _ownership: Ownership
+    _links: PatientLinks
+
+    def ownership_state(self) -> object:
+        """A value that changes when other studies or Patient IDs become this clinic's."""
+        offers = self._store.table.notes.all(Act.HANDOVER)
+        inherited = [each.note.about for each in offers if self._ownership.is_ours(each.note.about)]
+        return self._context.archive, self._issuers(), inherited
+
+    def state(self) -> object:
+        """A value that changes with all that answers depend on, except the index."""
+        return self.ownership_state(), self._links.all()
+
+    # ------------------------------------------------------------ Patient IDs
+
+    def _issuers(self) -> frozenset[str]:
+        return self._table.fact(ISSUERS) | {self._context.config.config.issuer}
+
+    def is_this_clinic(self, node: bytes) -> bool:
+        """Whether a node is this one, or this clinic's before it has joined again."""
+        own = self._context.node
+        if node == own or not self._ownership.has_left(NodeId(node)):
+            return node == own
+        names = self._context.chosen_names()
+        return names.get(NodeId(node)) == names.get(own)
+
+    def is_issued_here(self, patient_id: PatientId) -> bool:
+        issuer, node = patient_id.issuer, self._context.node
+        return not issuer or issuer in self._issuers() or is_default_issuer(issuer, node)
+
+    def shortened(self, patient_id: PatientId) -> PatientId:
+        """A Patient ID without its issuer, if that is this clinic."""
+        return replace(patient_id, issuer="") if self.is_issued_here(patient_id) else patient_id
+
+    def spellings(self, patient_id: PatientId) -> list[PatientId]:
+        """A Patient ID with its issuer; one of this clinic with each issuer that it has had."""
+        own = self._issuers() if self.is_issued_here(patient_id) else ()
+        return [replace(patient_id, issuer=e) for e in sorted({patient_id.issuer, *own} - {""})]
+
+    def person(self, patient_id: PatientId) -> list[PatientId]:
+        """A Patient ID, and all that are the same person's."""
+        found = [patient_id]
+        for known in found:
+            for spelling in self.spellings(known):
+                found += [each for each in self._links.linked_ids(spelling) if each not in found]
+        return found
+
+    def with_issuer(self, patient_id: PatientId, origin: NodeId) -> PatientId:
+        """A Patient ID with the issuer of the node that has received it, if it names none."""
+        context = self._context
+        if patient_id.issuer:
+            return patient_id
+        if origin == context.node:
+            return replace(patient_id, issuer=context.config.config.issuer)
+        return replace(patient_id, issuer=context.roster.issuers.get(origin, ""))
+
+    async def as_stored(self, patient_id: PatientId) -> PatientId:
+        """The Patient ID as the archive has it, if it was typed in another case."""
+        cases = patient_id.number, patient_id.number.upper(), patient_id.number.lower()
+        owned = await self._context.executor.read(self.owned, cases)
+        here = {e.patient.number for e in owned if patient_id.issuer in ("", e.patient.issuer)}
+        return next((replace(patient_id, number=e) for e in cases if e in here), patient_id)
+
+    # ------------------------------------------------------------ studies
+
+    def of(
+        self, patients: Collection[PatientId], is_released: Callable[[str], bool] = lambda _: False
+    ) -> Coverage:
+        """The studies of these patients. A Patient ID without an issuer stands for any.
+
+        The former Patient IDs of a study do not count if it `is_released`.
+        """
+        found = Coverage()
+        for patient in patients:
+            for each in (patient, *(self.spellings(patient) if patient.issuer else ())):
+                found.add_id(each, patient)
+        numbers = set(found.ids)
+        studies = list(self._studies(numbers))
+        # Links have issuers. Another clinic's patient with this Patient ID is somebody else.
+        linking = {self.with_issuer(each, self._context.node) for each in patients}
+        linking |= {each.patient for each, is_own in studies if is_own}
+        for patient_id, covering in [(each, found.covering(each)) for each in sorted(linking)]:
+            for each, patient in product(self.person(patient_id), covering):
+                if each.number != patient_id.number or each not in self.spellings(patient_id):
+                    found.add_id(each, patient)
+                for uid in self._links.linked_studies(each):
+                    linked = PatientStudy(uid, each, former=False, received=False, origins=())
+                    studies.append((linked, self._ownership.owns(uid)))
+        studies += self._studies(found.ids.keys() - numbers)
+        for study, is_own in sorted(studies, key=lambda each: each[0].former):
+            if study.former and is_released(study.study_uid):
+                continue
+            for patient in found.covering(study.patient):
+                if not is_own:
+                    found.foreign.setdefault(study.study_uid, []).append(patient)
+                    continue
+                found.add_study(study.study_uid, patient)
+                if not study.former:
+                    found.by_present_id.add(study.study_uid)
+        return found
+
+    def owned(self, numbers: Collection[str]) -> list[PatientStudy]:
+        """This clinic's studies with these Patient IDs, with issuers."""
+        return [study for study, is_own in self._studies(numbers) if is_own]
+
+    def people_in(self, study_uid: str) -> list[list[PatientId]] | None:
+        """The Patient IDs of each person in an own study; None if no owner is known here."""
+        study = self._context.archive.study_patients([study_uid]).get(study_uid)
+        if study is None or not (study.received or study.origins):
+            return None
+        origins, people = self._own_origins(study_uid, study), []
+        for patient in map(patient_in, study.records if origins else ()):
+            ids = [self.with_issuer(patient.patient_id, origin) for origin in origins]
+            if not patient.number:
+                linked = self._links.links_of(patient)
+                ids = [PatientId(e.number, e.issuer) for _, e in linked if e.number and e.issuer]
+            people.append([each for patient_id in ids for each in self.person(patient_id)])
+        return people
+
+    def _studies(self, numbers: Collection[str]) -> Iterator[tuple[PatientStudy, bool]]:
+        """The studies with these Patient IDs, with issuers, and whether this clinic owns each."""
+        for study in self._context.archive.patient_studies(numbers):
+            own = self._own_origins(study.study_uid, study)
+            ids = {self.with_issuer(study.patient, origin) for origin in own or study.origins}
+            yield from ((replace(study, patient=each), bool(own)) for each in sorted(ids))
+
+    def _own_origins(self, study_uid: str, study: PatientStudy | StudyPatients) -> set[NodeId]:
+        origins = set(filter(self._ownership.is_ours, study.origins))
+        if study.received:
+            return {*origins, self._context.node}
+        return origins if origins and self._ownership.owns(study_uid) else set()

@@ -1,0 +1,130 @@
+"""`Recipients`: which recipient gets which studies, by the decisions of their owners.
+
+Every feature asks this module or the gate, and none combines decisions by itself.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from enum import StrEnum
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.outgoing import gate
+from meshpacs.node.outgoing.gate import AnyOf, OtherMember, Recipient
+from meshpacs.node.patients.identity import may_be, parse_patient_id
+from meshpacs.node.restrictions.consents import Consents
+from meshpacs.node.restrictions.opt_outs import OptOuts
+from meshpacs.node.restrictions.patient_studies import Coverage
+from meshpacs.node.restrictions.restrictions import Restrictions
+
+
+class No(StrEnum):
+    """Why a study is withheld."""
+
+    OPTED_OUT = "opted_out"
+    UNRELEASED = "unreleased"
+    RESTRICTED = "restricted"
+    NO_CONSENT = "no_consent"
+    RESTRICTED_ELSEWHERE = "restricted_elsewhere"
+    """It is here by emergency access, or is a restricted patient's and of an unknown owner."""
+
+
+OWNER_KEEPS = (No.UNRELEASED, No.RESTRICTED, No.NO_CONSENT)
+STAYS_INSIDE = (*OWNER_KEEPS, No.RESTRICTED_ELSEWHERE)
+
+BINDING: Mapping[type, tuple[No, ...]] = {
+    gate.LocalUser: (),
+    gate.OtherMember: STAYS_INSIDE,  # emergency access sets `RESTRICTED` aside, and nothing else
+    gate.CopyHolder: STAYS_INSIDE,
+    gate.LinkVisitor: STAYS_INSIDE,
+    gate.CollectionReader: (No.OPTED_OUT, *STAYS_INSIDE),
+}
+
+
+class Recipients(Component):
+    """Its synchronous methods are for worker threads."""
+
+    _context: NodeContext
+    _restrictions: Restrictions
+    _opt_outs: OptOuts
+    _consents: Consents
+    _unreleased: Collection[str]
+
+    def _studies(self, no: No, care: Coverage, to: Recipient | None = None) -> Collection[str]:
+        match no:
+            case No.OPTED_OUT:
+                return self._opt_outs.of_any_owner()
+            case No.UNRELEASED:
+                return self._unreleased
+            case No.NO_CONSENT:
+                return self._consents.lacking()
+            case No.RESTRICTED_ELSEWHERE:
+                return care.unclaimed.union(e.study_uid for e in self._restrictions.borrowed())
+            case No.RESTRICTED:
+                node = to.node if isinstance(to, OtherMember) and not to.prefetch else None
+                if opened := self._restrictions.opened_to(node):
+                    return {uid for uid, patient in care.studies.items() if patient not in opened}
+                return care.studies
+
+    def studies(self, *reasons: No) -> Collection[str]:
+        """The studies to which one of these reasons applies."""
+        care = self._restrictions.read()
+        return AnyOf(*filter(None, (self._studies(no, care) for no in reasons)))
+
+    async def withheld(self, to: Recipient) -> Collection[str]:
+        """The rule of the gate."""
+        if not (reasons := BINDING[type(to)]):
+            return ()
+        if No.OPTED_OUT in reasons:
+            return await self._context.executor.read(self.studies, *reasons)
+        care = await self._restrictions.coverage()  # mostly without a thread
+        return AnyOf(*filter(None, (self._studies(no, care, to) for no in reasons)))
+
+    def why(self, to: Recipient, study_uid: str) -> No | None:
+        """The first reason to withhold a study, for a message to this clinic's users."""
+        return next((no for no in BINDING[type(to)] if study_uid in self.studies(no)), None)
+
+    def kept_inside(self) -> Collection[str]:
+        """This clinic's studies of which no other clinic gets a copy."""
+        return self.studies(*OWNER_KEEPS)
+
+    def count_without_notes(self) -> tuple[int, int]:
+        """The unreleased studies, and further ones without consent. No member knows of them."""
+        known = self.studies(No.UNRELEASED, No.RESTRICTED)
+        return len(self._unreleased), sum(uid not in known for uid in self._consents.lacking())
+
+    def kept_from_research(self) -> Collection[str]:
+        """The studies that are neither counted nor released."""
+        return self.studies(*BINDING[gate.CollectionReader])
+
+    def for_emergencies(self) -> dict[str, PatientId]:
+        """The studies that emergency access can open, with their restricted patients."""
+        closed = self.studies(No.UNRELEASED, No.NO_CONSENT)
+        return {u: each for u, each in self._restrictions.studies().items() if u not in closed}
+
+    def check_deidentified_export(self, study_uids: Iterable[str]) -> None:
+        """Raise `LocalFault` if this clinic's users may not export these studies for research."""
+        opted_out = self.studies(No.OPTED_OUT)
+        if any(uid in opted_out for uid in study_uids):
+            raise LocalFault(
+                "This patient has opted out of research.", "Export only for the patient."
+            )
+
+    async def withholds(self, node: NodeId, studies: Collection[str], patient: str) -> bool:
+        """Whether this member must hear nothing of one of these studies, or of this patient."""
+        withheld = await self.withheld(OtherMember(node))
+        if any(uid in withheld for uid in studies):
+            return True
+        return bool(patient and await self.secret_patients([parse_patient_id(patient)]))
+
+    async def secret_patients(self, patient_ids: Collection[PatientId]) -> set[PatientId]:
+        """The given Patient IDs that may be restricted, or are this clinic's and lack consent."""
+        ids = (await self._restrictions.coverage()).ids
+        found = {p for p in patient_ids if any(may_be(e, p) for e, _ in ids.get(p.number, ()))}
+        if self._consents.is_required:
+            own = filter(self._restrictions.resolver.is_issued_here, patient_ids)
+            lacking = (each for each in own if self._consents.of(each) is None)
+            await self._context.executor.read(found.update, lacking)
+        return found

@@ -1,0 +1,93 @@
+"""The decisions of release 0.3.0 move into the table, whole and once."""
+
+import json
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from meshpacs.common.disk import write_secret
+from meshpacs.common.errors import Damaged
+from meshpacs.common.patient_id import PatientId
+from meshpacs.node.outgoing.gate import CollectionReader
+from meshpacs.node.restrictions.table import Objection
+from tests.node.backup.test_backup import save
+from tests.node.backup.test_old_home_import import imported
+from tests.node.restrictions.test_covered_studies import receive, withheld
+from tests.node.whole_nodes import local_mesh
+
+pytestmark = pytest.mark.expensive
+
+
+def write_former_files(home):
+    def entry(number):
+        return {"patient": {"number": number, "issuer": ""}, "by": "eva", "at_us": 5}
+
+    restrictions = {
+        "patients": [entry("1")], "opened": [], "lifted": [entry("4")["patient"]],
+        "borrowed": [{"study_uid": "1.9", "until_s": 2**32}], "searched": ["1"],
+    }  # fmt: skip
+    write_secret(home.restrictions_file, json.dumps(restrictions).encode())
+    write_secret(home.opt_outs_file, json.dumps({"patients": [entry("2")]}).encode())
+    with closing(sqlite3.connect(home.unreleased)) as con, con:
+        for name, uid in (("unreleased", "1.3"), ("released", "1.4")):
+            con.execute(f"CREATE TABLE {name} (key INTEGER PRIMARY KEY, study_uid TEXT NOT NULL)")
+            con.execute(f"INSERT INTO {name} VALUES (1, ?)", (uid,))
+
+
+@pytest.fixture
+async def old(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        node = await mesh.founder()
+        for number in "1234":
+            await receive(node, f"1.{number}", number)
+        await node.stop()
+        node.home.decisions.unlink()
+        write_former_files(node.home)
+        node.mesh = mesh
+        yield node
+
+
+async def test_all_decisions_move_also_if_a_crash_repeats_it(old, tmp_path):
+    await save(old, tmp_path / "backup")
+    await old.start()
+    await old.stop()
+    write_former_files(old.home)
+    service = await old.start()
+    assert await withheld(old) == {"1.1", "1.3", "1.9"}
+    assert service.restrictions.entries() == (Objection(PatientId("1", ""), "eva", 5),)
+    assert service.restrictions._now.lifted == {PatientId("4", "")}
+    assert service.recipients._unreleased.untold() == ["1.4"]
+    assert list(service.opt_outs.studies()) == ["1.2"]
+    assert (await save(old, tmp_path / "backup")).kept == ()
+    await service.restrictions.lift("1")
+    await service.opt_outs.end(PatientId("2", ""))
+    await service.migration.release()
+    await old.stop()
+    await old.start()
+    assert set(await old.service.gate.withheld(CollectionReader())) == {"1.9"}
+
+
+async def test_damaged_opt_outs_stop_research_until_they_are_repaired(old):
+    good = old.home.opt_outs_file.read_bytes()
+    old.home.opt_outs_file.write_bytes(good[:20])
+    await old.start()
+    assert "1.2" not in await withheld(old)
+    with pytest.raises(Damaged):
+        await old.service.gate.withheld(CollectionReader())
+    old.home.opt_outs_file.write_bytes(good)
+    assert "1.2" in await old.service.gate.withheld(CollectionReader())
+
+
+async def test_a_damaged_list_of_unreleased_studies_stops_each_start(old):
+    old.home.unreleased.write_bytes(b"no database" * 100)
+    for _ in range(2):
+        with pytest.raises(Damaged, match="migrated studies"):
+            await old.start()
+
+
+async def test_an_import_reads_the_former_files(old):
+    new = await old.mesh.founder("New")
+    summary = await imported(new, old.home.folder)
+    assert (summary.restricted, summary.opted_out) == (1, 1)
+    assert set(await new.service.gate.withheld(CollectionReader())) == {"1.1", "1.2", "1.3"}
