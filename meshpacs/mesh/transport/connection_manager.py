@@ -20,7 +20,7 @@ from meshpacs.common.limits import (
     MAX_UNREACHED_HINTS,
 )
 from meshpacs.common.logger import log
-from meshpacs.common.members import Member
+from meshpacs.common.members import Member, version_number
 from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.compression.speed import FASTEST_BYTES_S, Speed
 from meshpacs.mesh.protocol.effects import Effect
@@ -42,6 +42,9 @@ being closed."""
 DIRECT_MARGIN_S = 5.0
 """The other side stops using a direct link this long before the dialer may close it. This covers a
 round trip and clocks of different speed."""
+
+YIELD_S = 1.0
+"""Seconds that a node waits for a member's call before its own; see `_yields_to`."""
 
 REPLACED = "replaced by a newer link"
 
@@ -255,7 +258,24 @@ class ConnectionManager:
         member = self._members().get(peer)
         return member is not None and bool(member.relays)
 
+    def _yields_to(self, peer: NodeId) -> bool:
+        """Whether to let this member call first, so that both share one link.
+
+        A relay before 0.4.0 carries 16 by default, and five clinics that ask at once would need 20.
+        """
+        members, own = self._members(), self._precedence.node
+        if not (peer < own and self._is_called(own) and self._is_called(peer)):
+            return False
+        relays = (members[node] for node in members[peer].relays if node in members)
+        return all(not each.answers and version_number(each.version) < (0, 4) for each in relays)
+
     async def _dial_direct(self, peer: NodeId) -> None:
+        if self._yields_to(peer):
+            await trio.sleep(YIELD_S)
+            if (managed := self._direct.get(peer)) is not None and _stays_open(managed):
+                for message in self._waiting.pop(peer):
+                    self._post(managed, message)
+                return
         link = None
         with suppress(MeshError):  # the engine learns of it below
             link = await self._connect(peer, LinkPurpose.DIRECT)

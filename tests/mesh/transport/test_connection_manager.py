@@ -18,6 +18,7 @@ from meshpacs.mesh.transport import connection_manager
 from meshpacs.mesh.transport.connection_manager import (
     DIRECT_IDLE_S,
     DIRECT_WAITING,
+    YIELD_S,
     ConnectionManager,
 )
 from meshpacs.mesh.transport.link import Link, Precedence
@@ -282,6 +283,24 @@ async def test_after_an_error_a_member_that_nobody_can_dial_is_called(setup, mon
         await trio.testing.wait_all_tasks_blocked()
     assert meter.last_error == ("" if there else "It is off.")
     assert bool(meter.unreached_us) is not there
+
+
+@pytest.mark.parametrize(
+    ("version", "calls_too", "dials"), [("0.3.0", True, 0), ("0.3.0", False, 1), ("0.4.0", True, 1)]
+)
+async def test_two_members_that_call_at_once_share_one_link_of_an_older_relay(
+    setup, monkeypatch, autojump_clock, version, calls_too, dials
+):
+    monkeypatch.setitem(MEMBERS, ANNA, Member(ANNA, "Relay", Role.RELAY, version=version))
+    for node in (BERT, CARL):
+        monkeypatch.setitem(MEMBERS, node, Member(node, "", Role.MEMBER, relays=(ANNA,)))
+    theirs = FakeLink(BERT, LinkPurpose.DIRECT)
+    ours = setup.answers[BERT] = FakeLink(BERT, LinkPurpose.DIRECT, outbound=True)
+    setup.manager.send_direct(BERT, Ping(1))
+    if calls_too:
+        await setup.serve(theirs)
+    await trio.sleep(2 * YIELD_S)
+    assert (len(setup.dialled), ours.posted + theirs.posted) == (dials, [Ping(1)])
 
 
 async def test_a_failed_dial_is_ignored_if_the_peer_has_connected_meanwhile(
