@@ -205,7 +205,6 @@ async def _serve_once(
             worklist.problems,
             in_thread=True,
         )
-        watchers.start_soon(node.prefetch.run, partial(appointments, worklist, node))
         access = AccessControl(
             lambda: config.config.ae_titles,
             registry,
@@ -213,6 +212,7 @@ async def _serve_once(
             lambda: config.config.trust_host,
         )
         node.context.checks.add(Report.HEALTH, access.problems)
+        watchers.start_soon(node.prefetch.run, partial(appointments, worklist, node))
         dicom_server = DicomServer(
             ScpContext(
                 node,

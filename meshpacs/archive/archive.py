@@ -22,6 +22,7 @@ from meshpacs.archive.files.blob_store import BlobStore
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.files.image_folders import ImageFolders
 from meshpacs.archive.index import reader as index_reader
+from meshpacs.archive.index import reader_filter
 from meshpacs.archive.index.database import Index, IndexTransaction, NewManifest, save_manifest
 from meshpacs.archive.index.patient_studies import (
     patient_names,
@@ -32,7 +33,14 @@ from meshpacs.archive.index.patient_studies import (
     study_patients,
 )
 from meshpacs.archive.index.reader import ChangePosition, StudyStateCache
-from meshpacs.archive.index.search import Issuers, Page, Position, Search, SearchResult
+from meshpacs.archive.index.search import (
+    Issuers,
+    Page,
+    Position,
+    Search,
+    SearchResult,
+    was_received_first,
+)
 from meshpacs.archive.index.stored_corrections import stored_correction
 from meshpacs.archive.key_objects import forget_key_object, new_key_objects
 from meshpacs.archive.owner_record import OwnerRecord
@@ -406,6 +414,10 @@ class Archive:
         matching = nullcontext() if query.text is None else self.text.matching(query.text)
         with matching as text, self._storage.index.reading() as con:
             yield Search(con, query, self._states, issuers, withheld, text)
+
+    origins_of = _on_index(reader_filter.origins_of)
+    indexed_patients = _on_index(reader_filter.indexed_patients)
+    was_received_first = _on_index(was_received_first)
 
     def set_successors(
         self, node: NodeId, successors: Callable[[], Mapping[NodeId, Collection[NodeId]]]

@@ -7,6 +7,7 @@ must know whether it has happened.
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TypeVar, TypeVarTuple
 
@@ -150,11 +151,12 @@ class ArchiveExecutor:
             prepare, withheld, limiter=self._searches, abandon_on_cancel=True
         )
 
-    async def search_page(self, query: Query, after: Position) -> Page:
+    async def search_page(
+        self, query: Query, after: Position, withheld: Collection[str] = ()
+    ) -> Page:
         """The next matches after a position, in the order of their unique keys."""
-        return await trio.to_thread.run_sync(
-            self.archive.search_page, query, after, limiter=self._searches, abandon_on_cancel=True
-        )
+        search = partial(self.archive.search_page, query, after, withheld)
+        return await trio.to_thread.run_sync(search, limiter=self._searches, abandon_on_cancel=True)
 
     async def read(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Run a read in a thread. If cancelled, it ends by itself and its result is dropped."""

@@ -128,6 +128,9 @@ class HomeLayout:
     dicom_tls = HomeFile("dicom-tls/", "trusted certificates, in `trusted/`", YES, FAILS)
     viewer = HomeFile("viewer/", "the full viewer", YES, FAILS)
     next_viewer = HomeFile("viewer.*/", "a viewer that is being replaced", NO, UNREAD)
+    grants = HomeFile(
+        "grants.sqlite", "the patients whom clinics have named or fetched, as digests", NO, ANEW
+    )
     audit_log = HomeFile("access/", "the audit log", KEPT_OFFLINE, FAILS, patients=True)
     pending_changes = HomeFile(
         "pending-changes.json", "changes that wait for the audit log", YES, FAILS, patients=True

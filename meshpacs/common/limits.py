@@ -82,6 +82,8 @@ MAX_QUERY_BYTES = 32 * KIB
 """One signed query; a list of 400 UIDs fits."""
 MAX_QUERY_KEYS = 128
 """Matching keys and return keys of one query, including those inside sequences."""
+MAX_NAMED_PATIENTS = 128
+"""Patients that one query names."""
 MAX_VALUES_PER_KEY = 512
 """Values of one key, such as a list of UIDs. PS3.4 C.2.2.2.2 sets no limit."""
 MAX_VALUE_CHARACTERS = 1024
@@ -159,6 +161,8 @@ MAX_COPY_BYTES = 1 << 44
 MAX_UNKNOWN_STUDIES_PER_MEMBER = 10_000
 """Studies of which this node knows only one member's lease, 0.7 KB each. A node that has lost
 everything learns of this many at a time from each member: 1 TB if a study has 100 MB."""
+MAX_LISTED_READERS = 64
+"""Members in `readers.browse`, and in `readers.blocked`: 2 KiB each in a node record."""
 MAX_ALLOWED_HOLDERS = 256
 """Members of `copies.members` that get copies: 9 KiB in a node record."""
 

@@ -71,6 +71,11 @@ class Member:
         return () < version_number(self.version) < CURRENT_SINCE
 
     @property
+    def ignores_reader_lists(self) -> bool:
+        """Whether the member's release shows its copies to everybody (5.12)."""
+        return () < version_number(self.version) < (0, 4)
+
+    @property
     def carries(self) -> bool:
         """Whether this member forwards the queries that it gets."""
         return self.role in FORWARDING_ROLES

@@ -5,7 +5,7 @@ disk or a caller. So the engine needs no locks.
 """
 
 import math
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from traceback import extract_tb
 from typing import Protocol, TypeVar, assert_never
@@ -40,6 +40,7 @@ from meshpacs.query.query import (
     CompletenessReport,
     MemberAnswer,
     Query,
+    QueryRefused,
     Row,
     Scope,
     Status,
@@ -137,28 +138,28 @@ class _AwaitedCall(Mutable):
     error: MeshError | None = None
 
 
-async def _withhold_nothing(_asker: NodeId) -> Collection[str]:
-    await trio.lowlevel.checkpoint()
-    return ()
+class Answering(Protocol):
+    """The node's part in answering a query. `asker` is None for this node's own queries."""
+
+    async def withheld(self, query: Query, asker: NodeId | None) -> Collection[str]:
+        """Return the studies to leave out of the search, or raise `QueryRefused`."""
+
+    async def answered(self, query: Query, asker: NodeId | None, rows: Sequence[Row]) -> int:
+        """Note the rows that were found; return the number of lost studies that may match."""
 
 
 class EngineDriver(Component):
-    """The one task that calls the engine. Use it only once `run` was started.
-
-    `_before_answer` is awaited before the archive is searched for another member, and returns the
-    studies that are withheld from it.
-    """
+    """The one task that calls the engine. Use it only once `run` was started."""
 
     _engine: Engine
     _clock: Clock
     _connections: MemberLinks
     _archive: ArchiveSearch
     _roster_store: RosterStore
-    _before_answer: Callable[[NodeId], Awaitable[Collection[str]]] = _withhold_nothing
 
     def __post_init__(self) -> None:
-        self.count_lost: Callable[[Query, NodeId | None], Awaitable[int]] | None = None
-        """Counts the lost studies that may match a member's query, or this node's."""
+        self.answering: Answering
+        """Set before `run`."""
         self._send, self._events = trio.open_memory_channel[EngineCall | _AwaitedCall](EVENTS)
         self._pending: dict[QueryId, PendingQuery] = {}
         self._rows_s: dict[NodeId, float] = {}
@@ -259,12 +260,14 @@ class EngineDriver(Component):
     async def _search(self, query_id: QueryId, query: Query, asker: NodeId | None) -> None:
         status = Status.FAILED
         try:
-            withheld = () if asker is None else await self._before_answer(asker)
+            withheld = await self.answering.withheld(query, asker)
             unindexed = 0
             if may_be_unindexed(query):
                 unindexed = await self._archive.unindexed(query, withheld)
             rows, truncated = await self._archive.search(query, withheld)
-            lost = 0 if self.count_lost is None else await self.count_lost(query, asker)
+            lost = await self.answering.answered(query, asker, rows)
+        except QueryRefused:
+            status = Status.REFUSED
         except TextIndexOff:
             status = Status.TEXT_OFF
         except MeshError as error:

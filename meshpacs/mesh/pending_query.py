@@ -9,9 +9,11 @@ from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Component, replace
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.query.matching import recent_keys_matcher
 from meshpacs.query.merge import Match, Progress, QueryResult, merge, needs_holdings
-from meshpacs.query.query import CompletenessReport, Query, Row, Status
+from meshpacs.query.naming import exact_values
+from meshpacs.query.query import CompletenessReport, Query, ReaderLimits, Row, Status
 
 MERGE_IN_THREAD_ROWS = 200
 """Number of rows above which they are merged in a worker thread; below, a thread costs more."""
@@ -46,6 +48,7 @@ class PendingQuery(Component):
     """Fetches what `merge_answers` needs."""
     _names: Callable[[], Mapping[NodeId, str]]
     _outdated: Callable[[], Collection[NodeId]] = tuple
+    _limits: ReaderLimits | None = None
 
     def __post_init__(self) -> None:
         self._has_recent_keys = recent_keys_matcher(self.query)
@@ -78,8 +81,16 @@ class PendingQuery(Component):
                 for m in report.members
             )
             report = replace(report, members=tuple(members))
+        if self._limits is not None and not self._has_found_its_studies():
+            report = replace(report, limits=self._limits)
         self._report = report
         self._notify()
+
+    def _has_found_its_studies(self) -> bool:
+        """Whether the query is for certain studies, and no owner's list has hidden one."""
+        wanted = exact_values(self.query, STUDY_INSTANCE_UID)
+        found = (s.study_uid for rows in self._rows.values() for row in rows for s in row.studies)
+        return bool(wanted) and {*wanted} <= {*found}
 
     def stop(self) -> None:
         """End the query without a report, because the node is stopping."""

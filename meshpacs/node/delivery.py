@@ -8,11 +8,13 @@ ends before the result, the order is cancelled.
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import trio
 
 from meshpacs.common import limits, quoting
 from meshpacs.common.errors import LocalFault, PeerFault, Unavailable, ungrouped
+from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.logger import log
 from meshpacs.common.members import Role
@@ -25,6 +27,8 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.outgoing.gate import Gate, OtherMember, recipient, retrieve_for, sending_to
+from meshpacs.node.outgoing.retrievals import Retrievals
+from meshpacs.node.readers.access import ReadAccess
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts, is_uid
 
 HEARTBEAT_S = 2.0
@@ -75,10 +79,19 @@ class DeliveryRefused(LocalFault):
 class DeliveryService:
     """Sends orders to members that share an AE, and carries out their orders."""
 
-    def __init__(self, context: NodeContext, membership: Membership, gate: Gate) -> None:
+    def __init__(
+        self,
+        context: NodeContext,
+        membership: Membership,
+        gate: Gate,
+        access: ReadAccess,
+        retrievals: Retrievals,
+    ) -> None:
         """Orders of other members are refused until `share` is called."""
         self._context = context
         self._gate = gate
+        self._access = access
+        self._retrievals = retrievals
         context.requests.serve_links(messages.LinkPurpose.DELIVERY, self.serve)
         self._membership = membership
         self._running: Counter[NodeId] = Counter()
@@ -112,6 +125,25 @@ class DeliveryService:
 
     # ------------------------------------------------------------ orders to other members
 
+    async def _refer(self, member: NodeId, order: DeliveryOrder) -> None:
+        """Let a member that has not named the patient fetch the studies of an order from here."""
+        context, access = self._context, self._access
+        for study_uid in order.studies:
+            await self._gate.check_reader(recipient(), study_uid)
+        if access.lists.limits(member) is None:
+            return
+        for study_uid in await context.executor.read(context.archive.absent_studies, order.studies):
+            with suppress(NoHolderFound):  # the member reports it
+                async with self._retrievals.fetch(study_uid) as fetching:
+                    async for _ in fetching:
+                        pass
+        await access.refer(member, await access.unreadable(member, order.studies))
+        if await access.unreadable(member, order.studies):
+            raise DeliveryRefused(
+                "The owner of the study has blocked {name}. Nothing was sent.",
+                "The owner can change readers.blocked.",
+            ).format(name=context.name_of(member))
+
     async def deliver(
         self, member: NodeId, order: DeliveryOrder, tally: SubOperationCounts, stop: trio.Event
     ) -> DeliveryResult:
@@ -139,6 +171,7 @@ class DeliveryService:
                 destination=order.destination,
                 name=self._context.name_of(member),
             )
+        await self._refer(member, order)
         log.info(
             "delivery_passed_on",
             peer=short(member),

@@ -2,7 +2,6 @@
 
 import os
 import time
-from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
 import trio
@@ -56,8 +55,6 @@ class Network:
         settings: Settings | None,
     ) -> None:
         self.nursery: trio.Nursery
-        self.prepare_answer: Callable[[NodeId], Awaitable[Collection[str]]]
-        """Returns the studies that are withheld from a querying member."""
         identity, roster = stored_identity.identity, stored_identity.roster
         boot, clock = home.next_boot(), Clock()
         authenticator = Authenticator(
@@ -124,18 +121,12 @@ class Network:
             typed_addresses=typed_addresses,
             roster_store=roster_store,
             connections=connections,
-            engine_driver=EngineDriver(
-                engine, clock, connections, executor, roster_store, self._withheld
-            ),
+            engine_driver=EngineDriver(engine, clock, connections, executor, roster_store),
         )
         self.membership = Membership(self.context)
         self.acceptor = CallAcceptor(
             authenticator, roster.members, connections.relay, connections.serve
         )
-
-    async def _withheld(self, asker: NodeId) -> Collection[str]:
-        await self.context.requests.started.wait()
-        return await self.prepare_answer(asker)
 
     def _report_fault(self, node: NodeId, what: str) -> None:
         self.context.connections.report_fault(node, what)

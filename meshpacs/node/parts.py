@@ -12,6 +12,7 @@ from meshpacs.archive.disk_monitor import DiskMonitor
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import short
 from meshpacs.common.logger import log
+from meshpacs.common.structs import replace
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.compression.compressor import Codecs
 from meshpacs.mesh.fetching.bulk_client import RETURN_S
@@ -19,6 +20,7 @@ from meshpacs.mesh.fetching.bulk_server import BulkServer
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
+from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.node.attachments.attachments import Attachments
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.audit.audit_log import AuditLog
@@ -58,6 +60,7 @@ from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
 from meshpacs.node.membership.retirement import Departures, retirement_note
 from meshpacs.node.migration.migration import Migration
 from meshpacs.node.network import Network
+from meshpacs.node.outgoing.answers import QueryAnswers
 from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.outgoing.member_source import MemberSources
 from meshpacs.node.outgoing.metadata_preparation import MetadataPreparation
@@ -69,12 +72,18 @@ from meshpacs.node.patients.identity import Patients
 from meshpacs.node.patients.linked_patients import PatientLinks
 from meshpacs.node.prefetch.connections import PrefetchLinks
 from meshpacs.node.prefetch.prefetcher import Prefetcher
+from meshpacs.node.prefetch.scheduled_names import ScheduledNames
+from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.activity import MemberActivity
+from meshpacs.node.readers.grants import Grants
+from meshpacs.node.readers.lists import ReaderLists
+from meshpacs.node.readers.own_queries import PatientNaming
 from meshpacs.node.rejections.rejections import Rejections
 from meshpacs.node.repair.archive_check import archive_workers
 from meshpacs.node.repair.lost_studies import OwnStudies
 from meshpacs.node.repair.manifest_recovery import manifest_worker
 from meshpacs.node.repair.scrubbing import ImageChecks, damaged_images
-from meshpacs.node.replication.checks import unknown_members
+from meshpacs.node.replication.checks import older_holders, unknown_members
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.replication.study_rules import StudyRules
@@ -167,7 +176,8 @@ class NodeParts:
             return_s=RETURN_S,
             codecs=self._codecs,
         )
-        self._fetcher = FetchManager(context.node, archive, self._services)
+        for_users = replace(self._services, locate=lambda uid: self.finder.locate(uid))  # noqa: PLW0108
+        self._fetcher = FetchManager(context.node, archive, for_users)
         self._exchange = NoteExchange(context, notes)
         self._links = PatientLinks(context.home.patient_links_file)
         self.audit = AuditLog(
@@ -177,18 +187,26 @@ class NodeParts:
             notes,
             context.node,
         )
-        self.finder = Finder(context, self._fetcher.holdings)
+        lists = ReaderLists(context, self.ownership.owner_of, lambda: len(notes.table.notes))
+        self.access = ReadAccess(context, lists, Grants(context), self.ownership, self.audit)
+        self.audit.may_name = partial(self.access.may_read, context.node, also_absent=True)
+        self.activity = MemberActivity(context, self.access, self.audit)
+        self.naming = PatientNaming(context, self.access)
+        self.finder: Finder = Finder(context, self._fetcher.holdings, self.naming)
         self.patients = Patients(
             self._links, self.finder.find_quickly, lambda: context.config.config.issuer,
             context.issuers,
             lambda patient, what: self.audit.note(Event.CHANGED, patient=patient, detail=what),
+            self.naming.name,
         )  # fmt: skip
         context.events.deleted.add(self.audit.note_removed)
         context.events.erased.add(self.audit.note_removed)
         self._decoders = DecoderPool()
         self.transcoder = Transcoder(self._decoders)
-        self.gate = Gate(context.executor, self.transcoder, self.audit, context.names)
-        self.retrievals = Retrievals(context, self.gate, self._fetcher)
+        self.gate = Gate(
+            context.executor, self.transcoder, self.audit, context.names, self.access, self.activity
+        )
+        self.retrievals = Retrievals(self.finder, self.gate, self._fetcher)
         self.performed_steps = PerformedSteps(context, notes, self.audit, self.gate.wait_hidden)
         self.reviews = Reviews(context, self.gate, self.audit, lambda: network.nursery)
         self._sources = MemberSources(self.gate, archive, manifests, self._exchange.catch_up)
@@ -196,7 +214,6 @@ class NodeParts:
             roster.members, connections.report_fault, self._sources.open, context.requests.handlers,
             self._codecs,
         )  # fmt: skip
-        network.prepare_answer = self._sources.prepare_answer
 
     def _create_decisions(self, context: NodeContext, stores: Stores) -> None:
         """Create the features that sign and apply decisions about studies."""
@@ -234,10 +251,11 @@ class NodeParts:
             context, restrictions, self.opt_outs, self.consents, stores.unreleased
         )
         gate.rules.append(recipients.withheld)
+        self.naming.kept_inside = recipients.secret_patients
         self.emergencies = Emergencies(
-            context, restrictions, recipients, exchange.store, erasures, audit
+            context, restrictions, recipients, exchange.store, erasures, audit, self.access
         )
-        self.corrections = Corrections(context, exchange, self.holds, ownership)
+        self.corrections = Corrections(context, exchange, self.holds, ownership, self.access)
         of_instances = InstanceErasures(erasures, exchange.store)
         self.rejections = Rejections(context, ownership, of_instances, gate, audit)
         self.moves = SeriesMoves(context, ownership, of_instances, recipients, gate, audit)
@@ -253,10 +271,12 @@ class NodeParts:
         )  # fmt: skip
         self.copies = copies = CopyService(
             context, self.membership, self._fetcher, self._bulk_server, self._sources, manifests,
-            rules, times,
+            rules, self.access, times,
         )  # fmt: skip
         lost = LostStudies(context, notes, lambda: copies.lost, self.recipients.withholds)
-        context.engine_driver.count_lost = lost.count
+        context.engine_driver.answering = QueryAnswers(
+            context, self.gate, self.access, self.activity, self._exchange.catch_up, lost.count
+        )
         ask = partial(ask_everyone, context)
         self.study_states = StudyStates(
             context, ownership, self._exchange, self._services, self._fetcher, ask, copies.leases,
@@ -300,6 +320,7 @@ class NodeParts:
         self.prefetch = Prefetcher(
             context, patients, self.recipients, self.erasures.is_restricted, self._fetcher,
             PrefetchLinks(context, self._sources, self._codecs), audit,
+            ScheduledNames(self.finder, self.naming),
         )  # fmt: skip
         self.copies.pinned.append(self.prefetch.kept)
         self.exports = Exports(
@@ -321,7 +342,9 @@ class NodeParts:
         )  # fmt: skip
         self.link_rules = LinkRules(context, stores.notes)
         self.viewer_links = ViewerLinks(context)
-        self.delivery = DeliveryService(context, self.membership, gate)
+        self.delivery = DeliveryService(
+            context, self.membership, gate, self.access, self.retrievals
+        )
         self.commitment_check = CommitmentCheck(context.executor)
 
     def _create_administration(self, context: NodeContext, stores: Stores) -> None:
@@ -330,7 +353,7 @@ class NodeParts:
         self.migration = Migration(context, stores.notes, self.ownership, unreleased, audit)
         self.s3 = S3Service(context, unreleased)
         self.access_changes = AccessChanges(context, exchange, audit)
-        self.audit_requests = AuditRequests(context, audit, self.recipients.withholds)
+        self.audit_requests = AuditRequests(context, audit, self.recipients.withholds, self.access)
         self.founders = Founders(context, self.membership)
         self.departures = Departures(
             context,
@@ -366,7 +389,8 @@ class NodeParts:
         add(Report.STATUS, self.migration.problems_of_status, self.copies.problems)
         add(
             Report.HEALTH, self.migration.problems, self.backup_schedule.problems,
-            self.collections.problems, self.notifier.problems,
+            self.collections.problems, self.notifier.problems, self.activity.problems,
+            lambda: older_holders(context, self.copies.store),
             lambda: context.workers.problems(only_bugs=self._disk_monitor.is_failing),
             *of_context(unknown_members, retirement_note, shared_issuer, former_issuer),
             *of_context(damaged_images, backup_age, missing_decisions, replaced_archive),
@@ -389,11 +413,12 @@ class NodeParts:
             self.corrections, self._hidden, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             ImageChecks(context, self._fetcher), self.access_changes, self._restored,
-            self.backup_schedule,
+            self.backup_schedule, self.activity,
         ):  # fmt: skip
             yield part.worker
         yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)
         yield from (*self.opt_outs.workers, self.consents.worker)
+        yield Worker("expired_grants", self.access.grants.load, DAY_S, delay_s=DAY_S)
         yield from archive_workers(context)
         yield last_heard.last_heard_worker(context)
         yield manifest_worker(context, self._services, self._exchange, self.erasures)
@@ -406,6 +431,7 @@ class NodeParts:
         network, context = self._network, self.context
         # First, so that an address in use is reported before anything runs.
         context.listening = await network.listener.listen(context.config.config.mesh_listen)
+        await self.access.grants.load()
         async with trio.open_nursery() as nursery:
             network.nursery = nursery
             nursery.start_soon(context.roster_store.run)

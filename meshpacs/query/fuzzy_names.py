@@ -10,6 +10,7 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Record, attribute_by_tag, levels_to
 from meshpacs.dataset.person_names import NameKey
 from meshpacs.query.matching import EMPTY, Predicate
+from meshpacs.query.naming import named_by_keys
 from meshpacs.query.query import Query, beyond_limits
 from meshpacs.query.typed_search import is_in_name, name_key, typed_words
 
@@ -27,7 +28,7 @@ def fuzzy_query(query: Query) -> tuple[Query, Predicate]:
         if texts and all(words) and EMPTY not in texts and not needs_all:
             keys[tag] = (*texts, *(each for its in words for each in name_key(its)))
             predicates.append(_predicate(tag, texts, words))
-    wider = replace(query, keys=tuple(keys.items()))
+    wider = replace(query, keys=tuple(keys.items()), named=named_by_keys(query) or None)
     if beyond_limits(wider):
         return query, lambda _: True
     return wider, lambda record: all(predicate(record) for predicate in predicates)

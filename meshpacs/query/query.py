@@ -4,6 +4,7 @@ Section numbers are those of docs/protocol.md.
 """
 
 from enum import StrEnum
+from typing import NamedTuple
 
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault
@@ -44,6 +45,13 @@ class Order(Frozen):
     count: int = 100
 
 
+class NamedPatient(NamedTuple):
+    """A patient whom the querying clinic claims to treat (5.12)."""
+
+    name: str
+    birth_date: str
+
+
 class Query(Frozen):
     """A C-FIND identifier with its negotiated options (4.1)."""
 
@@ -60,9 +68,12 @@ class Query(Frozen):
     """The sort order. Releases before 0.3.0 ignore it, and return any `limit` rows."""
     text: OmittedIfNone[str] = None
     """What a study must contain besides the keys, in the syntax of `text.py` (5.11)."""
+    named: OmittedIfNone[tuple[NamedPatient, ...]] = None
+    """The patients whom the query is about, if its keys do not say it. They match nothing."""
 
 
-_NO_STUDY = STUDY_INSTANCE_UID, ("2.25.0.0",)
+NO_STUDY = STUDY_INSTANCE_UID, ("2.25.0.0",)
+"""A key that no study matches."""
 
 
 def guarded(query: Query) -> Query:
@@ -73,18 +84,22 @@ def guarded(query: Query) -> Query:
     keys = dict(query.keys)
     if query.text is None or any(str(uid).strip("* ") for uid in keys.get(STUDY_INSTANCE_UID, ())):
         return query
-    return replace(query, keys=tuple(sorted((keys | dict([_NO_STUDY])).items())))
+    return replace(query, keys=tuple(sorted((keys | dict([NO_STUDY])).items())))
 
 
 def unguarded(query: Query) -> Query:
     """A received query without the key that `guarded` has added."""
     if query.text is None:
         return query
-    return replace(query, keys=tuple(key for key in query.keys if key != _NO_STUDY))
+    return replace(query, keys=tuple(key for key in query.keys if key != NO_STUDY))
 
 
 class TextIndexOff(LocalFault):
     """A query has a text, and the archive has no text index."""
+
+
+class QueryRefused(LocalFault):
+    """This node does not answer a member's query."""
 
 
 class Everyone(Frozen):
@@ -104,6 +119,10 @@ def beyond_limits(query: Query) -> str:
     """Which limit a query exceeds, as the end of a sentence; empty if none."""
     keys = len(query.returns)
     values = [value for _, value in query.keys]
+    if query.named:
+        if len(query.named) > limits.MAX_NAMED_PATIENTS:
+            return f"more than {limits.MAX_NAMED_PATIENTS} named patients"
+        values.append(tuple(text for patient in query.named for text in patient))
     while values:
         value = values.pop()
         keys += 1
@@ -191,6 +210,21 @@ class MemberAnswer(Frozen):
     """Studies that the member's text index lacks so far, if the query has a text."""
 
 
+class ReaderLimits(Frozen):
+    """The owners that do not let this clinic browse their studies (5.12)."""
+
+    named_only: tuple[NodeId, ...]
+    """The owners that answer only for a named patient."""
+    blocked_by: tuple[NodeId, ...]
+    is_named: bool
+    """Whether the query has named its patient."""
+
+    @property
+    def missing(self) -> tuple[NodeId, ...]:
+        """The owners of which matching studies may be missing."""
+        return self.blocked_by + (() if self.is_named else self.named_only)
+
+
 class CompletenessReport(Frozen):
     """How complete an answer is: the result of every member (5.4)."""
 
@@ -201,6 +235,7 @@ class CompletenessReport(Frozen):
     cancelled: bool = False
     doubtful: bool = False
     """Whether members reported as OUTSIDE may have been within the hops, beyond one that failed."""
+    limits: ReaderLimits | None = None
 
     @property
     def asked(self) -> tuple[MemberAnswer, ...]:
@@ -208,8 +243,13 @@ class CompletenessReport(Frozen):
         return tuple(m for m in self.members if m.status is not Status.OUTSIDE)
 
     @property
+    def withholding(self) -> tuple[NodeId, ...]:
+        """The owners whose lists may have kept matches from this clinic."""
+        return () if self.limits is None else self.limits.missing
+
+    @property
     def complete(self) -> bool:
         """Whether every queried member has returned all its rows."""
-        if self.cancelled or self.doubtful:
+        if self.cancelled or self.doubtful or self.withholding:
             return False
         return all(m.status is Status.ANSWERED and not m.unindexed for m in self.asked)

@@ -25,8 +25,9 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.dates import parse_da
 from meshpacs.dataset.person_names import TRANSLITERATED, fold_text, spellings, wild_card
+from meshpacs.query.naming import whole_names
 from meshpacs.query.order import DESCRIPTION, REFERRER
-from meshpacs.query.query import Query
+from meshpacs.query.query import NamedPatient, Query
 
 ACCESSION, BIRTH_DATE = tag_of("AccessionNumber"), tag_of("PatientBirthDate")
 
@@ -116,7 +117,10 @@ def read_search(
         if not certain and (possible := tuple(day for word in numbers for day in days[word])):
             keys.append((BIRTH_DATE, possible))
     queries = [shared | dict([key]) for key in keys] if others else [shared]
-    asked = tuple(Query(Level.STUDY, tuple(sorted(query.items()))) for query in queries)
+    name = " ".join(word for word in words if not days[word] and not _NO_NAME.fullmatch(word))
+    born = next(filter(None, days.values()), ("",))
+    named = tuple(NamedPatient(name, day) for day in born) if whole_names(name) else None
+    asked = tuple(Query(Level.STUDY, tuple(sorted(each.items())), named=named) for each in queries)
     return TypedSearch(asked, words, today, described, referring)
 
 

@@ -20,7 +20,7 @@ from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json, counts_json, member_json, to_json
 from meshpacs.node.export.packing import Write
 from meshpacs.query.merge import Match, QueryResult
-from meshpacs.query.query import CompletenessReport
+from meshpacs.query.query import CompletenessReport, ReaderLimits
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.error_responses import error_response
 
@@ -83,7 +83,16 @@ def _report_json(report: CompletenessReport, names: Mapping[NodeId, str]) -> Jso
         "cancelled": report.cancelled,
         "doubtful": report.doubtful,
         "took_us": report.took_us,
+        **({} if report.limits is None else _limits_json(report.limits, names)),
         "members": [to_json(answer) | member_json(answer.node, names) for answer in report.members],
+    }
+
+
+def _limits_json(limits: ReaderLimits, names: Mapping[NodeId, str]) -> Json:
+    return {
+        "named": limits.is_named,
+        "named_only": [member_json(node, names) for node in limits.named_only],
+        "blocked_by": [member_json(node, names) for node in limits.blocked_by],
     }
 
 

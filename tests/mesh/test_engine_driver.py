@@ -69,10 +69,13 @@ class Parts:
             self.connections,
             self.archive,
             self.roster_store,
-            self.withheld_from,
         )
+        self.driver.answering = self
 
-    async def withheld_from(self, asker: NodeId) -> Collection[str]:
+    async def answered(self, query, asker, rows):
+        return 0
+
+    async def withheld(self, query, asker: NodeId) -> Collection[str]:
         """Withhold a study from one member."""
         return ["1.2.3"] if asker == BERT else []
 
@@ -126,7 +129,7 @@ async def test_the_engine_gets_the_rows_of_a_local_search(parts: Parts) -> None:
 async def test_a_search_for_another_member_leaves_out_what_is_withheld_from_it(
     parts: Parts,
 ) -> None:
-    for asker, withheld in ((ANNA, []), (BERT, ["1.2.3"]), (None, ())):
+    for asker, withheld in ((ANNA, []), (BERT, ["1.2.3"]), (None, [])):
         parts.engine.calls.clear()
         parts.engine.says["linked"] = [SearchLocal(Q1, QUERY, asker)]
         await parts.driver.tell(lambda engine, now: engine.linked(ANNA, now, outbound=True))

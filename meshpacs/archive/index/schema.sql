@@ -232,6 +232,26 @@ CREATE TABLE IF NOT EXISTS manifests (
     PRIMARY KEY (study_uid, origin)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS manifests_origin ON manifests (origin);
+CREATE INDEX IF NOT EXISTS manifests_study ON manifests (study_uid, origin);  -- without the bytes
+
+-- Studies that have had an `own` instance, so that a search need not look at their instances.
+CREATE TABLE IF NOT EXISTS received_studies (study INTEGER PRIMARY KEY);
+INSERT INTO received_studies SELECT study FROM studies t  -- once, for an index of an older release
+WHERE EXISTS (SELECT 1 FROM series JOIN instances USING (series) WHERE study = t.study AND own)
+LIMIT (SELECT count(*) - 1 FROM sqlite_schema WHERE name = 'own_added');
+CREATE TRIGGER IF NOT EXISTS own_added AFTER INSERT ON instances WHEN new.own BEGIN
+    INSERT OR IGNORE INTO received_studies SELECT study FROM series WHERE series = new.series;
+END;
+CREATE TRIGGER IF NOT EXISTS own_changed AFTER UPDATE OF own, series ON instances WHEN new.own BEGIN
+    INSERT OR IGNORE INTO received_studies SELECT study FROM series WHERE series = new.series;
+END;
+CREATE TRIGGER IF NOT EXISTS series_moved AFTER UPDATE OF study ON series
+WHEN old.study IN received_studies BEGIN
+    INSERT OR IGNORE INTO received_studies VALUES (new.study);
+END;
+CREATE TRIGGER IF NOT EXISTS received_removed AFTER DELETE ON studies BEGIN
+    DELETE FROM received_studies WHERE study = old.study;
+END;
 
 -- Key Object Selections that were received and not looked at yet; see key_objects.py.
 CREATE TABLE IF NOT EXISTS key_objects (

@@ -20,6 +20,7 @@ from meshpacs.archive.index.conditions import (
 )
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.reader import StudyStateCache
+from meshpacs.archive.index.reader_filter import ReaderFilter
 from meshpacs.archive.index.sort_keys import sorted_studies
 from meshpacs.archive.index.writer import SEPARATOR
 from meshpacs.common.errors import LocalFault
@@ -30,6 +31,7 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, Record, Value, attributes_to, levels_to, tag_of
 from meshpacs.query.matching import Matcher, search_level, universal
+from meshpacs.query.naming import is_for_upkeep
 from meshpacs.query.order import COLUMNS as SORT_COLUMNS
 from meshpacs.query.order import DESCRIPTION, REFERRER, folding_matcher
 from meshpacs.query.query import Order, Query, Row, Snippet
@@ -92,6 +94,8 @@ ORIGINS_OF_PATIENT = (
 NUMBERS = "t.study IN (SELECT study FROM studies t WHERE {})"
 """Lets SQLite sort the numbers of the studies in a range of dates, and not their rows: 107 ms
 instead of 297 for a year with a sixth of 500,000 studies (measured)."""
+
+OF_PATIENT = "EXISTS (SELECT 1 FROM studies t WHERE t.patient = p.patient AND {})"
 
 HAS_TEXT = "t.study IN (SELECT value FROM json_each(?))"
 
@@ -190,6 +194,11 @@ class Search:
         self._tags = (offered & (keys | {*query.returns}) | always) if query.returns else offered
         self._counts_patients = bool((self._tags | keys) & {*PATIENT_COUNTS})
         self._withheld = withheld
+        self._reader = withheld if isinstance(withheld, ReaderFilter) else None
+        self._readable = "", False
+        """The study that `_reader` has decided last, and whether it shows it."""
+        if self._reader is not None and is_for_upkeep(query):
+            self._reader, self._tags = None, {attributes.STUDY_INSTANCE_UID}
         self._last: dict[str, tuple[int, Record]] = {}
         """The study and the series decoded last, which the next row probably has, too."""
         self._origin: NodeId | None = None
@@ -223,6 +232,10 @@ class Search:
         if self._text is not None and len(self._text.studies) <= SORTED_TEXT_MATCHES:
             conditions.append((HAS_TEXT, (self._text.as_json,)))
         selective = any(SETS[MODALITIES] not in text for text, _ in conditions)
+        if self._reader is not None:
+            selection = None if selective else self._reader.selection(self._con)
+            conditions.append(selection or self._reader.condition())
+            selective = selective or selection is not None
         matches = folding_matcher(self._query)
         rows: list[Row] = []
         last, reading = ("", ""), f"SELECT {STUDY_COLUMNS} FROM studies t WHERE study = ?"  # noqa: S608
@@ -256,21 +269,27 @@ class Search:
             rows.append(self._row(position[1], study, candidate))
         return Page(tuple(rows), None)
 
-    def _has_withheld(self, patient: object) -> bool:
-        """Whether a study of a patient is withheld. After a migration, most studies may be."""
-        if not self._withheld:
-            return False
+    def _studies_of(self, patient: object) -> list[str]:
+        """A patient's studies, as far as any study may be left out."""
+        if not self._withheld and self._reader is None:
+            return []
         rows = self._con.execute("SELECT study_uid FROM studies WHERE patient = ?", (patient,))
-        return any(uid in self._withheld for (uid,) in rows.fetchall())
+        return [uid for (uid,) in rows]
+
+    def _is_left_out(self, study_uid: str) -> bool:
+        if self._reader is None:
+            return study_uid in self._withheld
+        if self._readable[0] != study_uid:
+            self._readable = study_uid, self._reader.shows(self._con, study_uid)
+        return not self._readable[1] or study_uid in self._withheld
 
     def _hides(self, study: tuple[int, str, int]) -> bool:
-        """Whether a candidate is withheld. The row of a patient would count withheld studies."""
-        if not self._withheld:
-            return False
+        """Whether a candidate is left out. A patient is, too, if only one study is withheld."""
         patient, study_uid, _ = study
-        if self._query.level is Level.PATIENT:
-            return self._has_withheld(patient)
-        return study_uid in self._withheld
+        if self._query.level is Level.PATIENT and (uids := self._studies_of(patient)):
+            deciding = [study_uid] if study_uid else uids
+            return any(u in self._withheld for u in uids) or all(map(self._is_left_out, deciding))
+        return self._is_left_out(study_uid)
 
     def _row(self, number: int, study: tuple[int, str, int], candidate: Record) -> Row:
         other = self._query.level is Level.PATIENT and self._match_level is not Level.PATIENT
@@ -309,6 +328,9 @@ class Search:
                 (NUMBERS.format(text) if DATES[STUDY_DATE] in text else text, bound)
                 for text, bound in conditions
             ]
+        if self._reader is not None:
+            test, bound = self._reader.condition()
+            conditions.append((OF_PATIENT.format(test) if level is Level.PATIENT else test, bound))
         sql = f"SELECT {COLUMNS[level]}, {key} {tables}"
         if conditions:
             sql += " WHERE " + " AND ".join(text for text, _ in conditions)
@@ -403,7 +425,7 @@ class Search:
         return issuers.first_owners(others, own=not others)
 
     def _patient_counts(self, patient: object) -> Record:
-        if self._has_withheld(patient):
+        if any(map(self._is_left_out, self._studies_of(patient))):
             return {}
         (row,) = self._con.execute(
             "SELECT count(*), sum(series_count), sum(instance_count) FROM studies"
@@ -419,7 +441,13 @@ class Search:
             "SELECT study_uid, changed FROM studies WHERE patient = ? ORDER BY study LIMIT ?",
             (patient, MAX_VALUES_PER_KEY),
         ).fetchall()
-        return tuple(self._states.get(self._con, uid, changed) for uid, changed in rows)
+        return tuple(self._states.get(self._con, *r) for r in rows if not self._is_left_out(r[0]))
+
+
+def was_received_first(con: sqlite3.Connection, study_uid: str) -> bool:
+    """Whether a study was received here before anything of it was fetched."""
+    first = con.execute("SELECT min(study) FROM studies WHERE study_uid = ?", (study_uid,))
+    return con.execute(FIRST_IS_OWN, first.fetchone()).fetchone() is not None
 
 
 def _values(column: object) -> Value:

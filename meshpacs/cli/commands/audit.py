@@ -24,7 +24,13 @@ def audit() -> None:
 @click.option(
     "--everywhere", is_flag=True, help="Also ask the other clinics about this patient or study."
 )
-def who(patient: str, study: str, *, everywhere: bool, home: Home) -> Output:
+@click.option(
+    "--holders/--here",
+    default=None,
+    help="Add the other clinics' entries about this clinic's studies, or not. A clinic that limits "
+    "its readers adds them by default.",
+)
+def who(patient: str, study: str, *, everywhere: bool, holders: bool | None, home: Home) -> Output:
     """List who has opened, deleted or changed studies.
 
     meshpacs audit who --patient 4711
@@ -33,21 +39,23 @@ def who(patient: str, study: str, *, everywhere: bool, home: Home) -> Output:
 
     If two clinics have given this Patient ID to two patients, add the issuer: 4711^^^CLINIC-NORTH.
 
-    With --everywhere, each clinic answers only if access.share in its config.toml allows that, and
-    records the request.
+    With --everywhere, a clinic answers about studies that this one does not own only if
+    access.share in its config.toml allows that. It records the request.
     """
     query = urlencode({"patient": patient, "study": study})
     if everywhere:
         query += "&everywhere="
+    if holders is not None:
+        query += f"&holders={'yes' if holders else 'no'}"
     document = Client(home).get(f"/v1/access?{query}", may_take_long=True)  # years are read
     yield Answer(document)
-    at = ("Clinic",) if everywhere else ()
+    at = ("Clinic",) if everywhere or document["clinics"] else ()
     listing = Table("Time", *at, "User", "From", "Event", "Patient", "Study", "Detail")
     for each in document["accesses"]:
         place = ", ".join(filter(None, (each["clinic"], each["address"])))
         listing.add_row(
             clock(each["at_us"]),
-            *([each["record_of"]] if everywhere else ()),
+            *([each["record_of"]] if at else ()),
             each["user"],
             place,
             each["event"] + (" (refused)" if each["failed"] else ""),
@@ -64,7 +72,8 @@ def who(patient: str, study: str, *, everywhere: bool, home: Home) -> Output:
 
 
 NO_ACCESSES = {
-    "not shared": "does not allow this: access.share in its config.toml does not name this clinic.",
+    "not shared": "does not allow this for studies of others: access.share in its config.toml "
+    "does not name this clinic.",
     "unsupported": "cannot answer this: an older version runs there.",
     "no answer": "did not answer.",
 }

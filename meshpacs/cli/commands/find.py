@@ -256,6 +256,7 @@ def completeness(report: Json | None) -> list[str]:
     sentences += [_missing(member) for member in asked if member["status"] != "answered"]
     sentences += [_unindexed(m["name"], m["unindexed"]) for m in asked if m.get("unindexed")]
     sentences += _lost(report)
+    sentences += _limits(report)
     if outside := len(report["members"]) - len(asked):
         sentences.append(f"{plural(outside, 'clinic')} further away: not asked.")
     if report["doubtful"]:
@@ -263,6 +264,19 @@ def completeness(report: Json | None) -> list[str]:
     if report["cancelled"]:
         sentences.append("The search was cancelled before its end.")
     return sentences
+
+
+def _limits(report: Json) -> Iterable[str]:
+    """Name the clinics that do not let this one browse."""
+    for member in report.get("blocked_by", ()):
+        yield f"{member['name']} has blocked this clinic, so its studies are not shown."
+    if names := sorted(member["name"] for member in report.get("named_only", ())):
+        who = f"{', '.join(names)} {'answer' if names[1:] else 'answers'} only for a named patient"
+        yield (
+            f"{who}: the family name and the given name must be whole."
+            if report["named"]
+            else f"{who}. Complete the search: meshpacs find FAMILY GIVEN BIRTH_DATE"
+        )
 
 
 def _unindexed(name: str, count: int) -> str:

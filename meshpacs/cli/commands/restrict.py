@@ -39,7 +39,7 @@ def _emergency_lines(opened: Json) -> Iterator[str]:
     else:
         yield "No restricted study of this patient was opened."
     if opened["unclear"]:
-        yield "Several restricted patients match. Add the birth date."
+        yield "Several patients may match. Give the whole name. Add the birth date."
     if opened["silent"]:
         yield f"No answer from {', '.join(opened['silent'])}."
 

@@ -248,6 +248,10 @@ def _final_status(
         return statuses.INCOMPLETE, "THIS NODE CANNOT SEARCH ITS OWN ARCHIVE"
     answered = sum(m.status in (Status.ANSWERED, Status.TRUNCATED) for m in members)
     if answered == len(members):
+        if result.report and (limits := result.report.limits) and limits.missing:
+            if limits.missing == limits.blocked_by:
+                return status, "INCOMPLETE: A CLINIC HAS BLOCKED THIS ONE"
+            return status, "INCOMPLETE: SOME CLINICS NEED FULL NAME AND BIRTH DATE"
         return (
             status,
             "OLDER STUDIES MAY BE MISSING" if result.is_indexing else "COUNTS MAY BE TOO LOW",

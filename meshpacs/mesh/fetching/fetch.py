@@ -480,6 +480,15 @@ class Fetch:
                 silent=len(unlisted),
             ).format(uid=self.selection.study_uid, names=self._names(unlisted))
         silent = dict.fromkeys(located.unheard, "no answer") | self._sessions.unreached
+        if not silent and located.report is not None and located.report.withholding:
+            return NoHolderFound(
+                "No clinic shows the study {uid}. This clinic may not browse those of {names}.",
+                "Search for the patient by family name, given name and birth date first.",
+                silent=0,
+            ).format(
+                uid=self.selection.study_uid,
+                names=", ".join(sorted(map(self._services.name, located.report.withholding))),
+            )
         if not silent:
             return NoHolderFound(
                 "No clinic shows the study {uid}, or the requested part of it. All other clinics "

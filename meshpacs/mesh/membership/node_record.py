@@ -27,6 +27,8 @@ HOURS_BYTES = 21
 LARGEST_NUMBER = 2**48 - 1
 """Maximum record number: 48 bits, so that a rank fits into 63. Unix seconds need 31."""
 
+BrowsersAndBlocked = tuple[tuple[NodeId, ...], tuple[NodeId, ...]]
+
 
 class BadRecord(PeerFault):
     """A node record that is invalid or not signed correctly."""
@@ -62,6 +64,10 @@ class NodeRecord(Frozen):
     """The web address at which it connects browsers with clinics that share studies (15.2)."""
     copy_holders: tuple[NodeId, ...] = ()
     """The members that may keep copies of its studies, including itself; empty: all (10.8)."""
+    browsers: tuple[NodeId, ...] = ()
+    """The members that may browse its studies, including itself; empty: all (5.12)."""
+    blocked: tuple[NodeId, ...] = ()
+    """The members that get none of its studies."""
 
 
 class KnownRecord(Frozen):

@@ -21,7 +21,7 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.membership import founder_chains, roster_state
 from meshpacs.mesh.membership.grants import Admission, Grant, read_admission, verify_grant
 from meshpacs.mesh.membership.keys import Keys, SignedBody, fingerprint
-from meshpacs.mesh.membership.node_record import KnownRecord, read_record
+from meshpacs.mesh.membership.node_record import BrowsersAndBlocked, KnownRecord, read_record
 from meshpacs.mesh.protocol.codec import pack, unpack
 from meshpacs.mesh.protocol.messages import Digests, Heads, RosterItems
 
@@ -45,6 +45,8 @@ class Roster:
         """All present and former founders. Their items are stored even if they have no effect."""
         self._added: dict[NodeId, None] = {}
         """Nodes that a founder has ever added."""
+        self.reader_lists: Mapping[NodeId, BrowsersAndBlocked] = {}
+        """`browsers` and `blocked` of each record that has one of them. Replaced, never changed."""
         self.issuers: Mapping[NodeId, str] = {}
         """Issuers of Patient ID, of nodes that have one. Replaced, but never changed, as
         threads read it."""
@@ -117,6 +119,10 @@ class Roster:
     def redeemers(self, invite: bytes) -> tuple[NodeId, ...]:
         """The nodes that were admitted by this invite, sorted by id."""
         return self.state.redeemers.get(invite, ())
+
+    def admission(self, node: NodeId) -> Admission | None:
+        """The first admission of a node; None if a founder has added it."""
+        return min(self._items.admissions.of(node), key=lambda each: each.body.at_s, default=None)
 
     def admissions_of(self, node: NodeId) -> tuple[bytes, ...]:
         """The admissions of one node, packed."""
@@ -395,6 +401,10 @@ class Roster:
         self._items.records[node] = known
         if known.record.issuer != self.issuers.get(node, ""):
             self.issuers = {**self.issuers, node: known.record.issuer}
+        lists = known.record.browsers, known.record.blocked
+        if lists != self.reader_lists.get(node, ((), ())):
+            changed = {**self.reader_lists, node: lists}
+            self.reader_lists = {owner: its for owner, its in changed.items() if any(its)}
         self._update_keys(known.keys)
         return None
 

@@ -12,7 +12,7 @@ from typing import ClassVar, cast
 from meshpacs.common.ice_server import IceServer
 from meshpacs.common.ids import Digest, Micros, NodeId, QueryId
 from meshpacs.common.limits import MAX_ROSTER_NEWS_BYTES
-from meshpacs.common.structs import Frozen, Secret
+from meshpacs.common.structs import Frozen, OmittedIfNone, Secret
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult
 from meshpacs.query.query import Query
 
@@ -414,10 +414,12 @@ class WantAccesses(Message, tag=33):
     """Patient ID and issuer of the studies' patient, such as `4711^^^CLINIC-NORTH`, if known."""
     user: str = ""
     """The user who asks."""
+    listings: OmittedIfNone[bool] = None
+    """Asks instead who has listed the sender's studies. Releases before 0.4.0 must not get it."""
 
 
 class FoundAccesses(Message, tag=165):
-    """Entries of the receiver's audit log, if it shares them with the sender."""
+    """Entries of the receiver's audit log; unless `shared`, only about the sender's studies."""
 
     request: int
     shared: bool
@@ -567,6 +569,19 @@ class OfferAnswers(Message, tag=152):
     """An answer to each offered study."""
 
     answers: tuple[OfferAnswer, ...]
+
+
+class AskOffered(Message, tag=45):
+    """Asks a coordinator whether it has offered a study to a member (10.12)."""
+
+    study_uid: str
+    member: NodeId
+
+
+class Offered(Message, tag=177):
+    """Whether the member has an offer or a lease of the study."""
+
+    offered: bool
 
 
 class RenewPromises(Message, tag=22):

@@ -41,7 +41,7 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.signed_notes.study_notes import Act, StudyNote
 from meshpacs.node.audit.browsing import AuditFilter, Position
-from meshpacs.node.audit.messages import Entry, Event, access_view, audit_message
+from meshpacs.node.audit.messages import Entry, Event, access_view, audit_message, listing_of
 from meshpacs.node.audit.views import AccessCheckView, AccessView
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.patients.identity import may_be, parse_patient_id
@@ -100,6 +100,8 @@ class AuditLog:
         self._executor = executor
         self._notes = notes
         self._node = node
+        self.may_name: Callable[[str], bool] = lambda _study_uid: True
+        """Says in a worker thread whether this clinic may know the patient of a study."""
         self._waiting: list[Entry] = []
         self._recent: OrderedDict[tuple[Event, ActingUser, str, str, str], float] = OrderedDict()
         self._newest: tuple[int, str] | None = None
@@ -180,12 +182,14 @@ class AuditLog:
     def _write(self, month: str, entries: Sequence[Entry]) -> None:
         studies = {entry.study_uid for entry in entries if entry.study_uid}
         patients = patients_of(self._executor.archive, studies)
+        unnamed = {uid for uid in studies if not self.may_name(uid)}
         # `_newest` is None during the write, so that the files are read again after an error.
         (number, previous), self._newest = self._newest or self._read_newest(), None
         lines = []
         for entry in entries:
             number += 1
             patient = entry.patient or patients.get(entry.study_uid)
+            patient = None if entry.study_uid in unnamed else patient
             message = audit_message(entry, self._source, patient)
             lines.append(msgspec.json.encode(message | {"number": number, "previous": previous}))
             previous = hashlib.sha256(lines[-1]).hexdigest()
@@ -255,7 +259,7 @@ class AuditLog:
         await self.write()
 
         def work() -> tuple[AccessView, ...]:
-            studies = {study_uid} if study_uid else self._studies_of(number)
+            studies = {study_uid} if study_uid else self.studies_of(number)
             return self._search(studies, number, may_be)
 
         return await trio.to_thread.run_sync(work)
@@ -266,6 +270,13 @@ class AuditLog:
         """The entries about these studies, and about exactly this Patient ID."""
         await self.write()
         return await trio.to_thread.run_sync(self._search, studies, patient_id, eq)
+
+    async def listings(self, owner: NodeId) -> tuple[AccessView, ...]:
+        """The newest entries about members that have listed an owner's studies here."""
+        await self.write()
+        detail = listing_of(owner)
+        found = (each for each in self._views([detail]) if each.detail.startswith(detail))
+        return tuple(await trio.to_thread.run_sync(lambda: deque(found, maxlen=SHOWN)))
 
     def _search(
         self,
@@ -305,7 +316,7 @@ class AuditLog:
         await self.write()
 
         def entries() -> Iterator[tuple[Position, AccessView]]:
-            texts, is_about = self._selection(self._studies_of(number), number, may_be)
+            texts, is_about = self._selection(self.studies_of(number), number, may_be)
             texts = texts or [wanted.study_uid or wanted.event]
             encoded = [msgspec.json.encode(text)[1:-1] for text in texts]
             for file in reversed(self._files()):
@@ -330,7 +341,8 @@ class AuditLog:
             if not encoded or any(text in line for text in encoded):
                 yield access_view(_decoded(line, file, dict[str, Any]))
 
-    def _studies_of(self, patient_id: PatientId | None) -> set[str]:
+    def studies_of(self, patient_id: PatientId | None) -> set[str]:
+        """The studies with a Patient ID that this clinic may read. For worker threads."""
         if patient_id is None:
             return set()
         returned = (STUDY_INSTANCE_UID, PATIENT_ID, ISSUER_OF_PATIENT_ID)
@@ -340,6 +352,7 @@ class AuditLog:
             first_text(row.record, STUDY_INSTANCE_UID)
             for row in rows
             if may_be(patient_id_in(row.record), patient_id)
+            and self.may_name(row.studies[0].study_uid)
         }
 
     def _lines(self) -> Iterator[tuple[bytes, Path]]:

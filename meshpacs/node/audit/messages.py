@@ -6,7 +6,7 @@ from enum import Enum
 from typing import Any
 
 from meshpacs.common.acting_user import ActingUser
-from meshpacs.common.ids import Micros
+from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
 from meshpacs.node.audit.views import AccessView
@@ -17,8 +17,16 @@ STUDY, PATIENT, OTHER = "110180", "2", "12"
 PREFETCH = "prefetch"
 """The user and the detail of a prefetch at the holder."""
 
+NAMED = "named the patient"
+"""The detail of a grant."""
+
 PREFETCHED_FROM = "prefetch from "
 """The prefix, before the holder's name, of the detail at the clinic that has prefetched."""
+
+
+def listing_of(owner: NodeId) -> str:
+    """The beginning of the detail that counts the listed studies of an owner."""
+    return f"listed studies of {short(owner)}"
 
 
 class Event(Enum):
@@ -38,8 +46,8 @@ class Event(Enum):
     """Users, tokens, AEs or other settings were changed."""
     PERFORMED = ("110111", "Procedure Record", "U")
     """A modality has begun or ended a procedure step."""
-    COUNTED = ("110112", "Query", "E")
-    """Another node has counted a cohort."""
+    QUERIED = ("110112", "Query", "E")
+    """A clinic has named a patient, listed studies, or counted a cohort."""
     ASKED = ("110101", "Audit Log Used", "R")
     """Another clinic has asked who has opened a study, or the audit log was exported."""
 

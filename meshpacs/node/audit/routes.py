@@ -19,8 +19,13 @@ async def _access(
     patient: str = "",
     study: str = "",
     everywhere: str | None = None,
+    holders: str | None = None,
 ) -> object:
-    """The audit log. With `everywhere=`, the other clinics are asked."""
+    """The audit log. With `everywhere=`, the other clinics are asked. `holders=yes` asks them only
+    about this clinic's studies; that is the default if it limits its readers, and `no` otherwise.
+    """
     if everywhere is not None:
         return await audit_requests.ask(patients, patient, study)
+    if audit_requests.asks_holders if holders is None else holders != "no":
+        return await audit_requests.ask_holders(patient, study)
     return AuditEntriesView(await audit.who(patient, study))

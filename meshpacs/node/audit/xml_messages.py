@@ -34,7 +34,7 @@ ROLES = {
     Event.PREFETCHED: (DESTINATION, DESTINATION, ""),
     Event.EXPORTED: (SOURCE, SOURCE, DESTINATION_MEDIA),
     Event.IMPORTED: (DESTINATION, DESTINATION, SOURCE_MEDIA),
-    Event.COUNTED: (SOURCE, DESTINATION, ""),
+    Event.QUERIED: (SOURCE, DESTINATION, ""),
 }
 """The roles of the user, the node and the media, for the events that have any."""
 
@@ -119,7 +119,7 @@ def _add_objects(root: Element, event: Event, entry: AccessView) -> None:
     subject = None
     if event is Event.ASKED:
         _object(root, OTHER, _uri(entry, "audit-log"), "13", "Security Audit Log")
-    elif event is Event.COUNTED:
+    elif event is Event.QUERIED:
         _object(root, SEARCH, _uri(entry, "count"), "3", query=entry.detail or UNKNOWN)
     elif event is Event.CHANGED and not entry.study_uid:
         subject = _object(root, OTHER, _uri(entry, "node"), "13", entry.record_of)

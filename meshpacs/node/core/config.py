@@ -233,6 +233,17 @@ class Config(Frozen):
         '"opt-in": a study leaves this clinic only after its patient\'s consent was recorded. '
         '"opt-out": unless the patient is restricted.',
     )] = "opt-out"
+    readers_names_per_day: Annotated[int, Setting(
+        "readers.names_per_day", "2000",
+        "How many new patients each clinic may name here within 24 hours; further names are "
+        "refused. `health` also reports a member that fetches more patients in that time.",
+        range=(1, 100_000),
+    )] = 1000
+    readers_patients_per_hour: Annotated[int, Setting(
+        "readers.patients_per_hour", "200",
+        "`health` reports a member that fetches more patients from here within an hour. Prefetches "
+        "and copies do not count.", range=(1, 100_000),
+    )] = 100
     copies_least: Annotated[int, Setting(
         "copies.least", f"{COPIES_LEAST}",
         "How many clinics store each study, including this one. 1: our studies are not replicated. "
@@ -383,6 +394,11 @@ class Config(Frozen):
         "console, json (one object per line), or auto: console on a terminal, otherwise json.",
     )] = "auto"
     # fmt: on
+
+    @property
+    def limits_readers(self) -> bool:
+        """Whether some member may not browse this clinic's studies."""
+        return "*" not in self.readers_browse or bool(self.readers_blocked)
 
     def worklist_folder(self, home: Path) -> Path:
         """The folder with the worklist's files."""

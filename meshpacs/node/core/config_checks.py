@@ -107,6 +107,14 @@ def _check_kind(file: str, setting: Setting, texts: tuple[str, ...]) -> None:
         raise LocalFault("{file}: {key} has {n} entries.", 'Use ["*"] for all members.').format(
             file=file, key=key, n=len(texts)
         )
+    if setting.table == "readers" and len(texts) > (most := limits.MAX_LISTED_READERS):
+        raise LocalFault("{file}: {key} has {n} entries.", "Use at most {limit}.").format(
+            file=file, key=key, n=len(texts), limit=most
+        )
+    if key == "readers.blocked" and "*" in texts:
+        raise LocalFault(
+            '{file}: {key} cannot have "*".', "List the members by name or id."
+        ).format(file=file, key=key)
     addresses = texts if kind in ("listen", "address") else ()
     if len(addresses) > limits.MAX_ADDRESSES:
         raise LocalFault("{file}: {key} has {n} addresses.", "Use at most {limit}.").format(

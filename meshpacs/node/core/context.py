@@ -13,6 +13,7 @@ from meshpacs.common.members import Role
 from meshpacs.common.structs import Mutable, field
 from meshpacs.common.workers import Workers
 from meshpacs.mesh.engine_driver import Clock, EngineDriver
+from meshpacs.mesh.membership.node_record import BrowsersAndBlocked
 from meshpacs.mesh.membership.roster import Roster
 from meshpacs.mesh.roster_store import RosterStore
 from meshpacs.mesh.transport.connection_manager import ConnectionManager
@@ -133,12 +134,42 @@ class NodeContext(Mutable):
         )
 
     def own_allowed_holders(self) -> tuple[NodeId, ...]:
-        """This node, and the members that `copies.members` names; empty if it allows all."""
-        entries = self.config.config.copies_members
-        if "*" in entries:
+        """This node, and the members that may keep copies of its studies; empty if all may."""
+        config, entries = self.config.config, self.config.config.copies_members
+        if "*" in entries and not config.limits_readers:
             return ()
-        listed = [node for node in self.other_archives() if self.is_listed(node, entries)]
+        others, lists = self.other_archives(), self.own_reader_lists()
+        listed = [node for node in others if "*" in entries or self.is_listed(node, entries)]
+        listed = [node for node in listed if not self._is_shut_out(node, lists)]
+        if "*" in entries and listed == others:
+            return ()
         return (self.node, *sorted(listed)[:MAX_ALLOWED_HOLDERS])
+
+    def own_reader_lists(self) -> BrowsersAndBlocked:
+        """`readers.browse` and `readers.blocked`, as this node's record has them.
+
+        A member stays blocked if it takes another name, or the name of another member.
+        """
+        config, own = self.config.config, self.roster.members().get(self.node)
+        if not config.limits_readers or (own is not None and not own.answers):
+            return (), ()
+        others, browse = sorted(self.other_archives()), config.readers_browse
+        browsers = (self.node, *(node for node in others if self.is_listed(node, browse)))
+        entries, names = {*map(_folded, config.readers_blocked)}, self.chosen_names()
+        labels = {node: {node.hex(), _folded(name)} for node, name in names.items()}
+        blocked = {node for node in others if labels[node] & entries}
+        if entries.difference(*labels.values()):
+            blocked.update(self.roster.reader_lists.get(self.node, ((), ()))[1])
+        return () if "*" in browse else browsers, tuple(sorted(blocked))
+
+    def is_shut_out(self, node: NodeId, owner: NodeId) -> bool:
+        """Whether an owner's lists keep copies from a member: it is blocked, or ignores them."""
+        lists = self.roster.reader_lists.get(owner, ((), ()))
+        return self._is_shut_out(node, self.own_reader_lists() if owner == self.node else lists)
+
+    def _is_shut_out(self, node: NodeId, lists: BrowsersAndBlocked) -> bool:
+        member = self.roster.members().get(node)
+        return any(lists) and (member is None or member.ignores_reader_lists or node in lists[1])
 
     def chosen_names(self) -> dict[NodeId, str]:
         """The names that nodes have chosen for themselves."""

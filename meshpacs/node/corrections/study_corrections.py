@@ -26,6 +26,7 @@ from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.corrections.views import ConflictView, DifferenceView, VersionsView
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.signed_notes.store import NoteStore
 
@@ -45,8 +46,14 @@ class Corrections:
     """Conflicts and corrections, as the command `conflicts` uses them."""
 
     def __init__(
-        self, context: NodeContext, exchange: NoteExchange, holds: LegalHolds, ownership: Ownership
+        self,
+        context: NodeContext,
+        exchange: NoteExchange,
+        holds: LegalHolds,
+        ownership: Ownership,
+        access: ReadAccess,
     ) -> None:
+        self._access = access
         self.ownership = ownership
         self._changes = StudyChanges(context.executor, self._apply_to)
         self._without_manifests: set[str] = set()
@@ -167,7 +174,9 @@ class Corrections:
         """Studies whose images have several versions, or whose description was corrected."""
         found = await self._context.executor.read(self._context.archive.versions)
         names = self._context.names()
-        return tuple(_view(study, names) for study in found)
+        uids = [study.study_uid for study in found]
+        unreadable = await self._access.unreadable(self._context.node, uids, also_absent=True)
+        return tuple(_view(study, names) for study in found if study.study_uid not in unreadable)
 
     async def use(self, study_uid: str, *, newer: bool) -> int:
         """Use the newest or the first versions of a study's images; returns how many have several.

@@ -34,6 +34,7 @@ from meshpacs.node.export.views import ArchiveExportView, Omission, OmissionKind
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld, noted_as
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.restrictions.recipients import Recipients
+from meshpacs.node.search.finder import Finder
 from meshpacs.query.matching import universal
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Query, Rules
@@ -78,6 +79,7 @@ class Node(Protocol):
     """The parts of a node that an export needs."""
 
     context: NodeContext
+    finder: Finder
     gate: Gate
     exports: Exports
     ownership: Ownership
@@ -196,7 +198,8 @@ class ArchiveExport:
         position: Position | None = START
         study_uid, records = "", list[Record]()
         while position is not None:
-            page = await self._node.context.executor.search_page(self._query, position)
+            unreadable = await self._node.finder.unreadable(self._query)
+            page = await self._node.context.executor.search_page(self._query, position, unreadable)
             for row in page.rows:
                 if (uid := first_text(row.record, STUDY_INSTANCE_UID)) != study_uid and records:
                     yield study_uid, records

@@ -160,6 +160,7 @@ class Membership:
                 if self._relays is None:
                     relays = old.relays
                 number = max(number, old.number + 1)
+            browsers, blocked = context.own_reader_lists()
             record = NodeRecord(
                 node=identity.node,
                 number=number,
@@ -175,6 +176,8 @@ class Membership:
                 issuer=config.issuer.strip(),
                 meeting_place=config.sharing_meeting_place.rstrip("/"),
                 copy_holders=context.own_allowed_holders(),
+                browsers=browsers,
+                blocked=blocked,
             )
             if known is not None and replace(record, number=known.record.number) == known.record:
                 return False, []

@@ -42,6 +42,8 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.data_set import DataSet, data_set_of, in_memory, needs_padding
 from meshpacs.node.outgoing.frames import InstanceFrames, open_frames
+from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.activity import MemberActivity
 from meshpacs.transcoding.worker_pool import Transcoder
 
 T = TypeVar("T")
@@ -49,6 +51,9 @@ T = TypeVar("T")
 
 class LocalUser(Frozen):
     """The acting user of this clinic, who may be an API client or an AE."""
+
+    upkeep: bool = False
+    """Only the node reads the study, so its owner's lists do not apply."""
 
 
 class OtherMember(Frozen):
@@ -60,6 +65,8 @@ class OtherMember(Frozen):
     """The study is for sending to a shared AE, for which it may come from any holder."""
     prefetch: bool = False
     """No user has asked for the study yet, so emergency access does not apply."""
+    upkeep: bool = False
+    """Only UIDs and digests are sent, so the owner's lists do not apply."""
 
 
 class CopyHolder(Frozen):
@@ -146,7 +153,11 @@ class Withheld(NoHolderFound):
 
     def __init__(self) -> None:
         """The message gives no reason, so that it reveals nothing."""
-        super().__init__("Nobody has this study.", "Copy its UID from a search.", silent=0)
+        super().__init__(
+            "No clinic shows this study.",
+            "Search for the patient by family name, given name and birth date first.",
+            silent=0,
+        )
 
 
 class Gate:
@@ -156,8 +167,12 @@ class Gate:
         transcoder: Transcoder,
         audit: AuditLog,
         names: Callable[[], Mapping[NodeId, str]],
+        access: ReadAccess | None = None,
+        activity: MemberActivity | None = None,
     ) -> None:
-        """`names` returns the members' names, for the audit log."""
+        """`names` returns the members' names, for the audit log. Collections have no `access`."""
+        self._access = access
+        self.activity = activity
         self._executor = executor
         self._transcoder = transcoder
         self._audit = audit
@@ -177,6 +192,21 @@ class Gate:
         found = [await rule(to) for rule in self.rules]
         return AnyOf(*(set(each) if isinstance(each, Sequence) else each for each in found))
 
+    async def left_out(self, to: OtherMember | CopyHolder) -> Collection[str]:
+        """For a member's search: the `withheld` studies, and those that it may not read."""
+        withheld = await self.withheld(to)
+        return withheld if self._access is None else self._access.filter(to.node, withheld)
+
+    async def check_reader(self, to: Recipient, study_uid: str) -> None:
+        """Raise `Withheld` unless the study's owners let the recipient's clinic read it."""
+        if self._access is None or isinstance(to, CopyHolder):
+            return
+        if isinstance(to, LocalUser | OtherMember) and to.upkeep:
+            return
+        reader = to.node if isinstance(to, OtherMember) else self._access.node
+        if await self._access.unreadable(reader, [study_uid]):
+            raise Withheld
+
     async def open(self, to: Recipient, study_uid: str, event: Event | None) -> "OpenStudy":
         """Open a study, which need not be here yet, and note `event` in the audit log.
 
@@ -189,6 +219,9 @@ class Gate:
             await self.wait_hidden(study_uid)
         if study_uid in await self.withheld(to):
             raise Withheld
+        await self.check_reader(to, study_uid)
+        if event is not None and isinstance(to, OtherMember) and self.activity is not None:
+            self.activity.note_retrieval(to.node, study_uid, prefetch=to.prefetch)
         if event is not None and isinstance(to, OtherMember | CollectionReader) and to.node:
             clinic = self._names().get(to.node, short(to.node))
             user = ActingUser(to.user[:MAX_NAME_CHARACTERS] or clinic)

@@ -5,7 +5,7 @@ verify and correct themselves. Withheld studies look like those that are not her
 """
 
 import zlib
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import takewhile
@@ -21,7 +21,7 @@ from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.logger import log
-from meshpacs.common.structs import Component
+from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.fetching.bulk_server import (
     MAX_PACKED_ROWS_BYTES,
     BulkLink,
@@ -48,6 +48,9 @@ switches, which are slow on a busy host."""
 READING_THREADS = 3
 """Threads that read for all links: one more than a small host's cores, to wait for the disk."""
 
+OFFER_S = 30.0
+"""Seconds for which a link relies on one check of an offer."""
+
 POOL_BYTES = 32 * 1024 * 1024
 """Reused memory for chunks: those of three or four links."""
 
@@ -65,6 +68,8 @@ class MemberSources(Component):
         self.pool = BufferPool(POOL_BYTES)
         self._limiter = trio.CapacityLimiter(READING_THREADS)
         self._links = 0
+        self.may_copy: Callable[[NodeId, str], Awaitable[bool]] | None = None
+        """Says whether a study was offered to a member. Replication sets it."""
 
     @contextmanager
     def open(
@@ -82,11 +87,6 @@ class MemberSources(Component):
     async def read(self, work: Callable[[], T]) -> T:
         """Run a read in a thread."""
         return await trio.to_thread.run_sync(work, limiter=self._limiter)
-
-    async def prepare_answer(self, asker: NodeId) -> Collection[str]:
-        """Make sure that no erasure was missed; return the studies withheld from a member."""
-        await self.catch_up()
-        return await self.gate.withheld(OtherMember(asker))
 
     async def manifests(self, study: OpenStudy) -> StudyManifests:
         await self.catch_up()
@@ -111,6 +111,8 @@ class MemberSource:
         self._is_copy = link.purpose is LinkPurpose.COPIES and not audited
         self._studies: dict[Digest, str] = {}
         """The study of each content of the last request, if it is here."""
+        self._offer = "", False, 0.0
+        """The study whose offer was checked last, the result, and until when that counts."""
         self.user = ""
 
     @property
@@ -122,12 +124,23 @@ class MemberSource:
     async def _open(self, study_uid: str | None, event: Event | None) -> OpenStudy | None:
         if study_uid is None:
             return None
+        to = self._to
+        if isinstance(to, OtherMember):
+            to = replace(to, upkeep=event is None)
+        elif event is not None and not await self._is_offered(study_uid):
+            return None
         try:
-            return await self._shared.gate.open(
-                self._to, study_uid, None if self._is_copy else event
-            )
+            return await self._shared.gate.open(to, study_uid, None if self._is_copy else event)
         except Withheld:
             return None
+
+    async def _is_offered(self, study_uid: str) -> bool:
+        checked, is_offered, until_s = self._offer
+        if checked != study_uid or trio.current_time() >= until_s:
+            may_copy = self._shared.may_copy
+            is_offered = may_copy is None or await may_copy(self._peer, study_uid)
+            self._offer = study_uid, is_offered, trio.current_time() + OFFER_S
+        return is_offered
 
     async def _look_up(self, roots: Sequence[Digest]) -> None:
         """Find the studies of these contents. A digest covers the Study Instance UID."""
@@ -146,16 +159,18 @@ class MemberSource:
         """Search the next matches after a position, and pack them."""
         if after == START:
             await self._shared.catch_up()
-        withheld = await self._shared.gate.withheld(self._to)
+        gate = self._shared.gate
+        withheld, found = await gate.left_out(self._to), list[Row]()
 
         def work() -> PackedPage:
             page = self._shared.archive.search_page(query, after, withheld)
+            found.extend(page.rows)
             packed = _packed(page.rows)
             fitting = tuple(data for data in packed if len(data) <= MAX_PACKED_ROWS_BYTES)
             return PackedPage(fitting, page.end or START, truncated=len(fitting) < len(packed))
 
         try:
-            return await self._shared.read(work)
+            page = await self._shared.read(work)
         except MeshError:
             raise
         except Exception as error:  # no member's query may end the node
@@ -165,6 +180,9 @@ class MemberSource:
                 "list_broke", cause=type(error).__name__, file=place.filename, line=place.lineno
             )
             raise Unavailable("The archive could not be searched.") from error
+        if gate.activity is not None:
+            gate.activity.note_rows(self._peer, query, found)
+        return page
 
     async def metadata(self, study: str, series: str) -> bytes:
         """The compressed metadata of a series; it has no lines if nothing is here."""

@@ -13,11 +13,10 @@ from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch_manager import FetchHandle, FetchManager
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate, OpenStudy, recipient
 from meshpacs.node.outgoing.instance_stream import HeldInstances, RetrievedInstances
 from meshpacs.node.outgoing.metadata import MetadataFinder, StudyMetadata
-from meshpacs.node.search.finder import ask_everyone
+from meshpacs.node.search.finder import Finder
 
 VIEWED_SERIES = 256
 """Series of other clinics that are remembered as being viewed."""
@@ -29,12 +28,12 @@ ORDERED_STUDIES = 32
 class Retrievals:
     """Fetches missing studies from other members, and opens them at the gate."""
 
-    def __init__(self, context: NodeContext, gate: Gate, fetcher: FetchManager) -> None:
+    def __init__(self, finder: Finder, gate: Gate, fetcher: FetchManager) -> None:
         """Studies are opened at the gate for `recipient()`."""
-        self._context = context
+        self._context = finder.context
         self._gate = gate
         self._fetcher = fetcher
-        self._metadata = MetadataFinder(context, partial(ask_everyone, context), fetcher)
+        self._metadata = MetadataFinder(finder.context, finder.ask_everyone, fetcher)
         self._viewed: OrderedDict[Selection, Selection] = OrderedDict()
         """The first instance that a viewer has requested of each series of another clinic."""
         self._orders: OrderedDict[str, Sequence[str]] = OrderedDict()
@@ -69,6 +68,7 @@ class Retrievals:
     async def _begin(self, study_uid: str) -> None:
         """Prepare a retrieval before selecting instances: none can be hidden during a fetch."""
         await self._gate.wait_hidden(study_uid)
+        await self._gate.check_reader(recipient(), study_uid)
         await self._context.events.used.tell(study_uid)
 
     async def _open(self, study_uid: str, *, export: bool = False) -> OpenStudy:
@@ -182,6 +182,7 @@ class Retrievals:
             MeshError: the index cannot be read, or the mesh cannot be asked.
         """
         await self._gate.wait_hidden(study_uid)
+        await self._gate.check_reader(recipient(), study_uid)
         open_study = partial(self._open, study_uid)
         with self._context.connections.pacer.slowed():
             return await self._metadata.find(open_study, Selection(study_uid, series, instances))

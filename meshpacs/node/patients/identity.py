@@ -2,7 +2,7 @@
 
 import re
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from functools import partial
 from itertools import product
 from typing import Protocol
@@ -42,7 +42,7 @@ from meshpacs.node.patients.views import LinkView, MatchView, PatientLink, Patie
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME
-from meshpacs.query.query import Query, Status
+from meshpacs.query.query import NamedPatient, Query, Status
 
 KNOWN_S = 60.0
 """Seconds for which a study's patient is cached. A correction can change it."""
@@ -82,6 +82,10 @@ def parse_patient_id(text: str, default_issuer: str = "") -> PatientId:
     return PatientId(patient_id.strip(), issuer or default_issuer)
 
 
+async def _unnamed(_patients: Collection[StudyPatient]) -> tuple[NamedPatient, ...]:
+    return ()
+
+
 class _PatientSearch(Mutable):
     """A search for the patient of a study, for whose result several requests may wait."""
 
@@ -102,6 +106,8 @@ class Patients(Component):
     _issuer: Callable[[], str]
     issuers: Callable[[], Mapping[NodeId, str]] = dict
     _audit: Callable[[PatientId, str], None] = lambda _patient, _what: None
+    name: Callable[[Collection[StudyPatient]], Awaitable[tuple[NamedPatient, ...]]] = _unnamed
+    """Returns the names with which queries get these patients' studies from separate practices."""
 
     def __post_init__(self) -> None:
         self._changing = trio.Lock()
@@ -218,7 +224,7 @@ class Patients(Component):
         """All studies of a person, with the report of which members answered."""
         query = person.narrowed(Query(Level.STUDY))
         assert query is not None
-        found = await self.search(query)
+        found = await self.search(replace(query, named=await self.name(person.described)))
         return replace(found, matches=tuple(filter(person.has, found.matches)))
 
     async def studies_with_accession(
@@ -323,7 +329,8 @@ class Patients(Component):
         """Patient IDs with such a name and birth date, this clinic's first, for a user to judge."""
         if not patient_name.strip("^= ") or not re.fullmatch(r"[0-9]{8}", birth_date):
             return ()
-        found = await self.search(_query((BIRTH_DATE, (birth_date,))))
+        named = (NamedPatient(patient_name, birth_date),)
+        found = await self.search(replace(_query((BIRTH_DATE, (birth_date,))), named=named))
         views = _patients(
             match
             for match in found.matches

@@ -121,6 +121,11 @@ class Person(Frozen):
         return patient_in(self.study.record)
 
     @property
+    def described(self) -> tuple[StudyPatient, ...]:
+        """The study's patient, and the linked ones whose names are known."""
+        return self.patient, *(each for each in self.linked if isinstance(each, StudyPatient))
+
+    @property
     def numbers(self) -> tuple[PatientId, ...]:
         """The study's Patient ID, and those that are linked with it."""
         linked = (PatientId(each.number, each.issuer) for each in self.linked if each.number)

@@ -33,7 +33,8 @@ async def _check(
 @ROUTES.add("POST /v1/patients/priors")
 async def _priors(patients: Patients, names: Names, *, study_uid: str) -> object:
     timeline, known = await find_timeline(patients, study_uid), names()
-    missing = [known.get(member) or short(member) for member in timeline.missing]
+    members = dict.fromkeys(timeline.missing + timeline.withholding)
+    missing = [known.get(member) or short(member) for member in members]
     return {"studies": list(timeline.views(known)), "missing": missing}
 
 

@@ -27,6 +27,8 @@ class Timeline(Frozen):
     studies: tuple[tuple[Match, Relation], ...]
     missing: tuple[NodeId, ...]
     """Members that may have more."""
+    withholding: tuple[NodeId, ...] = ()
+    """Owners that may have more: they have blocked this clinic, or the patient was not named."""
 
     def of(self, relation: Relation) -> list[Match]:
         return [match for match, each in self.studies if each is relation]
@@ -67,8 +69,9 @@ async def find_timelines(patients: Patients, people: Sequence[Person]) -> list[T
     """The timelines of several people, with the same few queries.
 
     Members are asked by Patient ID and by birth date, and names are compared here. So all spellings
-    are found, also at clinics with an older release.
+    are found, also at clinics with an older release. Separate practices also get the names.
     """
+    names = await patients.name([each for person in people for each in person.described])
     results: list[QueryResult] = []
 
     async def search(query: Query) -> None:
@@ -83,7 +86,7 @@ async def find_timelines(patients: Patients, people: Sequence[Person]) -> list[T
     try:
         async with trio.open_nursery() as nursery:
             for query in _queries(people):
-                nursery.start_soon(search, query)
+                nursery.start_soon(search, replace(query, named=names))
     except ExceptionGroup as group:
         raise fault_within(group) or group from None
     found = {(study_uid_of(m), patient_in(m.record)): m for each in results for m in each.matches}
@@ -91,7 +94,8 @@ async def find_timelines(patients: Patients, people: Sequence[Person]) -> list[T
     for (_, patient), match in found.items():
         for key in _keys(patient):
             by_value.setdefault(key, []).append(match)
-    reports = (each.report for each in results if each.report is not None)
+    reports = [each.report for each in results if each.report is not None]
+    withholding = tuple(sorted({node for each in reports for node in each.withholding}))
     missing = {m.node for each in reports for m in each.asked if m.status is not Status.ANSWERED}
     timelines = []
     for person in people:
@@ -101,7 +105,7 @@ async def find_timelines(patients: Patients, people: Sequence[Person]) -> list[T
         )
         judged = ((match, person.relation(match)) for match in newest_first)
         studies = tuple(each for each in judged if each[1] is not Relation.OTHER)
-        timelines.append(Timeline(person, studies, tuple(sorted(missing))))
+        timelines.append(Timeline(person, studies, tuple(sorted(missing)), withholding))
     return timelines
 
 

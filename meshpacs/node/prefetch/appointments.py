@@ -1,7 +1,7 @@
 """Appointments, and the search for their priors at all clinics."""
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from math import inf
 
 from meshpacs.common.ids import NodeId
@@ -41,6 +41,10 @@ class Appointment(Frozen):
             stripped_text(other.record, ACCESSION) == accession != ""
             and moment_of(other.record)[:8] == self.start[:8]
         )
+
+
+Scheduled = Callable[[], Awaitable[Sequence[Appointment]]]
+"""Reads the entries of the worklist that are still to be done."""
 
 
 class Plan(Mutable):

@@ -5,10 +5,11 @@ The plans follow from the worklist and today's new studies, and are made anew af
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from datetime import UTC, datetime
+from functools import partial
 from math import inf
 
 import trio
@@ -32,8 +33,15 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.patients.identity import Patients
 from meshpacs.node.patients.person import patient_id_in, study_uid_of
-from meshpacs.node.prefetch.appointments import Appointment, Plan, own_studies, select_priors
+from meshpacs.node.prefetch.appointments import (
+    Appointment,
+    Plan,
+    Scheduled,
+    own_studies,
+    select_priors,
+)
 from meshpacs.node.prefetch.connections import PrefetchLinks
+from meshpacs.node.prefetch.scheduled_names import ScheduledNames
 from meshpacs.node.prefetch.views import PriorsView
 from meshpacs.node.restrictions.recipients import No, Recipients
 from meshpacs.query.merge import Match
@@ -55,9 +63,6 @@ SEARCHED_AT_ONCE = 100
 
 NIGHT_S = 6 * 3600
 """Seconds after midnight during which a study with yesterday's date counts as today's."""
-
-Scheduled = Callable[[], Awaitable[Sequence[Appointment]]]
-"""Reads the entries of the worklist that are still to be done."""
 
 
 class _Stored(Mutable):
@@ -84,6 +89,7 @@ class Prefetcher(Component):
     _fetcher: FetchManager
     _links: PrefetchLinks
     _audit: AuditLog
+    _names: ScheduledNames
 
     def __post_init__(self) -> None:
         self._file = JsonFile(self._context.home.prefetch_file, _Stored)
@@ -143,7 +149,8 @@ class Prefetcher(Component):
         """Prefetch the priors of these appointments and of new studies, until cancelled."""
         self._read_worklist = scheduled
         arrivals = Worker("prefetch_arrivals", self._take_arrivals, SOON_S)
-        await self._context.workers.run(self._worker, arrivals)
+        names = Worker("scheduled_names", partial(self._names.name_due, scheduled), LOOK_S)
+        await self._context.workers.run(self._worker, arrivals, names)
 
     # ------------------------------------------------------------ plans
 

@@ -137,7 +137,7 @@ class Rejections:
                     await self._apply(known)
 
     async def _read(self, found: KeyObject) -> RejectionNote | None:
-        study = await self._gate.open(LocalUser(), found.study_uid, None)
+        study = await self._gate.open(LocalUser(upkeep=True), found.study_uid, None)
 
         def read() -> RejectionNote | None:
             for entry in self._context.archive.entries_of(study.uid, [found.sop_uid]):

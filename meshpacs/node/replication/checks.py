@@ -5,8 +5,10 @@ from collections.abc import Collection, Iterator, Sequence
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.mesh.replication.lease_schema import owned_by
 from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 
 UNCONFIRMED_US = 7 * 86_400 * SECOND
@@ -227,13 +229,42 @@ def _about(seconds: int) -> str:
 
 
 def unknown_members(context: NodeContext) -> Iterator[Problem]:
-    """Report names in `copies.members` that no single member has."""
+    """Report names in the lists of holders and readers that no single member has."""
     members = [node for node in context.roster.members() if node != context.node]
-    for entry in context.config.config.copies_members:
-        if entry != "*" and not any(context.is_listed(node, (entry,)) for node in members):
-            yield Problem(
-                Health.DEGRADED,
-                "copies.members in config.toml has {entry!r}. No other member, or more than one, "
-                "has this name.",
-                "`meshpacs peers` shows their names and ids.",
-            ).format(entry=entry)
+    config = context.config.config
+    for key, entries in (
+        ("copies.members", config.copies_members),
+        ("readers.browse", config.readers_browse),
+        ("readers.blocked", config.readers_blocked),
+    ):
+        for entry in entries:
+            if entry != "*" and not any(context.is_listed(node, (entry,)) for node in members):
+                yield Problem(
+                    Health.DEGRADED,
+                    "{which} in config.toml has {entry!r}. No other member, or more than one, "
+                    "has this name.",
+                    "`meshpacs peers` shows their names and ids.",
+                ).format(which=key, entry=entry)
+
+
+async def older_holders(context: NodeContext, store: CopyStore | None) -> list[Problem]:
+    """Report the members that have studies of this clinic, and ignore its lists of readers."""
+    members, found = context.roster.members(), list[Problem]()
+    if store is None or not context.config.config.limits_readers:
+        return found
+    select = (
+        f"SELECT count(*) FROM studies WHERE {owned_by(context.node)}"  # noqa: S608
+        " AND (study IN (SELECT study FROM copies WHERE holder = ?1)"
+        " OR study_uid IN (SELECT study_uid FROM cached_at WHERE clinic = ?1))"
+    )
+    for node in context.other_archives():
+        if members[node].ignores_reader_lists:
+            ((count,),) = await store.execute(select, node)
+            problem = Problem(
+                Health.DEGRADED if count else Health.FINE,
+                "{clinic} runs an older version, which shows every member the studies of this "
+                "clinic that it has: at least {n}. It gets no new copies.",
+                "Ask that clinic to update meshpacs.",
+            ).format(clinic=context.name_of(node), n=count)
+            found.append(problem)
+    return found

@@ -10,6 +10,7 @@ from meshpacs.mesh.replication.copy_count import DAY_S, CopyPolicy, wanted_copie
 from meshpacs.mesh.replication.demand_table import StudyDemand
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.views import PopularStudyView, PopularView
 from meshpacs.node.study_state.views import Demand
@@ -22,10 +23,13 @@ ANSWER_S = 5.0
 
 
 class PopularStudies:
-    def __init__(self, context: NodeContext, store: Callable[[], CopyStore | None]) -> None:
+    def __init__(
+        self, context: NodeContext, access: ReadAccess, store: Callable[[], CopyStore | None]
+    ) -> None:
         """`store` returns the open `CopyStore`, if any."""
         self._context = context
         self._store = store
+        self._access = access
         context.requests.serve(AskPopular, self._answer)
 
     async def of_mesh(self) -> PopularView:
@@ -54,7 +58,9 @@ class PopularStudies:
 
     async def of_node(self) -> list[PopularStudyView]:
         """The most used studies that this node coordinates."""
-        return self._views(self._context.node, await self._most_used())
+        return self._views(
+            self._context.node, (await self._answer(self._context.node, AskPopular())).studies
+        )
 
     async def of_study(self, coordinator: NodeId, study_uid: str) -> Demand | None:
         """A study's demand; None if nobody has used it, or its coordinator does not say it."""
@@ -80,8 +86,11 @@ class PopularStudies:
             "popular_studies_unheard",
         )
 
-    async def _answer(self, _peer: NodeId, question: AskPopular) -> Popular:
-        return Popular(await self._most_used(question.study_uid))
+    async def _answer(self, peer: NodeId, question: AskPopular) -> Popular:
+        studies = await self._most_used(question.study_uid)
+        uids = [each.study_uid for each in studies]
+        unreadable = await self._access.unreadable(peer, uids, also_absent=True)
+        return Popular(tuple(each for each in studies if each.study_uid not in unreadable))
 
     def _views(self, node: NodeId, studies: Iterable[PopularStudy]) -> list[PopularStudyView]:
         return [

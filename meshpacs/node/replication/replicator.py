@@ -28,6 +28,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.outgoing.member_source import MemberSources
+from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
 from meshpacs.node.replication.checks import missing_studies
 from meshpacs.node.replication.copy_maker import CopyMaker
@@ -41,6 +42,7 @@ from meshpacs.node.replication.hourly_contacts import CopyContacts
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.leased_copy_eviction import CopySpace
 from meshpacs.node.replication.link_pool import CopyLinks
+from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.replication.offers import CopyOffers
 from meshpacs.node.replication.pending_writes import PendingNotes
 from meshpacs.node.replication.popular import PopularStudies
@@ -97,6 +99,7 @@ class CopyService:
         sources: MemberSources,
         manifests: ManifestStore,
         rules: StudyRules,
+        access: ReadAccess,
         times: CopyTimes | None = None,
     ) -> None:
         self._context = context
@@ -118,7 +121,8 @@ class CopyService:
         self._uses = PendingUses()
         self.pinned: list[Callable[[], Collection[str]]] = []
         """Each returns studies that the cache must keep for another feature."""
-        self.popular = PopularStudies(context, lambda: self.store)
+        self.popular = PopularStudies(context, access, lambda: self.store)
+        sources.may_copy = OfferCheck(context, access, lambda: self.store).may_copy
         sources.gate.rules.append(ExcludedStudies(context, rules, lambda: self.store).withheld)
         self._disk_lock = trio.Lock()
         """Held while a portable disk is written or read."""

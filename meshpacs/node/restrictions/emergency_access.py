@@ -17,7 +17,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import Worker
 from meshpacs.dataset import attributes
-from meshpacs.dataset.attributes import Level, first_text
+from meshpacs.dataset.attributes import first_text
 from meshpacs.mesh.protocol.messages import DeclareEmergency, EmergencyAccess
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.mesh.transport.link import Link
@@ -26,14 +26,20 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.erasure.mesh_erasure import Erasures
-from meshpacs.node.patients.person import BIRTH_DATE
+from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.restrictions.emergency_file import BorrowedStudy, OpenedPatient, OpenEmergencies
+from meshpacs.node.restrictions.emergency_queries import (
+    candidates_of,
+    identifies,
+    is_meant,
+    request_for,
+    requested_study,
+)
 from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.delivery import is_uid
-from meshpacs.query.matching import universal
-from meshpacs.query.order import ACCESSION
+from meshpacs.query.naming import named_in
 from meshpacs.query.query import Query
 
 OPEN_S = 24 * 3600
@@ -53,13 +59,6 @@ REASON_CHARACTERS = 300
 LOOK_S = 10.0
 """Seconds between two checks for expired access."""
 
-NAMING = frozenset(
-    {attributes.PATIENT_ID, attributes.PATIENT_NAME, ACCESSION, attributes.STUDY_INSTANCE_UID}
-)
-"""An emergency query must have at least one of these attributes."""
-
-PERSON = NAMING | {attributes.ISSUER_OF_PATIENT_ID, BIRTH_DATE}
-
 
 class EmergencyView(Frozen):
     """The result of a request for emergency access."""
@@ -69,7 +68,7 @@ class EmergencyView(Frozen):
     until_us: Micros
     """The end of the access; 0 if no study was opened."""
     unclear: bool
-    """Whether a clinic has opened nothing, because several restricted patients fit."""
+    """Whether a clinic has opened nothing, because several patients fit, or none is named."""
     silent: tuple[str, ...]
     """Clinics that have not answered."""
 
@@ -81,6 +80,7 @@ class Emergencies(Component):
     _store: NoteStore
     _erasures: Erasures
     _audit: AuditLog
+    _access: ReadAccess
 
     def __post_init__(self) -> None:
         self._context.requests.serve(DeclareEmergency, self.answer)
@@ -103,20 +103,16 @@ class Emergencies(Component):
                 "Emergency access needs a reason.",
                 "Write a few words, up to {characters} characters.",
             ).format(characters=REASON_CHARACTERS)
-        narrow = (
-            Query(Level.STUDY, tuple(key for key in query.keys if key[0] in PERSON))
-            for query in queries
-        )
-        messages = [
-            DeclareEmergency(query, reason, acting_user().name)
-            for query in narrow
-            if _names_patient(query)
-        ]
-        if not messages:
+        requests, user = [*filter(None, map(request_for, queries))], acting_user().name
+        if not requests:
             raise LocalFault(
                 "Emergency access is for one patient, and the search names none.",
-                "Give PatientID, PatientName, AccessionNumber or StudyInstanceUID.",
+                "Give the whole family name and given name, or an exact Patient ID, accession "
+                "number or Study Instance UID.",
             )
+        for each in requests:
+            await self._grant(self._context.node, each, user, reason)
+        messages = [DeclareEmergency(each, reason, user) for each in requests]
         nodes, ask = self._context.other_archives(), partial(_ask, messages)
         found = await ask_members(
             self._context.connections, nodes, ask, ANSWER_S, "emergency_unheard"
@@ -136,6 +132,11 @@ class Emergencies(Component):
             unclear=any(answer.unclear for answer in answers),
             silent=tuple(sorted(map(self._context.name_of, silent))),
         )
+
+    async def _grant(self, node: NodeId, request: Query, user: str, reason: str) -> None:
+        """Let a clinic that may not browse read the patient or the study of its request."""
+        uid = requested_study(request)
+        await self._access.open_in_emergency(node, named_in(request), uid, user, reason)
 
     async def _remove_borrowed(self) -> None:
         borrowed, now_s = self._restrictions.borrowed(), self._store.now_s
@@ -168,16 +169,22 @@ class Emergencies(Component):
         """Open the studies of a restricted patient to a member.
 
         Raises:
-            PeerFault: it has stated no reason, or names no patient.
+            PeerFault: it has stated no reason.
         """
         reason = " ".join(message.reason.split())
-        if not reason or len(reason) > REASON_CHARACTERS or not _names_patient(message.query):
-            raise PeerFault("An emergency has no reason, or names no patient.")
+        if not reason or len(reason) > REASON_CHARACTERS:
+            raise PeerFault("An emergency has no reason.")
+        query, limits = message.query, self._access.lists.limits(node)
+        is_limited = limits is not None and self._context.node not in limits.open_origins
+        if not identifies(query, is_limited=is_limited):
+            return EmergencyAccess((), unclear=True)
+        await self._grant(node, query, message.user.strip()[:64], reason)
         executor = self._context.executor
         restricted = await executor.read(self._recipients.for_emergencies)
         if not restricted:
             return EmergencyAccess(())
-        rows, _ = await executor.search(message.query)
+        rows, _ = await executor.search(candidates_of(query), self._access.filter(node))
+        rows = tuple(row for row in rows if is_meant(query, row.record))
         found = {first_text(row.record, attributes.STUDY_INSTANCE_UID) for row in rows}
         patients = list(dict.fromkeys(restricted[uid] for uid in restricted if uid in found))
         if len(patients) > MOST_PATIENTS:
@@ -189,6 +196,8 @@ class Emergencies(Component):
         opened = tuple(OpenedPatient(patient, node, user, until_s) for patient in patients)
         await self._restrictions.change(lambda now: _open(now, opened, self._store.now_s))
         studies = tuple(uid for uid in restricted if restricted[uid] in patients)
+        unreadable = await self._access.unreadable(node, studies, also_absent=True)
+        studies = tuple(uid for uid in studies if uid not in unreadable)
         for study_uid in studies:
             self._audit.note(
                 Event.CHANGED,
@@ -232,12 +241,6 @@ async def _ask(messages: Sequence[DeclareEmergency], link: Link) -> list[Emergen
         if len(answer.studies) > MOST_STUDIES or not all(map(is_uid, answer.studies)):
             raise PeerFault("Its answer to an emergency has invalid or too many studies.")
     return answers
-
-
-def _names_patient(query: Query) -> bool:
-    return query.level is Level.STUDY and any(
-        tag in NAMING and not universal(value) for tag, value in query.keys
-    )
 
 
 def _borrow(now: OpenEmergencies, studies: Collection[str], until_s: int) -> OpenEmergencies:

@@ -11,7 +11,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.query.matching import EMPTY
-from meshpacs.query.query import CompletenessReport, Query, Row, Rules, Status
+from meshpacs.query.query import CompletenessReport, Query, QueryPurpose, Row, Rules, Status
 
 STUDY_DATE = 0x0008_0020
 FIRST_DAY = date(1900, 1, 1)
@@ -66,4 +66,5 @@ def _query(days: Days) -> Query:
         keys=((STUDY_DATE, (wanted,)),),
         returns=(UNIQUE_KEYS[Level.STUDY],),
         rules=Rules(empty_value=days is None),
+        purpose=QueryPurpose.ADMIN,
     )

@@ -1,19 +1,30 @@
 """`Finder`: sends queries to the mesh, or to this archive alone."""
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Protocol
 
 import trio
 
 from meshpacs.common.ids import SECOND, Micros, NodeId
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import UNIQUE_KEYS, Level
 from meshpacs.mesh.fetching.fetch_services import Located
 from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers, no_holdings
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.search.match_pages import MatchPages
 from meshpacs.query.merge import Progress, QueryResult
-from meshpacs.query.query import CompletenessReport, Everyone, Query, Row, Scope, Status
+from meshpacs.query.naming import named_in
+from meshpacs.query.query import (
+    CompletenessReport,
+    Everyone,
+    Query,
+    QueryPurpose,
+    ReaderLimits,
+    Row,
+    Scope,
+    Status,
+)
 
 CANCEL_QUERY_S = 1.0
 """Seconds that the end of a query may wait for the engine, which cancels it at the members."""
@@ -21,12 +32,31 @@ CANCEL_QUERY_S = 1.0
 PATIENT_WAIT_S = 3
 """Seconds to wait for members when a patient's studies are searched for, as for C-FIND."""
 
+Answers = tuple[Mapping[NodeId, tuple[Row, ...]], CompletenessReport]
+
+
+class Naming(Protocol):
+    """Applies the owners' lists to this clinic's queries; see `readers/own_queries.py`."""
+
+    def unreadable(self) -> Collection[str]:
+        """The studies to leave out of a search of this archive."""
+
+    async def prepare(self, query: Query, *, for_own: bool) -> tuple[Query, ReaderLimits | None]:
+        """Grant the patients whom a query names; return it as members get it, and its limits.
+
+        `for_own` also names this clinic's patient whose Patient ID or study the query has.
+        """
+
+    def note_rows(self, rows: Iterable[Row]) -> None:
+        """Remember the patients of found studies, to name them again before a fetch."""
+
 
 class Finder:
-    def __init__(self, context: NodeContext, holdings: AskHolders) -> None:
+    def __init__(self, context: NodeContext, holdings: AskHolders, naming: Naming) -> None:
         """`holdings` asks holders which instances they have, if their answers differ."""
         self.context = context
         self.holdings = holdings
+        self._naming = naming
         self._modalities: tuple[int, frozenset[str]] = -1, frozenset()
         """An index transaction, and the archive's modalities up to it."""
 
@@ -50,11 +80,11 @@ class Finder:
         """
         context = self.context
         if local_only:
-            yield LocalQuery(context, query, self.holdings)
+            yield LocalQuery(context, query, self.holdings, await self.unreadable(query))
             return
         expected = sum(member.answers for member in context.roster.members().values())
         pending = await self._pending_query(query, expected)
-        async with _sent_to_mesh(context, pending, scope, budget_us):
+        async with self._sent(pending, scope, budget_us):
             yield pending
 
     @asynccontextmanager
@@ -72,10 +102,36 @@ class Finder:
             pending = None
             if not local_only:
                 pending = await self._pending_query(query)
-                await stack.enter_async_context(
-                    _sent_to_mesh(self.context, pending, scope, budget_us)
-                )
-            yield MatchPages(self.context, query, pending, holdings, stack)
+                await stack.enter_async_context(self._sent(pending, scope, budget_us))
+            unreadable = await self.unreadable(query)
+            unnamed = replace(query, named=None)
+            yield MatchPages(self.context, unnamed, pending, holdings, stack, unreadable)
+
+    async def unreadable(self, query: Query) -> Collection[str]:
+        """Grant the patients whom a query names; return what a local search leaves out."""
+        if named_in(query):
+            await self._naming.prepare(query, for_own=False)
+        return self._naming.unreadable()
+
+    async def ask_everyone(self, query: Query) -> Answers:
+        """Like the function `ask_everyone`, for a user: holders that were off get the name."""
+        pending = await self._pending_query(query, for_own=False)
+        async with self._sent(pending, Everyone(), None):
+            return await pending.answers()
+
+    async def locate(self, study_uid: str) -> Located:
+        """Ask all members which of them hold a study, and let this clinic read it."""
+        return _located(self.context, *await self.ask_everyone(_by_uid(study_uid)))
+
+    @asynccontextmanager
+    async def _sent(
+        self, pending: PendingQuery, scope: Scope | None, budget_us: Micros | None
+    ) -> AsyncIterator[None]:
+        try:
+            async with _sent_to_mesh(self.context, pending, scope, budget_us):
+                yield
+        finally:
+            self._naming.note_rows(row for rows in pending.rows.values() for row in rows)
 
     async def find_quickly(self, query: Query, *, local_only: bool = False) -> QueryResult:
         """The result of a query that waits only briefly for other members."""
@@ -95,28 +151,31 @@ class Finder:
 
     async def count_lost(self, query: Query) -> int:
         """The number of studies that this node has lost, and that may match."""
-        count = self.context.engine_driver.count_lost
-        return 0 if count is None else await count(query, None)
+        return await self.context.engine_driver.answering.answered(query, None, ())
 
-    async def _pending_query(self, query: Query, expected: int = 0) -> PendingQuery:
+    async def _pending_query(
+        self, query: Query, expected: int = 0, *, for_own: bool = True
+    ) -> PendingQuery:
         context = self.context
+        query, limits = await self._naming.prepare(query, for_own=for_own)
         pending = PendingQuery(
-            query, expected, self.holdings, context.names, context.outdated_members
+            query, expected, self.holdings, context.names, context.outdated_members, limits
         )
         if context.node not in context.roster.members():  # a revoked node has its own studies
-            rows, _ = await context.executor.search(query)
+            rows, _ = await context.executor.search(query, self._naming.unreadable())
             pending.add_rows(context.node, rows)
         return pending
 
 
-class LocalQuery:
+class LocalQuery(Component):
     """A query to this node's archive only, with the interface of `PendingQuery`."""
 
-    def __init__(self, context: NodeContext, query: Query, holdings: AskHolders) -> None:
-        """The search starts with `result`."""
-        self._context = context
-        self._query = query
-        self._holdings = holdings
+    _context: NodeContext
+    _query: Query
+    _holdings: AskHolders
+    _unreadable: Collection[str]
+
+    def __post_init__(self) -> None:
         self._reported = False
 
     def __aiter__(self) -> AsyncIterator[Progress]:
@@ -132,7 +191,7 @@ class LocalQuery:
     async def result(self) -> QueryResult:
         context = self._context
         unindexed = await context.executor.unindexed(self._query)
-        rows, truncated = await context.executor.search(self._query)
+        rows, truncated = await context.executor.search(self._query, self._unreadable)
         result = await merge_answers(
             self._query,
             {context.node: rows},
@@ -145,13 +204,22 @@ class LocalQuery:
 
 
 async def locate_study(context: NodeContext, study_uid: str) -> Located:
-    """Ask all members which of them hold a study.
+    """Ask all members which of them hold a study, whoever may read it.
 
     Raises:
         Unavailable: too many queries, or the node is stopping.
     """
-    query = Query(Level.STUDY, keys=((UNIQUE_KEYS[Level.STUDY], (study_uid,)),))
-    rows, report = await ask_everyone(context, query)
+    query = replace(_by_uid(study_uid), purpose=QueryPurpose.ADMIN)
+    return _located(context, *await ask_everyone(context, query))
+
+
+def _by_uid(study_uid: str) -> Query:
+    return Query(Level.STUDY, keys=((UNIQUE_KEYS[Level.STUDY], (study_uid,)),))
+
+
+def _located(
+    context: NodeContext, rows: Mapping[NodeId, tuple[Row, ...]], report: CompletenessReport
+) -> Located:
     complete = (Status.ANSWERED, Status.TRUNCATED)
     others = [member for member in report.asked if member.node != context.node]
     return Located(
@@ -161,9 +229,7 @@ async def locate_study(context: NodeContext, study_uid: str) -> Located:
     )
 
 
-async def ask_everyone(
-    context: NodeContext, query: Query
-) -> tuple[Mapping[NodeId, tuple[Row, ...]], CompletenessReport]:
+async def ask_everyone(context: NodeContext, query: Query) -> Answers:
     """Ask all members; return the rows of each, and the report.
 
     Raises:

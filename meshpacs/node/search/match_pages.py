@@ -5,7 +5,7 @@ of them over bulk links, and the rows of all holders are merged while they arriv
 sorted, the pages are not.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
 
@@ -14,7 +14,7 @@ from meshpacs.common.errors import MeshError, PeerFault
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_LISTED_ROWS
 from meshpacs.common.logger import log
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.fetching.row_pages import RowPages
 from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers, no_holdings
 from meshpacs.mesh.transport.link import MessageChannel
@@ -24,27 +24,20 @@ from meshpacs.query.merge_pages import PagedRows
 from meshpacs.query.query import CompletenessReport, Query, Row, Status
 
 
-class MatchPages:
+class MatchPages(Component):
     """The matches of one query. `Finder.find_pages` creates it."""
 
-    def __init__(
-        self,
-        context: NodeContext,
-        query: Query,
-        pending: PendingQuery | None,
-        holdings: AskHolders,
-        stack: AsyncExitStack,
-    ) -> None:
-        """`pending` is the query to the mesh; None: only this archive is searched.
+    _context: NodeContext
+    _query: Query
+    _pending: PendingQuery | None
+    """The query to the mesh; None: only this archive is searched."""
+    _holdings: AskHolders
+    _stack: AsyncExitStack
+    """Closes the links to members."""
+    _unreadable: Collection[str]
 
-        `stack` closes the links to members.
-        """
-        self._context = context
-        self._query = query
-        self._pending = pending
-        self._holdings: AskHolders = holdings
-        self._stack = stack
-        self._paged = PagedRows(query.level)
+    def __post_init__(self) -> None:
+        self._paged = PagedRows(self._query.level)
         self._first: Mapping[NodeId, tuple[Row, ...]] = {}
         """The rows that each holder returned with its answer."""
         self._report: CompletenessReport | None = None
@@ -90,7 +83,7 @@ class MatchPages:
         if self._pending is None:
             own = self._context.node
             self._unindexed = await self._context.executor.unindexed(self._query)
-            rows, truncated = await self._context.executor.search(self._query)
+            rows, truncated = await self._context.executor.search(self._query, self._unreadable)
             self._first, long = {own: rows}, {own} if truncated else set()
         else:
             self._first, self._report = await self._pending.answers()
@@ -115,7 +108,8 @@ class MatchPages:
 
     async def _read_page(self, holder: NodeId) -> None:
         if holder == self._context.node:
-            page = await self._context.executor.search_page(self._query, self._own)
+            executor = self._context.executor
+            page = await executor.search_page(self._query, self._own, self._unreadable)
             self._own = page.end or START
             self._paged.add(holder, page.rows, last=page.end is None)
             return

@@ -22,6 +22,7 @@ from meshpacs.query.query import (
     Order,
     Position,
     Query,
+    ReaderLimits,
     Row,
     Scope,
     Status,
@@ -60,6 +61,7 @@ class FoundStudies(Frozen):
     TRUNCATED: its release cannot sort, and it has more studies than it has sent.
     """
     ended: bool = True
+    limits: ReaderLimits | None = None
 
 
 Show = Callable[[FoundStudies], Awaitable[None]]
@@ -76,7 +78,7 @@ async def search_own_archive(
             unindexed = await finder.context.executor.unindexed(query)
         except TextIndexOff:
             return {}, [MemberAnswer(own, Status.TEXT_OFF)]
-        rows, more = await finder.context.executor.search(query)
+        rows, more = await finder.context.executor.search(query, await finder.unreadable(query))
         status = Status.TRUNCATED if more else Status.ANSWERED
         return {own: rows}, [MemberAnswer(own, status, unindexed=unindexed)]
 
@@ -103,7 +105,7 @@ async def search_all_clinics(
     Raises:
         Unavailable: there are too many queries, or the node is stopping.
     """
-    page = _Page(search, order, restricted)
+    page, limits = _Page(search, order, restricted), list[ReaderLimits]()
 
     async def ask(queries: Sequence[Query]) -> list[Answer]:
         async with AsyncExitStack() as stack:
@@ -117,11 +119,13 @@ async def search_all_clinics(
                 nursery.start_soon(_show_progress, finder, page, pending, show, ended)
                 answers = [await each.answers() for each in pending]
                 ended.set()
+            limits.extend(report.limits for _, report in answers if report.limits)
             return [(rows, report.asked) for rows, report in answers]
 
     await page.fill(ask)
     # Clinics can have different images of a study; now it is asked who has which.
-    await show(await page.found(finder.holdings))
+    found = await page.found(finder.holdings)
+    await show(replace(found, limits=min(limits, key=lambda each: each.is_named, default=None)))
 
 
 class _Page:
@@ -265,7 +269,7 @@ async def find_text(
     results = []
     for query in search.queries:
         if like.level is not Level.PATIENT or ACCESSION not in dict(query.keys):
-            asked = replace(like, keys=query.keys)
+            asked = replace(like, keys=query.keys, named=query.named)
             async with finder.find(asked, scope, local_only=local_only, budget_us=budget_us) as one:
                 results.append(await one.result())
     matches = {

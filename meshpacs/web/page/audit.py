@@ -1,7 +1,7 @@
-"""The view "Audit log": filters, pages, and an export as CSV."""
+"""The view "Audit log": filters, pages, an export as CSV, and the printout for a patient."""
 
 from collections.abc import Iterator, Mapping
-from datetime import date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from itertools import islice
 
 import trio
@@ -11,9 +11,12 @@ from starlette.responses import Response, StreamingResponse
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.structs import Frozen
+from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.audit.browsing import COLUMNS, AuditFilter, csv_rows, csv_text
-from meshpacs.node.audit.messages import PREFETCHED_FROM, Event
+from meshpacs.node.audit.messages import NAMED, PREFETCHED_FROM, Event
+from meshpacs.node.audit.views import AccessState
 from meshpacs.web.page.settings import settings_page
+from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.view_base import (
     HEADERS,
     Views,
@@ -80,6 +83,40 @@ class AuditViews(Views):
             events=EVENTS,
             prefetched_from=PREFETCHED_FROM,
             checked=await self._node.audit.check() if "check" in query else None,
+        )
+
+    @get("/patients/{study}/accesses", UserRole.ADMINISTRATOR)
+    async def of_patient(self, request: Request) -> Response:
+        """Who has read one person's studies that this clinic owns, at any clinic."""
+        node, texts = self._node, texts_of(request)
+        person = await node.patients.person_of(request.path_params["study"])
+        studies = {}
+        for match in (person.study, *(await node.patients.studies(person)).matches):
+            row = study_row(node, match, {})
+            if await node.context.executor.read(node.ownership.owns, row.uid):
+                studies[row.uid] = f"{texts.day(row.day)} {row.description}".strip()
+        if not studies:
+            raise LocalFault("This clinic owns no study of this patient.", "Ask their owner.")
+        found = await node.audit_requests.about_studies(studies)
+
+        def dated(at_us: Micros) -> str:
+            at = datetime.fromtimestamp(at_us / SECOND, UTC).astimezone()
+            return texts.day_time(f"{at:%Y%m%d}", f"{at:%H%M}")
+
+        partial = (c for c in found.clinics if c.truncated or c.state is not AccessState.ANSWERED)
+        return self._writer.page(
+            request,
+            "patient_accesses.html",
+            patient=person.patient,
+            name=" · ".join(readable_names(person.patient.patient_name)),
+            studies=studies,
+            entries=[each for each in found.accesses if EVENTS.get(each.event) != "asked"],
+            missing=[clinic.name for clinic in partial],
+            events=EVENTS,
+            named=NAMED,
+            dated=dated,
+            now_us=node.context.clock.wall(),
+            clinic_name=node.context.config.config.name,
         )
 
     @get("/settings/audit.csv", UserRole.ADMINISTRATOR)

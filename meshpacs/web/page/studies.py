@@ -18,7 +18,7 @@ from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.search.study_search import FoundStudies, search_all_clinics, search_own_archive
 from meshpacs.query.order import COLUMNS
-from meshpacs.query.query import MemberAnswer, Position, Status
+from meshpacs.query.query import MemberAnswer, Position, ReaderLimits, Status
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.study_filters import (
     MODALITIES,
@@ -86,7 +86,12 @@ class Studies(Views):
         """Open restricted studies of the patient who was searched, and list them."""
         search = _known_search(request)
         reason = (await read_form(request)).get("reason", "")
-        await self._node.emergencies.declare(search.read().queries, reason)
+        opened = await self._node.emergencies.declare(search.read().queries, reason)
+        if opened.unclear and not opened.studies:
+            raise LocalFault(
+                "A clinic has opened nothing, because the search does not name one patient.",
+                "Search for the patient by family name, given name and birth date first.",
+            )
         return _show(request, search)
 
     @get("/studies")
@@ -110,6 +115,7 @@ class Studies(Views):
             kept=caller.session.keep(search) if caller.session else "",
             aes=await self._destinations(request),
             refresh_s=max(REFRESH_S, node.member_count() // 2),
+            needs_names=node.naming.is_needed,
             has_issuer=bool(node.patients.own_issuer),
             **self._listed(texts_of(request), search, found, over=search.filters.here),
         )
@@ -156,7 +162,10 @@ class Studies(Views):
         self, texts: Texts, search: Search, found: FoundStudies, *, over: bool
     ) -> dict[str, Any]:
         names = self._node.names()
+        limits = found.limits or ReaderLimits((), (), is_named=False)
         return {
+            "named_only": sorted(names.get(node) or short(node) for node in limits.named_only),
+            "blocked_by": sorted(names.get(node) or short(node) for node in limits.blocked_by),
             "rows": [study_row(self._node, match, names) for match in found.matches],
             "found": found,
             "over": over,

@@ -132,7 +132,8 @@ def search_in(form: Mapping[str, str]) -> Search:
     )
     if sort.removeprefix("-") in COLUMNS:
         filters = replace(filters, sort=sort)
-    search = Search(form.get("text", ""), filters)
+    named = " ".join(form.get(part, "").strip() for part in ("family", "given", "born"))
+    search = Search(form.get("text", "") or named.strip(), filters)
     search.read()
     return replace(search, all_text="all_text" in form)
 

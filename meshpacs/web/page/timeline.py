@@ -45,7 +45,8 @@ class TimelineViews(Views):
             for r in values["certain"]
             if r.uid != study
         ]
-        return JSONResponse({"studies": listed, "missing": values["missing"]}, headers=HEADERS)
+        missing = [*dict.fromkeys(values["missing"] + values["withholding"])]
+        return JSONResponse({"studies": listed, "missing": missing}, headers=HEADERS)
 
     @get("/timeline/{study}")
     async def show(self, request: Request) -> Response:
@@ -88,5 +89,6 @@ def timeline_values(writer: PageWriter, request: Request, timeline: Timeline) ->
         "certain": [study_row(node, match, names) for match in timeline.of(Relation.SAME)],
         "possible": [[study_row(node, m, names) for m in each] for each in timeline.possible()],
         "missing": [names.get(member) or short(member) for member in timeline.missing],
+        "withholding": [names.get(member) or short(member) for member in timeline.withholding],
         "can_decide": staff and bool(node.patients.own_issuer),
     }

@@ -59,7 +59,7 @@ class ShareRequests:
         held = await executor.read(
             lambda: {entry.series_uid for entry in executor.archive.study_entries(study)}
         )
-        if not held:
+        if not held or await self._node.access.unreadable(self._node.node, [study]):
             raise LocalFault(
                 "The study is not in this clinic's archive.", f"First: `meshpacs fetch {study}`."
             )

@@ -32,5 +32,6 @@ async def _has_ended(node: NodeService, share: Share) -> bool:
         decided
         or node.access_changes.is_removed(share.credential)
         or study in await node.gate.withheld(LinkVisitor())
+        or bool(await node.access.unreadable(node.node, [study]))
         or (share.patients is not None and not await rules.patients(study) <= share.patients)
     )

@@ -164,6 +164,8 @@ def test_every_key_of_the_file_takes_effect():
         access_share=("Ost",),
         readers_consent="opt-in",
         readers_browse=("Ost",),
+        readers_names_per_day=7,
+        readers_patients_per_hour=8,
         readers_blocked=("West",),
         research_count_for=("Lab",),
         prefetch_enabled=True,

@@ -173,6 +173,9 @@ class Clinics:
             return read(bytes(answer.data)) if isinstance(answer, Chunk) else None
 
     async def copy_chunk(self):
+        offer = "INSERT OR REPLACE INTO offers VALUES (?1, ?2, x'', ?3, 0, ?3 + 60, 1)"
+        now_s = self.nord.context.clock.wall_s()
+        await self.nord.service.copies.store.execute(offer, STUDY, self.sued.context.node, now_s)
         return await self.member_chunk(self.sued.context.connections.copies)
 
     async def correct(self):

@@ -18,6 +18,7 @@ from meshpacs.mesh.engine_driver import Clock
 from meshpacs.mesh.replication.presence import ALWAYS, pack_hours
 from meshpacs.node.core.member_requests import MemberRequests
 from meshpacs.node.core.study_events import StudyEvents
+from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.replication.study_rules import StudyRules
 from tests.mesh.fetching.fetch_nodes import STUDY, FetchNode, FetchNodes
@@ -68,6 +69,7 @@ class CopyingNode(FetchNode):
             own_allowed_holders=self.allowed_holders,
             other_archives=lambda: [node for node in self.nodes.members() if node != self.node],
             outdated_members=set,
+            is_shut_out=lambda *_: False,
             archive=self.archive,
             executor=ArchiveExecutor(self.archive),
             clock=Clock(lambda: int((self.nodes.start_s + trio.current_time()) * 1_000_000)),
@@ -85,6 +87,9 @@ class CopyingNode(FetchNode):
             sources=self.sources,
             manifests=self.manifest_store,
             rules=self.rules,
+            access=ReadAccess(
+                self.context, SimpleNamespace(limits=lambda _: None), None, self.rules, None
+            ),
             times=self.times,
         )
         self.scope, self.ended = trio.CancelScope(), trio.Event()

@@ -179,7 +179,7 @@ class Counts:
         told = f"about {answer.patients}" if answer.patients else f"fewer than {STEP}"
         detail = f"counted {told} patients for: {text}"
         self._registry.shared.audit.note(
-            Event.COUNTED, clinic=context.name_of(asker), detail=detail
+            Event.QUERIED, clinic=context.name_of(asker), detail=detail
         )
         return answer
 

@@ -73,8 +73,12 @@ def _warning(text: str) -> str:
 def missing_members(report: CompletenessReport, names: Mapping[NodeId, str]) -> str:
     """Which members have not answered, as a sentence; empty if all have."""
     missing = [member for member in report.asked if member.status is not Status.ANSWERED]
+    limited = ""
+    if report.withholding:
+        owners = (_latin(names.get(n, "")) or n.hex()[:8] for n in report.withholding[:MAX_NAMED])
+        limited = f" These answer only for a named patient, or not at all: {', '.join(owners)}."
     if not missing:
-        return ""
+        return limited.strip()
     shown = ", ".join(
         f"{_latin(names.get(member.node, '')) or member.node.hex()[:8]} ({member.status})"
         for member in missing[:MAX_NAMED]
@@ -82,7 +86,7 @@ def missing_members(report: CompletenessReport, names: Mapping[NodeId, str]) -> 
     if len(missing) > MAX_NAMED:
         shown += f" and {len(missing) - MAX_NAMED} others"
     asked = len(report.asked)
-    return f"{asked - len(missing)} of {asked} clinics answered. Missing: {shown}."
+    return f"{asked - len(missing)} of {asked} clinics answered. Missing: {shown}.{limited}"
 
 
 def _latin(name: str) -> str:

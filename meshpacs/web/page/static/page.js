@@ -54,6 +54,8 @@ for (const button of document.querySelectorAll("[data-back]")) {
   button.addEventListener("click", () => history.back());
 }
 
+document.querySelector("[data-print]")?.addEventListener("click", () => print());
+
 // What cannot be taken back is confirmed first.
 addEventListener("submit", (event) => {
   const question = event.target.dataset.confirm;

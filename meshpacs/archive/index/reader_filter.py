@@ -1,0 +1,116 @@
+"""`ReaderFilter`: limits a search to the studies that one clinic may read, by their origins.
+
+As for matching keys, SQL selects the candidates, and Python decides. `node/readers/` has the rules.
+"""
+
+import json
+import sqlite3
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import NamedTuple
+
+from meshpacs.archive.index.conditions import Condition
+from meshpacs.archive.index.instance_header import unpack
+from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Frozen
+from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, stripped_text
+
+FEW_STUDIES = 1_000
+"""If a clinic may read fewer studies, selecting them is faster than reading a sort order."""
+
+
+class IndexedPatient(NamedTuple):
+    """The patient in one row of the table of studies."""
+
+    row: int
+    study_uid: str
+    birth_day: int
+    """0 if the birth date is missing or invalid."""
+    name: str
+    patient_id: str
+
+
+class ReaderFilter(Frozen):
+    """The studies that one clinic may read. As a collection, it has only the `withheld` ones."""
+
+    withheld: Collection[str]
+    node: NodeId
+    """This node, the origin of the studies that were received here."""
+    open_origins: frozenset[NodeId]
+    """The origins whose studies the clinic owns, or may browse."""
+    granted: Callable[[], Collection[int]]
+    """Returns the rows of studies for which the clinic may have a grant."""
+    may_read: Callable[[str], bool]
+    """Decides about a study that has another origin."""
+
+    def __contains__(self, study_uid: object) -> bool:
+        return study_uid in self.withheld
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.withheld)
+
+    def __len__(self) -> int:
+        return len(self.withheld)
+
+    def __bool__(self) -> bool:
+        return bool(self.withheld)
+
+    def shows(self, con: sqlite3.Connection, study_uid: str) -> bool:
+        origins = origins_of(con, study_uid, self.node)
+        return bool(origins and origins <= self.open_origins) or self.may_read(study_uid)
+
+    def condition(self) -> Condition:
+        """A test of each study `t` that the other conditions select."""
+        signed = (
+            "EXISTS (SELECT 1 FROM manifests m INDEXED BY manifests_study"  # noqa: S608
+            f" WHERE m.study_uid = t.study_uid AND +origin IN ({self._origins()}))"
+        )
+        tests = [signed, "+t.study IN (SELECT value FROM json_each(?))"]
+        if self.node in self.open_origins:
+            tests.insert(0, "+t.study IN received_studies")
+        return f"({' OR '.join(tests)})", (json.dumps([*self.granted()]),)
+
+    def selection(self, con: sqlite3.Connection) -> Condition | None:
+        """A condition that selects the candidates by itself; None unless they are few."""
+        signed = f"FROM manifests WHERE origin IN ({self._origins()})"
+        received = f"SELECT study FROM received_studies WHERE {self.node in self.open_origins}"  # noqa: S608
+        many = f"{received} UNION ALL SELECT 1 {signed} LIMIT 1 OFFSET {FEW_STUDIES}"
+        if con.execute(many).fetchone():
+            return None
+        selected = (
+            f"t.study IN ({received} UNION SELECT value FROM json_each(?)"  # noqa: S608
+            f" UNION SELECT study FROM studies WHERE study_uid IN (SELECT study_uid {signed}))"
+        )
+        return selected, (json.dumps([*self.granted()]),)
+
+    def _origins(self) -> str:
+        return ", ".join(f"x'{origin.hex()}'" for origin in self.open_origins)
+
+
+def origins_of(con: sqlite3.Connection, study_uid: str, node: NodeId) -> set[NodeId]:
+    """The nodes that have received instances of a study, erased ones too. `node` is this one."""
+    rows = con.execute(
+        "SELECT origin FROM manifests INDEXED BY manifests_study WHERE study_uid = ?1 UNION ALL"
+        " SELECT ?2 FROM studies JOIN received_studies USING (study) WHERE study_uid = ?1",
+        (study_uid, node),
+    )
+    return {NodeId(origin) for (origin,) in rows}
+
+
+def indexed_patients(
+    con: sqlite3.Connection,
+    study_uids: Iterable[str] = (),
+    birth_days: Iterable[int] = (),
+    changed_after: int | None = None,
+) -> list[IndexedPatient]:
+    """The patients of the studies that have one of these UIDs or birth days, or have changed."""
+    tests: list[tuple[str, object]] = [("study_uid = ?", uid) for uid in study_uids]
+    tests += [("birth_date = ?", day) for day in birth_days]
+    tests += [] if changed_after is None else [("changed > ?", changed_after)]
+    found = []
+    for test, value in tests:
+        select = f"SELECT study, study_uid, birth_date, record FROM studies WHERE {test}"  # noqa: S608
+        for row, uid, day, packed in con.execute(select, (value,)):
+            record = unpack(packed)
+            name, number = stripped_text(record, PATIENT_NAME), stripped_text(record, PATIENT_ID)
+            found.append(IndexedPatient(row, uid, day if isinstance(day, int) else 0, name, number))
+    return found

@@ -1,0 +1,56 @@
+"""`QueryAnswers`: applies the gate's rules and the owners' lists to the queries of the mesh."""
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+
+from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Component
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.outgoing.gate import Gate, OtherMember
+from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.activity import MemberActivity
+from meshpacs.query.naming import exact_values, named_by_keys, named_in
+from meshpacs.query.query import Query, QueryRefused, Row
+
+
+class QueryAnswers(Component):
+    """The `Answering` of the engine's driver."""
+
+    _context: NodeContext
+    _gate: Gate
+    _access: ReadAccess
+    _activity: MemberActivity
+    _catch_up: Callable[[], Awaitable[None]]
+    """Makes sure that no erasure was missed."""
+    _count_lost: Callable[[Query, NodeId | None], Awaitable[int]]
+
+    async def withheld(self, query: Query, asker: NodeId | None) -> Collection[str]:
+        if asker is None:
+            return self._access.filter(self._context.node)
+        await self._context.requests.started.wait()
+        await self._catch_up()
+        if self._access.lists.limits(asker) is not None and (
+            not await self._access.name(asker, named_in(query))
+            or await self._would_mislead(query, asker)
+        ):
+            raise QueryRefused("The query names no patient, or too many.")
+        return await self._gate.left_out(OtherMember(asker))
+
+    async def _would_mislead(self, query: Query, asker: NodeId) -> bool:
+        """Whether a release that knows no lists would take a limited answer for a complete one."""
+        context, limits = self._context, self._access.lists.limits(asker)
+        members = context.roster.members()
+        if limits is None or asker not in members or not members[asker].ignores_reader_lists:
+            return False
+        if uids := exact_values(query, STUDY_INSTANCE_UID):
+            return bool(await self._access.unreadable(asker, uids))
+        owners = limits.blocked_by + (() if named_by_keys(query) else limits.named_only)
+        return context.node in owners  # while an owner is off, the answer is incomplete anyway
+
+    async def answered(self, query: Query, asker: NodeId | None, rows: Sequence[Row]) -> int:
+        if asker is not None:
+            self._activity.note_rows(asker, query, rows)
+            is_by_uid = len(query.keys) == 1 and exact_values(query, STUDY_INSTANCE_UID)
+            if self._access.lists.limits(asker) and not (is_by_uid or named_by_keys(query)):
+                return 0  # the number would tell the names of lost studies, letter by letter
+        return await self._count_lost(query, asker)

@@ -1,0 +1,170 @@
+"""`ReadAccess`: keeping a study is not reading it (PROTOCOL 5.12).
+
+A clinic reads a study if each of its owners is that clinic or lets it browse, or with a grant from
+owners that have not blocked it. This binds other members, and this clinic's users for its copies.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from functools import partial
+from math import inf
+
+import trio
+
+from meshpacs.archive.index.reader_filter import IndexedPatient, ReaderFilter
+from meshpacs.common.acting_user import ActingUser
+from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Component
+from meshpacs.dataset.person_names import fold_name
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import NAMED, Event
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.readers.grants import Grants, Reason, Subject
+from meshpacs.node.readers.lists import Limits, ReaderLists
+from meshpacs.query.delivery import is_uid
+from meshpacs.query.query import NamedPatient
+
+AUDIT_S = 10.0
+"""Seconds that the search for the studies of new grants may take."""
+
+EMERGENCY_STUDIES = 50
+"""Studies that a clinic can open by their UID in a day, as UIDs can be counted through."""
+
+
+class ReadAccess(Component):
+    _context: NodeContext
+    lists: ReaderLists
+    grants: Grants
+    _ownership: Ownership
+    _audit: AuditLog
+
+    def __post_init__(self) -> None:
+        self.node = self._context.node
+        self.refused_s: dict[NodeId, int] = {}
+        """When each clinic's names were last refused because of the daily limit."""
+
+    # ------------------------------------------------------------ who reads what
+
+    def filter(self, reader: NodeId, withheld: Collection[str] = ()) -> Collection[str]:
+        """The argument of a search that leaves out `withheld` and what a clinic may not read."""
+        if (limits := self.lists.limits(reader)) is None:
+            return withheld
+        rows, may_read = partial(self.grants.rows, reader), partial(self.may_read, reader)
+        return ReaderFilter(withheld, self.node, limits.open_origins, rows, may_read)
+
+    async def unreadable(
+        self, reader: NodeId, study_uids: Collection[str], *, also_absent: bool = False
+    ) -> set[str]:
+        """The given studies that a clinic may not read here; see `may_read`."""
+        if self.lists.limits(reader) is None:
+            return set()
+        may_read = partial(self.may_read, reader, also_absent=also_absent)
+        return await self._context.executor.read(lambda: {u for u in study_uids if not may_read(u)})
+
+    def may_read(self, reader: NodeId, study_uid: str, *, also_absent: bool = False) -> bool:
+        """Whether a clinic may read a study. For worker threads.
+
+        About one that is not here its holders decide. `also_absent` is for what this node still
+        knows of such a study: only its owners, and clinics that may browse, get that.
+        """
+        if (limits := self.lists.limits(reader)) is None:
+            return True
+        archive = self._context.archive
+        origins = archive.origins_of(study_uid, self.node)
+        if origins and origins <= limits.open_origins:
+            return True
+        owners = {*map(self._ownership.owner_of, origins)}
+        if not (patients := archive.indexed_patients([study_uid])):
+            return not also_absent or reader in (owners or {self.node})
+        if not origins.isdisjoint(limits.open_origins) and self._reads_shared(
+            reader, limits, patients
+        ):
+            return True
+        is_blocked = owners.intersection(limits.blocked_by) if owners else limits.blocked_by
+        return not is_blocked and all(self.grants.cover(reader, each) for each in patients)
+
+    def _reads_shared(
+        self, reader: NodeId, limits: Limits, patients: Sequence[IndexedPatient]
+    ) -> bool:
+        """Whether a clinic reads a study without a grant, although one of its origins limits that.
+
+        Anybody becomes an owner by attaching a file, or by storing one with a known UID. So that
+        counts only if the clinic has received the study first, or the same patient.
+        """
+        archive, uid = self._context.archive, patients[0].study_uid
+        if reader == self.node and archive.was_received_first(uid):
+            return True
+        origins = self._ownership.origins(uid)
+        if origins and origins.keys() <= limits.open_origins:  # the others have erased their part
+            return True
+        here = {entry.sop_uid for entry in archive.study_entries(uid)}
+        parts = self._ownership.parts(uid).items()
+        counts = {owner: sum(e.sop_uid in here for e in entries) for owner, entries in parts}
+        least = max([1, *(counts.get(owner, 0) for owner in limits.blocked_by)])
+        people = {(each.birth_day, fold_name(each.name)) for each in patients}
+        own = counts.get(reader, 0)
+        return own == len(here) or (len(people) == 1 and own >= least)
+
+    def owners(self, study_uid: str) -> set[NodeId]:
+        """The owners of a study, as far as the index knows them. For worker threads."""
+        origins = self._context.archive.origins_of(study_uid, self.node)
+        return {*map(self._ownership.owner_of, origins)}
+
+    # ------------------------------------------------------------ new grants
+
+    async def name(
+        self, reader: NodeId, patients: Iterable[NamedPatient], share: float = 1
+    ) -> bool:
+        """Grant patients to a clinic. False: that would take more than `share` of its limit."""
+        most = share * self._context.config.config.readers_names_per_day
+        subjects = map(Subject.of, patients)
+        if await self._grant(reader, subjects, Reason.NAMED, most, NAMED):
+            return True
+        self.refused_s[reader] = self._context.clock.wall_s()
+        return False
+
+    async def open_in_emergency(
+        self, reader: NodeId, named: Collection[NamedPatient], study_uid: str, user: str, why: str
+    ) -> None:
+        """Grant patients even past the daily limit of names, and a study by its UID, for a day."""
+        subjects = [] if await self.name(reader, named) else [*map(Subject.of, named)]
+        subjects += [Subject(0, study_uid)] if is_uid(study_uid) else []
+        detail = f"emergency: {why}"
+        await self._grant(reader, subjects, Reason.EMERGENCY, EMERGENCY_STUDIES, detail, user)
+
+    async def refer(self, reader: NodeId, study_uids: Iterable[str]) -> None:
+        """Grant studies for a day to a clinic to whose AE a user sends them."""
+        subjects = (Subject(0, uid) for uid in study_uids)
+        await self._grant(reader, subjects, Reason.DELIVERY, inf, "granted for sending to its AE")
+
+    async def _grant(
+        self,
+        reader: NodeId,
+        subjects: Iterable[Subject],
+        reason: Reason,
+        most: float,
+        detail: str,
+        user: str = "",
+    ) -> bool:
+        """Store grants, and audit each study that they open. False: they exceed the limit."""
+        limits = self.lists.limits(reader)
+        if limits is None or not limits.named_only:
+            return True
+        clinic = "" if reader == self.node else self._context.name_of(reader)
+        acting = ActingUser(user or clinic) if clinic else None
+
+        def opened(new: Sequence[Subject]) -> set[str]:
+            return {
+                patient.study_uid
+                for subject in new
+                for patient in self.grants.candidates([subject])
+                if subject.covers(patient)
+                and self.owners(patient.study_uid).intersection(limits.named_only)
+                and self.may_read(reader, patient.study_uid)
+            }
+
+        new = await self.grants.add(reader, subjects, reason, most)
+        with trio.move_on_after(AUDIT_S, shield=True):  # a cancelled search leaves its grants
+            for uid in sorted(await self._context.executor.read(opened, new) if new else ()):
+                self._audit.note(Event.QUERIED, uid, clinic=clinic, user=acting, detail=detail)
+        return new is not None

@@ -1,0 +1,192 @@
+"""`MemberActivity`: audits the listings of members, and reports unusual reading in `health`."""
+
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator
+from functools import partial
+from math import inf
+
+import trio
+
+from meshpacs.common.acting_user import ActingUser
+from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.limits import MAX_LISTED_ROWS
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Component, Mutable, field
+from meshpacs.common.workers import Worker
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
+from meshpacs.mesh.replication.copy_count import DAY_S
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import Event, listing_of
+from meshpacs.node.core.checks import day_of
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.grants import Reason, digest
+from meshpacs.query.naming import exact_values, is_for_upkeep
+from meshpacs.query.query import Query, Row
+
+LOOK_S = 1.0
+HOUR_S = 3600
+
+BULK_SHOWN_S = 3 * DAY_S
+"""Seconds for which `health` reports a bulk retrieval: longer than a weekend."""
+
+NEW_MEMBER_S = 7 * DAY_S
+
+
+class _Listing(Mutable):
+    """The studies that one member has listed within an hour."""
+
+    since_s: float
+    studies: set[str] = field(default_factory=set)
+    audited: int = 0
+    """How many of them the audit log has counted."""
+
+
+class MemberActivity(Component):
+    _context: NodeContext
+    _access: ReadAccess
+    _audit: AuditLog
+
+    def __post_init__(self) -> None:
+        self._store = self._access.grants.store
+        self._listings: dict[NodeId, _Listing] = {}
+        self._retrieved: set[tuple[NodeId, str, bool]] = set()
+        """Member, study and whether it was a prefetch, until they are stored."""
+        self.worker = Worker("member_activity", self._keep_up, LOOK_S, on_stop=self._stop)
+
+    def note_rows(self, member: NodeId, query: Query, rows: Iterable[Row]) -> None:
+        """Note the answer to a member's query, unless that is about one known study."""
+        if len(exact_values(query, STUDY_INSTANCE_UID)) != 1 and not is_for_upkeep(query):
+            listing = self._listings.setdefault(member, _Listing(trio.current_time()))
+            listing.studies.update(study.study_uid for row in rows for study in row.studies)
+
+    def note_retrieval(self, member: NodeId, study_uid: str, *, prefetch: bool) -> None:
+        self._retrieved.add((member, study_uid, prefetch))
+
+    async def _stop(self) -> None:
+        try:
+            await self._keep_up(inf)
+            await self._audit.write()
+        finally:
+            await self._store.close()
+
+    async def _keep_up(self, now_s: float | None = None) -> None:
+        """Store retrievals, and audit listings.
+
+        An open page lists every 10 s. So an hour has an entry at its first listing, whenever the
+        number of studies has doubled, and at its end.
+        """
+        read = self._context.executor.read
+        for member, listing in [*self._listings.items()]:
+            studies = listing.studies
+            is_over = (now_s or trio.current_time()) >= listing.since_s + HOUR_S
+            if is_over := is_over or len(studies) > MAX_LISTED_ROWS:
+                del self._listings[member]
+            if (count := len(studies)) > listing.audited * (1 if is_over else 2):
+                self._audit_listing(member, await read(self._count_by_owner, [*studies]))
+                listing.audited = count
+        if retrieved := {*self._retrieved}:
+            rows = await read(lambda: [*self._patients_of(retrieved)])
+            insert = "INSERT OR REPLACE INTO retrievals VALUES (?, ?, ?, ?)"
+            await self._store.execute_many(insert, rows)
+            self._retrieved -= retrieved
+
+    def _count_by_owner(self, study_uids: Iterable[str]) -> Counter[NodeId]:
+        return Counter(owner for uid in study_uids for owner in self._access.owners(uid))
+
+    def _audit_listing(self, member: NodeId, counts: Counter[NodeId]) -> None:
+        clinic = self._context.name_of(member)
+        for owner in sorted(counts.keys() - {member}):
+            detail = f"{listing_of(owner)} ({self._context.name_of(owner)}): {counts[owner]}"
+            self._audit.note(Event.QUERIED, clinic=clinic, user=ActingUser(clinic), detail=detail)
+
+    def _patients_of(
+        self, retrieved: Collection[tuple[NodeId, str, bool]]
+    ) -> Iterator[tuple[object, ...]]:
+        """The rows for these retrievals. A clinic that gets its own studies back does not count."""
+        now_s = self._context.clock.wall_s()
+        for member, uid, prefetch in retrieved:
+            if self._access.owners(uid) != {member}:
+                for each in self._context.archive.indexed_patients([uid]):
+                    patient = digest(each.birth_day, f"{each.patient_id or uid} {each.name}")
+                    yield member, patient, prefetch, now_s
+
+    # ------------------------------------------------------------ health
+
+    async def problems(self) -> list[Problem]:
+        of_grants = [each async for each in self._unusual_grants()]
+        return [*await self._bulk_retrievals(), *of_grants, *self._new_members()]
+
+    async def _bulk_retrievals(self) -> list[Problem]:
+        """Prefetches come all at once, when a day's worklist is due: they count only by day."""
+        config, found = self._context.config.config, []
+        by_member = defaultdict[NodeId, list[tuple[int, bool]]](list)
+        select = (
+            "SELECT reader, max(at_s), min(prefetch) FROM retrievals WHERE at_s > ?"
+            " GROUP BY reader, patient ORDER BY 2"
+        )
+        since_s = self._context.clock.wall_s() - BULK_SHOWN_S
+        for row in await self._store.execute(select, since_s) if self._store.exists else ():
+            by_member[row[0]].append(row[1:])
+        for member, times in by_member.items():
+            count, at_s = _peak([at_s for at_s, prefetch in times if not prefetch], HOUR_S)
+            key, most = "readers.patients_per_hour", config.readers_patients_per_hour
+            if count <= most:
+                count, at_s = _peak([at_s for at_s, _ in times], DAY_S)
+                key, most = "readers.names_per_day", config.readers_names_per_day
+            if count > most:
+                clinic, day = self._context.name_of(member), day_of(at_s * SECOND)
+                problem = Problem(
+                    Health.DEGRADED,
+                    "Bulk retrieval: {clinic} has fetched the studies of {n} patients on {day}.",
+                    "See `meshpacs audit who`, and ask that clinic. readers.blocked shuts it out. "
+                    "If so many are normal, raise {key}.",
+                ).format(clinic=clinic, n=count, day=day, key=key)
+                found.append(problem)
+        return found
+
+    async def _unusual_grants(self) -> AsyncIterator[Problem]:
+        context = self._context
+        for member, at_s in self._access.refused_s.items():
+            if abs(context.clock.wall_s() - at_s) < DAY_S:
+                yield Problem(
+                    Health.DEGRADED,
+                    "{clinic} has named too many patients within a day, so this node has refused "
+                    "further names.",
+                    "Ask that clinic for the reason. If so many are normal, all clinics must raise "
+                    "readers.names_per_day.",
+                ).format(clinic=context.name_of(member))
+        for member in context.other_archives():
+            grants = self._access.grants
+            opened = [s for s, g in grants.of_last_day(member) if g.reason == Reason.EMERGENCY]
+            here = await context.executor.read(partial(grants.candidates, opened)) if opened else ()
+            if any(subject.covers(patient) for subject in opened for patient in here):
+                yield Problem(
+                    Health.DEGRADED,
+                    "{clinic} has opened a study here by emergency access.",
+                    "Check the reason with `meshpacs audit who`; ask that clinic if it is unclear.",
+                ).format(clinic=context.name_of(member))
+
+    def _new_members(self) -> Iterator[Problem]:
+        """Clinics that have joined after this one, unless this one has invited them."""
+        context, roster = self._context, self._context.roster
+        founder, own = context.stored_identity.founder, roster.admission(context.node)
+        since_s = max(context.clock.wall_s() - NEW_MEMBER_S, own.body.at_s if own else 0)
+        for member in context.other_archives():
+            admission = roster.admission(member)
+            if admission is None or admission.body.at_s <= since_s:
+                continue
+            if founder is None or roster.founder(admission.grant.founder) != founder.public:
+                yield Problem(
+                    Health.FINE,
+                    "{clinic} is a new member since {day}.",
+                    "readers.browse and readers.blocked decide which studies of this clinic it "
+                    "can read.",
+                ).format(clinic=context.name_of(member), day=day_of(admission.body.at_s * SECOND))
+
+
+def _peak(times_s: list[int], span_s: int) -> tuple[int, int]:
+    """The largest number of these sorted times within a span, and the last of them."""
+    counts = ((n - bisect_left(times_s, at - span_s), at) for n, at in enumerate(times_s, 1))
+    return max(counts, default=(0, 0))

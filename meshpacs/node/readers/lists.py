@@ -1,0 +1,61 @@
+"""`ReaderLists`: whose studies a clinic may browse, and who has blocked it (PROTOCOL 5.12).
+
+The lists are in their owners' node records, so they bind holders while an owner is off, and after
+it has left. A successor's lists replace those of its predecessor.
+"""
+
+from collections.abc import Callable
+
+from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Component, Frozen
+from meshpacs.node.core.context import NodeContext
+
+
+class Limits(Frozen):
+    """The effect of all owners' lists on one clinic."""
+
+    open_origins: frozenset[NodeId]
+    """The origins whose studies it owns or may browse. An unknown origin is never among them."""
+    named_only: tuple[NodeId, ...]
+    """The owners that answer it only for a named patient."""
+    blocked_by: tuple[NodeId, ...]
+
+
+class ReaderLists(Component):
+    _context: NodeContext
+    _owner_of: Callable[[bytes], NodeId]
+    _note_count: Callable[[], int]
+    """Returns the number of signed notes: a new one may be a handover."""
+
+    def __post_init__(self) -> None:
+        self._cache: tuple[tuple[object, ...], dict[NodeId, Limits | None]] = (), {}
+
+    def limits(self, reader: NodeId) -> Limits | None:
+        """The limits of a clinic; None if it may browse all studies. For any thread."""
+        roster, config = self._context.roster, self._context.config.config
+        if not (roster.reader_lists or config.limits_readers):
+            return None
+        state = roster.members(), roster.reader_lists, config, self._note_count()
+        cached, found = self._cache
+        if cached != state:
+            self._cache = state, (found := {})
+        if reader not in found:
+            found[reader] = self._compute(reader)
+        return found[reader]
+
+    def _compute(self, reader: NodeId) -> Limits | None:
+        context = self._context
+        lists = {**context.roster.reader_lists, context.node: context.own_reader_lists()}
+        opened, named_only, blocked_by = {reader}, set(), set()
+        for origin in {context.node, *context.chosen_names()} - {reader}:
+            owner = self._owner_of(origin)
+            browsers, blocked = lists.get(owner, ((), ()))
+            if reader in blocked:
+                blocked_by.add(owner)
+            elif browsers and reader not in browsers:
+                named_only.add(owner)
+            elif owner == context.node or context.roster.record(owner) is not None:
+                opened.add(origin)
+        if not (named_only or blocked_by):
+            return None
+        return Limits(frozenset(opened), tuple(sorted(named_only)), tuple(sorted(blocked_by)))

@@ -1,0 +1,133 @@
+"""`PatientNaming`: names this clinic's patients in its queries, so that staff do nothing extra.
+
+A query names the patient whose Patient ID or study it asks for, if this clinic owns a study of that
+patient or has scheduled one. It also repeats the name by which a study was found, for holders that
+were off then. If no owner limits this clinic, no name is added to any query.
+"""
+
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+
+from meshpacs.archive.index.reader_filter import IndexedPatient
+from meshpacs.common.errors import MeshError
+from meshpacs.common.limits import MAX_KNOWN_PATIENTS, MAX_NAMED_PATIENTS
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component, replace
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    PATIENT_ID,
+    STUDY_INSTANCE_UID,
+    Level,
+)
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.patients.person import PERSON_TAGS, patient_in
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.readers.access import ReadAccess
+from meshpacs.query.naming import birth_day, exact_values, is_whole, named_in
+from meshpacs.query.query import NamedPatient, Query, ReaderLimits, Row
+
+AUTOMATIC_SHARE = 0.8
+"""The part of the daily limit that the node may use up. The rest is for names that users type."""
+
+
+class PatientNaming(Component):
+    """The `Naming` of the node's `Finder`."""
+
+    _context: NodeContext
+    _access: ReadAccess
+
+    def __post_init__(self) -> None:
+        self.kept_inside: Callable[[Collection[PatientId]], Awaitable[Collection[PatientId]]]
+        """Returns the given patients whose names must not leave this clinic by themselves."""
+        self.scheduled: Sequence[StudyPatient] = ()
+        """The patients of the worklist."""
+        self._found: OrderedDict[str, NamedPatient] = OrderedDict()
+        """The patients of the studies that other members have returned lately."""
+
+    @property
+    def is_needed(self) -> bool:
+        limits = self._access.lists.limits(self._context.node)
+        return limits is not None and bool(limits.named_only)
+
+    def unreadable(self) -> Collection[str]:
+        return self._access.filter(self._context.node)
+
+    async def prepare(self, query: Query, *, for_own: bool) -> tuple[Query, ReaderLimits | None]:
+        node = self._context.node
+        if (limits := self._access.lists.limits(node)) is None or not limits.named_only:
+            blocked = ReaderLimits((), limits.blocked_by, is_named=False) if limits else None
+            return replace(query, named=None), blocked
+        named = named_in(query)[:MAX_NAMED_PATIENTS]
+        if not await self._access.name(node, named):
+            named = ()
+        is_named = bool(named)
+        if not named and query.named is None:
+            named, is_named = await self._implied(query, for_own=for_own)
+        named = tuple(dict.fromkeys(named))[:MAX_NAMED_PATIENTS]
+        asked = replace(query, named=named or None)
+        return asked, ReaderLimits(limits.named_only, limits.blocked_by, is_named)
+
+    async def name(self, patients: Collection[StudyPatient]) -> tuple[NamedPatient, ...]:
+        """Grant patients whom no user has typed; return the names that queries may have."""
+        if not patients or not self.is_needed:
+            return ()
+        inside = await self.kept_inside([each.patient_id for each in patients])
+        names = (_named(each) for each in patients if each.patient_id not in inside)
+        named = tuple(dict.fromkeys(filter(is_whole, names)))[:MAX_NAMED_PATIENTS]
+        if await self._access.name(self._context.node, named, AUTOMATIC_SHARE):
+            return named
+        return tuple(filter(self._is_granted, named))
+
+    def note_rows(self, rows: Iterable[Row]) -> None:
+        for row in rows if self.is_needed else ():
+            if (patient := _named(patient_in(row.record))).birth_date and patient.name:
+                for study in row.studies:
+                    self._found[study.study_uid] = patient
+                    self._found.move_to_end(study.study_uid)
+        while len(self._found) > MAX_KNOWN_PATIENTS:
+            self._found.popitem(last=False)
+
+    async def _implied(
+        self, query: Query, *, for_own: bool
+    ) -> tuple[tuple[NamedPatient, ...], bool]:
+        """The patients behind a query's UID or Patient IDs, and whether these are all of them."""
+        if uids := exact_values(query, STUDY_INSTANCE_UID):
+            if len(uids) > 1:
+                return (), False
+            own, others = await self._patients_here(STUDY_INSTANCE_UID, uids)
+            known = [*map(_named, others), *filter(None, [self._found.get(uids[0])])]
+            again = filter(self._is_granted, () if own else known)
+            return (*again, *await self.name(own if for_own else ())), False
+        if not (for_own and (numbers := exact_values(query, PATIENT_ID))):
+            return (), False
+        own, _ = await self._patients_here(PATIENT_ID, numbers)
+        own += (each for each in self.scheduled if each.number in numbers)
+        issuers = exact_values(query, ISSUER_OF_PATIENT_ID)
+        own = [each for each in own if not issuers or each.issuer in issuers]
+        named = await self.name(own)
+        return named, {each.number for each in own if _named(each) in named} == {*numbers}
+
+    def _is_granted(self, patient: NamedPatient) -> bool:
+        indexed = IndexedPatient(0, "", birth_day(patient.birth_date) or 0, patient.name, "")
+        return self._access.grants.cover(self._context.node, indexed)
+
+    async def _patients_here(
+        self, tag: int, values: tuple[str, ...]
+    ) -> tuple[list[StudyPatient], list[StudyPatient]]:
+        """The patients of the readable studies with these values: this clinic's, and others."""
+        query = Query(Level.STUDY, ((tag, values),), tuple(sorted(PERSON_TAGS)))
+        own, others = list[StudyPatient](), list[StudyPatient]()
+
+        def read() -> None:
+            for row in self._context.archive.search(query, self.unreadable()).rows:
+                is_own = self._context.node in self._access.owners(row.studies[0].study_uid)
+                (own if is_own else others).append(patient_in(row.record))
+
+        with suppress(MeshError):  # the query reports a failing archive, and goes to the others
+            await self._context.executor.read(read)
+        return own, others
+
+
+def _named(patient: StudyPatient) -> NamedPatient:
+    return NamedPatient(patient.patient_name, patient.birth_date)

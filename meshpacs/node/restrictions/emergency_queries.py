@@ -1,0 +1,72 @@
+"""Decides whom a request for emergency access identifies: never anybody by a wildcard or prefix."""
+
+from collections.abc import Iterator
+
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    PATIENT_ID,
+    PATIENT_NAME,
+    STUDY_INSTANCE_UID,
+    Level,
+    Record,
+    Value,
+    first_text,
+)
+from meshpacs.dataset.person_names import TRANSLITERATED, are_same_name, spellings
+from meshpacs.query.naming import BIRTH_DATE, exact_values, is_covered, named_in, whole_names
+from meshpacs.query.order import ACCESSION
+from meshpacs.query.query import Query
+from meshpacs.query.typed_search import name_key, typed_words
+
+IDENTIFYING = PATIENT_ID, PATIENT_NAME, ACCESSION, STUDY_INSTANCE_UID
+
+
+def request_for(query: Query) -> Query | None:
+    """The exact keys of a search that describe its patient; None if they identify nobody."""
+    tags = *IDENTIFYING, ISSUER_OF_PATIENT_ID, BIRTH_DATE
+    keys: dict[int, Value] = {tag: v for tag, v in query.keys if tag in tags}
+    if query.named and PATIENT_NAME in keys:
+        keys[PATIENT_NAME] = tuple(dict.fromkeys(_as_stored(query.named[0].name)))
+    request = Query(Level.STUDY, tuple(sorted(keys.items())), named=query.named)
+    return request if identifies(request, is_limited=False) else None
+
+
+def _as_stored(typed: str) -> Iterator[str]:
+    """The values that a typed name may have. Older releases compare only these."""
+    for spelling in sorted({*spellings(typed), TRANSLITERATED.sub("", typed.lower())}):
+        yield spelling
+        words = spelling.split()
+        for at in range(1, len(words)):
+            first, second = " ".join(words[:at]), " ".join(words[at:])
+            yield from (f"{first}^{second}", f"{second}^{first}")
+
+
+def identifies(request: Query, *, is_limited: bool) -> bool:
+    """Whether a request is exact enough. `is_limited`: its sender may not browse this clinic."""
+    if request.level is not Level.STUDY:
+        return False
+    if is_limited:
+        return bool(named_in(request) or requested_study(request))
+    return any(exact_values(request, tag) for tag in IDENTIFYING)
+
+
+def requested_study(request: Query) -> str:
+    """The Study Instance UID of a request, if it has exactly one."""
+    uids = exact_values(request, STUDY_INSTANCE_UID)
+    return uids[0] if len(uids) == 1 else ""
+
+
+def candidates_of(request: Query) -> Query:
+    """A query for the studies that `is_meant` must look at: also those with a similar name."""
+    keys = dict(request.keys)
+    if (names := exact_values(request, PATIENT_NAME)) and (words := typed_words(names[0])):
+        keys[PATIENT_NAME] = (*names, *name_key(words))
+    return Query(Level.STUDY, tuple(sorted(keys.items())))
+
+
+def is_meant(request: Query, record: Record) -> bool:
+    """Whether a candidate has the whole name of the request, if that has one."""
+    stored, names = first_text(record, PATIENT_NAME), exact_values(request, PATIENT_NAME)
+    return not names or any(
+        are_same_name(name, stored) or is_covered(stored, whole_names(name)) for name in names
+    )
