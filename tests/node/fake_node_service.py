@@ -405,6 +405,7 @@ class FakeNodeService:
             AuditLog, lambda *_: None, {"who": (ACCESS,), "check": CHECKED, "note": None}
         )
         self.audit_requests = part(AuditRequests, ask=ACCESSES)
+        self.audit_requests.asks_holders = False
 
     async def _uncopied(self, sop_uids: Collection[str], copies: int) -> frozenset[str]:
         await trio.lowlevel.checkpoint()

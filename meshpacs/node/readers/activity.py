@@ -175,7 +175,7 @@ class MemberActivity(Component):
         since_s = max(context.clock.wall_s() - NEW_MEMBER_S, own.body.at_s if own else 0)
         for member in context.other_archives():
             admission = roster.admission(member)
-            if admission is None or admission.body.at_s <= since_s:
+            if admission is None or admission.body.at_s < since_s:
                 continue
             if founder is None or roster.founder(admission.grant.founder) != founder.public:
                 yield Problem(

@@ -1,0 +1,300 @@
+"""Grants, blocked members and offers, between three whole nodes."""
+
+import sqlite3
+from contextlib import closing
+from datetime import date
+
+import pytest
+import trio
+
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.members import Member
+from meshpacs.dataset.attributes import Level
+from meshpacs.mesh.fetching.metadata_client import request_metadata
+from meshpacs.node.audit.messages import NAMED
+from meshpacs.node.corrections.patient_corrections import typed_values
+from meshpacs.node.patients.timeline import find_timeline
+from meshpacs.node.prefetch.appointments import Appointment
+from meshpacs.node.prefetch.scheduled_names import ScheduledNames
+from meshpacs.node.replication.checks import older_holders
+from meshpacs.node.search.all_studies import _query as upkeep_query
+from meshpacs.node.search.finder import ask_everyone
+from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
+from meshpacs.query.parser import parse_query
+from meshpacs.query.query import Status
+from tests.node.outgoing.test_gate import Clinics
+from tests.node.readers.practices import (
+    ANNA,
+    OTHER,
+    OTTO,
+    STUDY,
+    image,
+    listed,
+    practices,
+    receive,
+    search,
+)
+from tests.node.whole_nodes import uids
+from tests.waiting import until
+from tests.web.page.browser import Browser
+
+OWN = "1.2.826.0.1.78"
+
+pytestmark = pytest.mark.expensive
+
+
+@pytest.fixture
+async def three(tmp_path):
+    async with practices(tmp_path) as running:
+        yield running
+
+
+async def problems(node):
+    await node.service.activity.worker.catch_up()
+    return " ".join(each.what for each in await node.service.activity.problems())
+
+
+def status_of(node, found):
+    return next(each.status for each in found.report.members if each.node == node.context.node)
+
+
+async def test_only_a_query_that_names_its_patient_is_complete(three):
+    unnamed = await search(three.sued, "PatientName=Muster^Anna")
+    assert (unnamed.matches, unnamed.complete) == ((), False)
+    assert unnamed.report.withholding == (three.west.context.node,)
+    named = await search(three.sued, *ANNA)
+    assert (uids(named), named.complete) == ([STUDY], True)
+    assert (await search(three.sued, f"StudyInstanceUID={STUDY}")).complete
+    assert (await search(three.west)).complete
+
+
+async def test_a_grant_works_while_the_owner_is_off_survives_a_restart_and_ends(three):
+    await three.west.stop()
+    assert await listed(three.sued, *ANNA) == {STUDY}
+    await three.sued.fetch(STUDY)
+    assert await listed(three.nord) == set()
+    await three.sued.stop()
+    assert b"muster" not in three.sued.home.grants.read_bytes().lower()
+    await three.sued.start()
+    three.let_pass(days=29)
+    assert await listed(three.sued) == {STUDY}
+    three.let_pass(days=2)
+    assert await listed(three.sued) == set()
+    with pytest.raises(MeshError):
+        await three.sued.fetch(STUDY)
+
+
+async def test_a_holder_that_was_off_gets_the_name_before_a_fetch(three):
+    await three.nord.stop()
+    await until(lambda: listed(three.sued, *ANNA))
+    await three.west.stop()
+    await three.nord.start()
+    await until(lambda: three.sued.context.connections.control(three.nord.context.node))
+    assert (await three.sued.fetch(STUDY)).instances == 1
+
+
+async def test_a_grant_follows_new_studies_and_corrections(three):
+    await listed(three.sued, *ANNA)
+    await receive(three.west, image(OWN))
+    assert await listed(three.sued) == {STUDY, OWN}
+    correct = three.west.service.patient_corrections.correct
+    await correct(OTHER, "", typed_values("Muster, Anna", None, "1970-02-14", None), confirmed=True)
+    await correct(OWN, "", typed_values("Quirling, Ida", "9", None, None), confirmed=True)
+
+    async def has_followed():
+        return await listed(three.sued) == {STUDY, OTHER}
+
+    await until(has_followed)
+
+
+async def test_a_listed_member_browses_and_a_blocked_one_gets_nothing_at_any_holder(three):
+    await three.change(three.west, browse=("sued",))
+    assert await listed(three.sued) == {STUDY, OTHER}
+    assert await listed(three.nord) == set()
+    await three.sued.fetch(STUDY)
+    await three.change(three.west, browse=("*",), blocked=("Sued",))
+    await three.sued.service.change_settings({"name": "Ost"})
+    await three.change(three.sued, blocked=())
+    await three.change(three.west, names_per_day=5)
+    await three.west.stop()
+    await three.sued.service.emergencies.declare([parse_query(ANNA, Level.STUDY)], "accident")
+    found = await search(three.sued, *ANNA)
+    assert (found.matches, len(found.report.limits.blocked_by)) == ((), 1)
+    assert await listed(three.nord) == {STUDY, OTHER}
+
+
+@pytest.mark.parametrize("occasion", ["timeline", "Patient ID", "worklist"])
+@pytest.mark.parametrize("is_restricted", [False, True])
+async def test_a_clinic_names_its_own_patient_unless_restricted(three, occasion, is_restricted):
+    sued, patient = three.sued, ("PatientName=MUSTER^ANNA LENA", ANNA[1])
+    await receive(sued, image(OWN, patient, "S1"))
+    if is_restricted:
+        await sued.service.restrictions.restrict("S1")
+    (own,) = (await search(sued)).matches
+
+    async def worklist():
+        return [Appointment(own, "")]
+
+    if occasion == "timeline":
+        timeline = await find_timeline(sued.service.patients, OWN)
+        assert bool(timeline.withholding) == is_restricted != bool(timeline.possible())
+    elif occasion == "worklist":
+        await ScheduledNames(sued.service.finder, sued.service.naming).name_due(worklist)
+    else:
+        assert (await search(sued, "PatientID=S1")).complete != is_restricted
+    assert await listed(sued) == ({OWN} if is_restricted else {OWN, STUDY})
+
+
+async def test_names_past_the_daily_limit_are_refused_whether_they_match_or_not(three):
+    await three.change(three.west, names_per_day=2)
+    await search(three.sued, "PatientName=No^Body", ANNA[1])
+    for _ in range(2):
+        assert (await search(three.sued, *ANNA)).complete
+    for patient in (OTTO, ("PatientName=No^Body", OTTO[1])):
+        assert status_of(three.west, await search(three.sued, *patient)) is Status.REFUSED
+    assert "Sued has named too many" in await problems(three.west)
+    three.let_pass(days=1)
+    assert (await search(three.sued, *OTTO)).complete
+
+
+async def test_a_file_with_a_known_uid_does_not_open_the_rest_of_the_study(three):
+    for node in (three.nord, three.sued):
+        await receive(node, image(STUDY, ("PatientName=Any^Body",), "1", number=2))
+        assert "Muster" not in str((await search(node)).matches)
+    with pytest.raises(MeshError):
+        await three.nord.fetch(STUDY)
+    assert "Muster" in str((await search(three.west)).matches)
+
+
+async def test_an_attachment_of_an_open_clinic_opens_nothing_to_a_third(three):
+    await listed(three.nord, *ANNA)
+    await three.nord.service.attachments.attach(STUDY, b"%PDF-1.4\n", "report")
+    assert await listed(three.sued) == set()
+    assert (await three.west.fetch(STUDY)).instances == 2
+
+
+async def test_an_owner_gets_its_study_back_without_a_grant(three):
+    await three.change(three.nord, browse=())
+    await three.west.service.deletion.delete(STUDY, confirmed=True)
+    assert (await three.west.fetch(STUDY)).instances == 1
+
+
+async def test_upkeep_sees_who_holds_a_study_and_no_patient(three):
+    rows, _ = await ask_everyone(three.sued.context, upkeep_query((date(2024, 1, 1), date.max)))
+    assert [[*row.record] for row in rows[three.nord.context.node]] == [[0x0020_000D]] * 2
+    await three.nord.service.deletion.delete(STUDY, confirmed=True)
+    assert three.nord.context.archive.absent_studies([STUDY])
+
+
+@pytest.mark.parametrize("browse", [(), ("*",)])
+async def test_only_a_member_with_an_offer_can_copy_a_study(three, tmp_path, browse):
+    await three.change(three.west, browse=browse)
+    copies = three.sued.context.connections.copies
+    at_owner, at_holder = (Clinics(each, three.sued, tmp_path) for each in (three.west, three.nord))
+    assert await at_owner.member_chunk(copies) is await at_holder.member_chunk(copies) is None
+    assert await at_owner.copy_chunk() == await at_holder.member_chunk(copies) is not None
+
+
+async def test_a_study_that_is_sent_to_another_clinics_ae_is_granted_to_that_clinic(three):
+    async def fetch(*_):
+        await three.sued.fetch(STUDY)
+        return DeliveryResult(0)
+
+    await three.sued.service.delivery.share(("WARD",), fetch)
+    order = three.sued.context.node, DeliveryOrder("WARD", (STUDY,)), SubOperationCounts(0)
+    with pytest.raises(MeshError):
+        await three.nord.service.delivery.deliver(*order, trio.Event())
+    assert (await three.west.service.delivery.deliver(*order, trio.Event())).status == 0
+    assert three.sued.context.archive.study_uids() == (STUDY,)
+
+
+async def test_emergency_access_needs_a_named_patient_or_the_uid(three):
+    async def declare(*keys):
+        return await three.sued.service.emergencies.declare([parse_query(keys, Level.STUDY)], "CPR")
+
+    await three.west.service.restrictions.restrict("Muster-7")
+    with pytest.raises(LocalFault):
+        await declare("PatientName=M*", ANNA[1])
+    for key in ("PatientID=Muster-7", ANNA[0]):
+        opened = await declare(key)
+        assert (opened.studies, opened.unclear) == (0, True)
+    assert (await declare("PatientName=Anna Muster", ANNA[1])).studies == 1
+    assert await listed(three.sued) == {STUDY}
+    await declare(f"StudyInstanceUID={OTHER}")
+    assert (await three.sued.fetch(OTHER)).instances == 1
+    assert "Sued has opened a study here by emergency access" in await problems(three.west)
+
+
+async def test_an_older_release_is_refused_rather_than_misled(three, monkeypatch):
+    await until(
+        lambda: three.west.service.copies.store.execute("SELECT 1 FROM studies WHERE good = 2")
+    )
+    monkeypatch.setattr(Member, "ignores_reader_lists", property(lambda m: m.name == "Nord"))
+    by_uid = f"StudyInstanceUID={STUDY}"
+    found = [await search(three.nord, *keys) for keys in ((), [by_uid], ANNA, [by_uid])]
+    assert [status_of(three.west, f) for f in found] == [Status.REFUSED] * 2 + [Status.ANSWERED] * 2
+    assert three.west.context.own_allowed_holders()[1:] == (three.sued.context.node,)
+    (problem,) = await older_holders(three.west.context, three.west.service.copies.store)
+    assert problem.what.startswith("Nord runs an older version")
+
+
+async def test_the_owner_hears_of_grants_listings_and_accesses_at_a_holder(three, tmp_path):
+    await three.west.stop()
+    await listed(three.sued, *ANNA)
+    await three.sued.fetch(STUDY)
+    await three.nord.service.activity.worker.catch_up()
+    await three.sued.stop()
+    requests = (await three.west.start()).audit_requests
+    found = await requests.ask_holders("Muster-7", "")
+    assert [
+        (e.record_of, e.clinic, e.user, e.patient_id, e.detail) for e in found.accesses[:2]
+    ] == [
+        ("Nord", "Sued", "Sued", "Muster-7", NAMED),
+        ("Nord", "Sued", "dora", "Muster-7", ""),
+    ]
+    listings = (await requests.ask_holders("", "")).accesses
+    assert [e.clinic for e in listings if e.detail.endswith("(West): 1")] == ["Sued"]
+    browser = Browser(three.west.service, tmp_path / "web")
+    await browser.sign_in()
+    page = (await browser.get(f"/patients/{STUDY}/accesses")).body.decode()
+    assert "dora" in page
+    assert "This list is not complete" in page
+
+
+async def test_bulk_retrieval_counts_patients_also_of_a_member_that_is_not_new(three):
+    await three.change(three.west, browse=("*",), patients_per_hour=1)
+    await receive(three.west, image(OWN))
+    founder, activity = three.nord.context.node, three.west.service.activity
+    activity.note_retrieval(founder, OTHER, prefetch=True)
+    async with three.nord.context.connections.bulk(three.west.context.node) as link:
+        for uid in (STUDY, OWN, OTHER):
+            assert "Nord" not in await problems(three.west)
+            await request_metadata(link, uid, [f"{uid}.1"])
+    await three.west.stop()
+    await three.west.start()
+    assert "Nord has fetched the studies of 2 patients" in await problems(three.west)
+
+
+async def test_a_new_member_is_reported_to_the_clinics_that_have_not_invited_it(three, monkeypatch):
+    assert "Sued is a new member" in await problems(three.west)
+    assert await problems(three.nord) == ""
+    monkeypatch.setattr("meshpacs.node.readers.activity.NEW_MEMBER_S", -1)
+    assert await problems(three.west) == ""
+
+
+@pytest.mark.parametrize("index", ["lost", "of an older release"])
+async def test_a_holder_tells_own_studies_from_copies_with_any_index(three, index):
+    nord = three.nord
+    await three.west.stop()
+    await three.sued.stop()
+    await receive(nord, image(OWN, OTTO, "N1"))
+    await nord.stop()
+    if index == "lost":
+        nord.home.index.unlink()
+    else:
+        with closing(sqlite3.connect(nord.home.index)) as con:
+            con.executescript("DROP TRIGGER own_added; DELETE FROM received_studies")
+            con.executescript(f"DELETE FROM manifests WHERE study_uid = '{OWN}'")
+    await nord.start()
+    assert await listed(nord) == {OWN}
+    assert await listed(nord, *ANNA) == {STUDY}

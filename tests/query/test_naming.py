@@ -1,0 +1,73 @@
+"""A patient is named by a whole name and one birth date."""
+
+from datetime import date
+
+import pytest
+
+from meshpacs.dataset.attributes import Level
+from meshpacs.query.naming import is_covered, named_in, whole_names
+from meshpacs.query.parser import parse_query
+from meshpacs.query.query import NamedPatient, Query, beyond_limits
+from meshpacs.query.typed_search import read_search
+
+
+@pytest.mark.parametrize(
+    ("named", "stored", "covered"),
+    [
+        ("anna MUELLER", "Müller^Anna^^Dr.", True),
+        ("Müller^Anna", "Müller-Lüdenscheidt^Anna Maria", True),
+        ("Müller^Anna^Maria", "Muller^Anna", True),
+        ("O’Neil Sean", "O'Neil^Seán", True),
+        ("Ali Ali", "Ali^Ali", True),
+        ("山田太郎", "Yamada^Tarou=山田^太郎", True),
+        ("홍길동", "홍^길동", True),
+        ("山田", "山田^太郎", False),
+        ("Anna Maria", "Müller^Anna Maria", False),
+        ("Müller^A", "Müller^Anna", False),
+        ("Müller^Anna*", "Müller^Anna", False),
+        ("Müller^Eva", "Müller^Anna", False),
+        ("Müller Müller", "Müller^Anna", False),
+        ("Unknown Unknown", "Unknown", False),
+        ("Müller Anna a b c d e f g h i", "Müller^Anna", False),
+    ],
+)
+def test_a_name_covers_its_spellings_and_no_other_person(named, stored, covered):
+    assert is_covered(stored, whole_names(named)) == covered
+
+
+@pytest.mark.parametrize(
+    ("name", "born", "count"),
+    [
+        ("Meier^Anna", "19700214", 1),
+        ("Meier^Anna", "19700214-19700214", 1),
+        ("Meier^Anna", "19700214-", 0),
+        ("Meier^Anna", "19700101-19701231", 0),
+        ("Meier^Anna", "", 0),
+        ("Meier^Ann?", "19700214", 0),
+        ("Meier", "19700214", 0),
+    ],
+)
+def test_keys_name_a_patient_only_if_they_are_exact(name, born, count):
+    query = parse_query([f"PatientName={name}", f"PatientBirthDate={born}"], Level.STUDY)
+    assert len(named_in(query)) == count
+
+
+@pytest.mark.parametrize(
+    ("text", "days"),
+    [
+        ("Meier, Anna 14.2.1970", ["19700214"]),
+        ("14.02.70 Anna Meier", ["19700214"]),
+        ("Meier Anna 03/04/1970", ["19700403", "19700304"]),
+        ("Meier Anna", []),
+        ("Meier 4711 14.2.1970", []),
+    ],
+)
+def test_a_typed_search_names_its_patient(text, days):
+    for query in read_search(text, (), date(2026, 1, 1)).queries:
+        assert [each.birth_date for each in named_in(query)] == days
+
+
+def test_a_query_names_a_limited_number_of_patients():
+    named = (NamedPatient("Meier^Anna", "19700214"),) * 128
+    assert not beyond_limits(Query(Level.STUDY, named=named))
+    assert beyond_limits(Query(Level.STUDY, named=named * 2))
