@@ -121,7 +121,8 @@ def _is_readable(row: HomeFile, backup: BackupFolder, digest: str) -> bool:
             if b"ENCRYPTED" not in (data := read()):
                 load_pem_private_key(data, None)
         elif row.name.endswith(".pem"):
-            x509.load_pem_x509_certificates(read())
+            x509.load_pem_x509_certificates(data := read())  # skips one that is cut short
+            return data.count(b"-----BEGIN") == data.count(b"-----END")
         elif row.name.endswith(".toml"):
             parse_toml(read_text(backup.plain_file(digest)), row.name)
             return bool(read())

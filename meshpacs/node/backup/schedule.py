@@ -5,13 +5,14 @@ that is off at night catches up after its start, and nothing but `backups.json` 
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime, timedelta
 from datetime import time as time_of_day
 from pathlib import Path
 
 import trio
 
-from meshpacs.common import quoting
+from meshpacs.common import disk, quoting
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros
@@ -20,7 +21,7 @@ from meshpacs.common.phrases import counted, joined
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.common.workers import Worker, fault_of
-from meshpacs.node.backup.backup import BackupDone, back_up, backups_made, is_inherited
+from meshpacs.node.backup.backup import BackupDone, back_up, backups_made, is_inherited, only_backup
 from meshpacs.node.backup.folder import BackupFolder
 from meshpacs.node.core.config import WEEKDAYS, Config
 from meshpacs.node.core.config_file import ConfigFile
@@ -88,6 +89,8 @@ class BackupSchedule:
             self.worker.wake()
 
     async def _back_up_if_due(self) -> None:
+        if self._home.backup_work.exists():
+            await trio.to_thread.run_sync(self._remove_work)
         folder = self._folder
         try:
             if folder and (self._is_asked or self.is_due(wall_us())):
@@ -98,6 +101,11 @@ class BackupSchedule:
             raise
         finally:
             self._is_asked, self._anew, self.progress = False, False, None
+
+    def _remove_work(self) -> None:
+        """Remove the decrypted lists that a killed run has left: no erasure would reach them."""
+        with suppress(LocalFault, OSError), only_backup(self._home):  # unless they are in use
+            disk.remove_folder(self._home.backup_work)
 
     def is_due(self, now_us: Micros) -> bool:
         if (failure := self.failure) and 0 <= now_us - failure.at_us < RETRY_S * SECOND:

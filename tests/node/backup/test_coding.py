@@ -10,7 +10,7 @@ from meshpacs.archive.s3.encryption import SEALED_BYTES, SEGMENT_BYTES, BucketKe
 from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.problems import Health
-from meshpacs.node.backup.backup import backup_age
+from meshpacs.node.backup.backup import backup_age, only_backup
 from meshpacs.node.backup.coding import Encrypted
 from meshpacs.node.backup.decryption import decrypt, decrypt_file
 from meshpacs.node.backup.folder import BackupFolder, BackupRecord, KeyNeeded
@@ -177,3 +177,13 @@ async def test_a_decrypted_copy_is_a_plain_backup_or_without_the_record_its_imag
     (nord.disk / "backup.json").write_text("garbage")
     assert decrypt(nord.disk, nord.paper, tmp_path / "rest", quiet) == (1, ["backup.json"])
     assert [path.read_bytes() for path in (tmp_path / "rest").rglob("*.dcm")] == [study(2)]
+
+
+@pytest.mark.expensive
+async def test_the_node_removes_decrypted_lists_that_nobody_uses(nord):
+    with only_backup(nord.home):
+        nord.home.backup_work.mkdir()
+        await nord.service.backup_schedule.worker.catch_up()
+        assert nord.home.backup_work.exists()
+    await nord.service.backup_schedule.worker.catch_up()
+    assert not nord.home.backup_work.exists()
