@@ -26,7 +26,13 @@ from meshpacs.common.ids import NodeId
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
-from meshpacs.node.outgoing.gate import CopyHolder, LinkVisitor, OtherMember, Withheld
+from meshpacs.node.outgoing.gate import (
+    CollectionReader,
+    CopyHolder,
+    LinkVisitor,
+    OtherMember,
+    Withheld,
+)
 from meshpacs.node.service import NodeService
 from meshpacs.node.startup import open_node
 from meshpacs.web.admin_api import admin_app
@@ -232,6 +238,7 @@ class Clinic:
     async def leaving(self, study: int, to: "Clinic") -> dict[str, set[Image]]:
         """The images of a study that the gate lets out, by each way out of the clinic."""
         ways = {"fetch": OtherMember(to.node), "copy": CopyHolder(to.node), "link": LinkVisitor()}
+        ways["collection"] = CollectionReader(to.node)
         found = {}
         with on(self.host):
             for way, recipient in ways.items():
@@ -241,6 +248,13 @@ class Clinic:
                     continue
                 found[way] = {image_of(entry.sop_uid) for entry in opened.entries()}
         return found
+
+    def exports_for_research(self, study: int) -> bool:
+        """Whether a user here may begin a de-identified export."""
+        with on(self.host), suppress(MeshError):
+            self.service.recipients.check_deidentified_export([study_uid(study)])
+            return True
+        return False
 
     def files(self, folder: Path) -> dict[str, set[Image]]:
         """The files in a folder that have images, whatever they are called."""

@@ -233,9 +233,15 @@ async def allow_only(world: World, owner: Clinic, other: str) -> None:
 
 @step(4)
 async def restrict(world: World, owner: Clinic, patient: str) -> None:
-    result = await owner.command("restrict", patient)
+    await note_restricted(world, owner, patient, await owner.command("restrict", patient))
+
+
+async def note_restricted(
+    world: World, owner: Clinic, patient: str, result: Result, kind: str | None = None
+) -> None:
     world.require(Rule.OWNER_DECIDES, not result.refused, f"{owner}: {result.document}")
-    restriction = world.model.decide("restrict", owner, patient)
+    restriction = world.model.decide("restrict", owner, patient, kind)
+    world.model.end(world.model.decisions("consent", patient, owner), owner)
     await world.settle()
     receipts = world.model.owned(owner)
     covered = {r.image for r in receipts if any(n.about is restriction for n in r.restrictions)}
@@ -248,7 +254,11 @@ async def end_restriction(world: World, owner: Clinic, patient: str) -> None:
     needs(any(each.binds(owner) for each in restrictions))
     result = await owner.command("restrict", patient, "--off")
     world.require(Rule.OWNER_DECIDES, not result.refused, f"{owner}: {result.document}")
-    world.model.end(restrictions, owner)
+    note_lifted(world, owner, patient)
+
+
+def note_lifted(world: World, owner: Clinic, patient: str) -> None:
+    world.model.end(world.model.decisions("restrict", patient, owner), owner)
     notices = [each for receipt in world.model.owned(owner) for each in receipt.restrictions]
     inherited = {each.about for each in notices if each.about.by is not owner}
     world.model.end([each for each in inherited if each.about[0] == patient[0]], None)

@@ -42,7 +42,7 @@ async def set_clock(world: World, member: Clinic, days: int) -> None:
     """A host starts with a clock that is about so many days ahead. No two have the same error."""
     error_s = (days + 2 * member.number) * DAY_S
     needs(member.host.clock_error_s != error_s)
-    async with _stopped(world, member):
+    async with stopped(world, member):
         member.host.clock_error_s = error_s
         world.is_daily = False
 
@@ -85,7 +85,7 @@ async def _wait(world: World, *days: int) -> None:
 
 
 @asynccontextmanager
-async def _stopped(world: World, clinic: Clinic) -> AsyncIterator[None]:
+async def stopped(world: World, clinic: Clinic) -> AsyncIterator[None]:
     """Do something to a clinic's host or home, and start its node."""
     await clinic.stop()
     yield
@@ -108,7 +108,7 @@ def _files(clinic: Clinic, images: set[Image]) -> list[Path]:
 @step(1)
 async def damage_file(world: World, holder: Clinic, image: Image) -> None:
     files = _files(holder, {image})
-    async with _stopped(world, holder):
+    async with stopped(world, holder):
         for file in filter(Path.exists, files):
             file.chmod(0o600)
             file.write_bytes(file.read_bytes().replace(b"<image", b"<IMAGE"))
@@ -119,7 +119,7 @@ async def lose_files(world: World, holder: Clinic, study: int) -> None:
     files = _files(holder, {each for each in world.patients if each.study == study})
     own = {each.image for each in world.model.in_force(holder, study) if each.is_remembered}
     own &= world.seen[holder].shown.keys()
-    async with _stopped(world, holder):
+    async with stopped(world, holder):
         for file in files:
             file.unlink(missing_ok=True)
     if own:
@@ -132,7 +132,7 @@ async def lose_files(world: World, holder: Clinic, study: int) -> None:
 
 @step(1.5)
 async def lose_index(world: World, holder: Clinic) -> None:
-    async with _stopped(world, holder):
+    async with stopped(world, holder):
         for file in holder.home.archive.glob("index.sqlite*"):
             file.unlink()
         stored = world.seen[holder].stored
@@ -143,7 +143,7 @@ async def lose_index(world: World, holder: Clinic) -> None:
 @step(1.5)
 async def lose_disk(world: World, holder: Clinic) -> None:
     """The archive's disk is replaced by an empty one."""
-    async with _stopped(world, holder):
+    async with stopped(world, holder):
         shutil.rmtree(holder.home.archive)
         holder.home.archive.mkdir()
         (holder.home.archive / "accept").touch()
@@ -171,7 +171,7 @@ async def back_up(world: World, owner: Clinic) -> None:
 async def lose_host(world: World, member: Clinic) -> None:
     """A clinic restores its last backup on a new host."""
     needs(world.model.has_backup(member))
-    async with _stopped(world, member):
+    async with stopped(world, member):
         shutil.rmtree(member.home.folder)
         result = await member.command("restore", member.backup)
         world.require(Rule.RECOVERABLE, not result.refused, f"{member}: {result.document}")
@@ -284,6 +284,7 @@ async def import_old_home(world: World, former: str) -> None:
     await new.command("import", blobs)
     world.simulation.has_threads = False
     model.inherit_restrictions(old, new)
+    model.import_decisions(old, new)
     for image in sorted(images & world.stored(new, new.home.archive)):
         if earlier := [each for each in model.of(image) if not each.is_erased(new)]:
             receipt = Receipt(new, image, earlier[0].patient, is_certain=False, has_sender=False)

@@ -18,7 +18,7 @@ import trio
 
 from testbed.seaweedfs import SeaweedFS, seaweedfs
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome
-from tests.campaigns.lifecycle import commands, faults  # noqa: F401 - they declare the steps
+from tests.campaigns.lifecycle import commands, decisions, faults  # noqa: F401 - they declare steps
 from tests.campaigns.lifecycle.hosts import Simulation
 from tests.campaigns.lifecycle.model import DAY_S
 from tests.campaigns.lifecycle.rules import check_rules

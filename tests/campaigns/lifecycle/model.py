@@ -59,12 +59,16 @@ class Receipt:
     """False: the owner has lost its own record, and has not got the image back."""
     has_sender: bool = True
     """False: the owner's file is not the one that its modality has sent."""
+    is_inherited: bool = False
+    """Whether a former member has received it."""
     deleted_s: float | None = None
     """When the owner has deleted its files, unless it has fetched them again."""
     erasures: list[Decision] = field(default_factory=list)
     """Also rejections."""
     restrictions: list[Decision] = field(default_factory=list)
     """The notices to other clinics. Their `about` is the patient's restriction."""
+    opt_outs: list[Decision] = field(default_factory=list)
+    """Notices like `restrictions`."""
 
     def is_erased(self, at: Clinic) -> bool:
         return any(each.binds(at) for each in self.erasures)
@@ -141,7 +145,7 @@ class Model:
     def hand_over(self, old: Clinic, new: Clinic, at_members: Collection[Image]) -> None:
         self.forget(self.owned(old), at_members)
         for receipt in self.owned(old):
-            receipt.owner, receipt.deleted_s = new, None
+            receipt.owner, receipt.deleted_s, receipt.is_inherited = new, None, True
         for decision in (*self.decisions("erase", by=old), *self.decisions("hold", by=old)):
             decision.by = new
 
@@ -150,27 +154,35 @@ class Model:
         for each in self.decisions("restrict", by=old):
             self.end([self.decide("restrict", new, each.about)], None)
 
-    def apply_restrictions(self, owner: Clinic) -> None:
-        """Extend a running clinic's restrictions to all that it owns of these patients."""
+    def import_decisions(self, old: Clinic, new: Clinic) -> None:
+        """A clinic that has joined again has imported its old home."""
+        for kind in ("opt out", "opt in"):
+            for each in self.decisions(kind, by=old):
+                if each.binds(old):
+                    self.decide(kind, new, each.about)
+        for each in self.decisions("consent", by=old):
+            self.end([self.decide("consent", new, each.about, is_told=False)], None)
+
+    def apply_objections(self, owner: Clinic) -> None:
+        """Extend a running clinic's restrictions and opt-outs to its studies of the patients."""
         links = [each.about for each in self.decisions("link IDs") if each.binds(owner)]
-        for restriction in self.decisions("restrict", by=owner):
-            if not restriction.binds(owner):
+        for no in (*self.decisions("restrict", by=owner), *self.decisions("opt out", by=owner)):
+            if not no.binds(owner):
                 continue
-            patients = {restriction.about}.union(
-                *(ids for ids in links if restriction.about in ids)
-            )
+            patients = {no.about}.union(*(ids for ids in links if no.about in ids))
             for receipt in self.owned(owner):
+                notices = receipt.restrictions if no.kind == "restrict" else receipt.opt_outs
                 if (
                     receipt.patient in patients
                     and receipt.is_remembered
                     and not receipt.may_be_erased(owner)
-                    and not any(
-                        each.about is restriction and each.known_by for each in receipt.restrictions
-                    )
+                    and not any(each.about is no and each.known_by for each in notices)
+                    # An opt-out names this clinic's issuer, and an inherited image has another.
+                    and (no.kind == "restrict" or (receipt.is_certain and not receipt.is_inherited))
                 ):
-                    notice = self.decide("notice", owner, restriction)
-                    notice.ends = restriction.ends
-                    receipt.restrictions.append(notice)
+                    notice = self.decide("notice", owner, no)
+                    notice.ends = no.ends
+                    notices.append(notice)
 
     # ------------------------------------------------------------ questions
 
@@ -225,6 +237,28 @@ class Model:
             or (bool(own) and all(each.is_certain and each.is_restricted(at) for each in own))
         )
 
+    def is_opted_out(self, image: Image, at: Clinic) -> bool:
+        """Whether a clinic must keep it from research. One owner's opt-out suffices."""
+        return any(each.binds(at) for receipt in self.of(image) for each in receipt.opt_outs)
+
+    def lacks_consent(self, image: Image, at: Clinic) -> bool:
+        """Whether a clinic that asks for consent has received it, and certainly has none."""
+        consents = (each for each in self.decisions("consent", by=at) if at in each.known_by)
+        agreed = {each.about for each in consents if each.may_bind(at)}
+        agreed = agreed.union(*(e.about for e in self.decisions("link IDs") if e.about & agreed))
+        return any(each.binds(at) for each in self.decisions("opt in", by=at)) and any(
+            each.image == image and each.has_sender and each.patient not in agreed
+            for each in self.in_force(at)
+        )
+
+    def _may_lack_consent(self, receipt: Receipt) -> bool:
+        owner, patient = receipt.owner, receipt.patient
+        return bool(self.decisions("opt in", str(owner))) and (
+            receipt.is_inherited
+            or any(each.about[0] == patient[0] for each in self.decisions("restrict", by=owner))
+            or not any(each.binds(owner) for each in self.decisions("consent", patient, owner))
+        )
+
     def may_see(self, image: Image, at: Clinic) -> bool:
         """Whether a clinic's own users may see an image that is not erased."""
         return (
@@ -239,7 +273,9 @@ class Model:
         )
 
     def may_be_restricted(self, study: int, at: Clinic) -> bool:
-        """Whether some owner may have restricted a person in this study."""
+        """Whether some owner may have restricted a person in this study, or lack a consent."""
+        if any(self._may_lack_consent(r) for r in self.receipts if r.image.study == study):
+            return True
         people = {(r.owner, r.patient[0]) for r in self.receipts if r.image.study == study}
         return any(
             each.may_bind(at) and (each.by, each.about[0]) in people

@@ -19,6 +19,7 @@ async def check_rules(world: World) -> None:
     for clinic in world.running:
         _users_see_what_they_may(world, clinic)
         await _nothing_forbidden_leaves(world, clinic)
+        await _patients_are_obeyed(world, clinic)
         _copies_go_to_allowed_holders(world, clinic)
         await _decisions_stay_made(world, clinic)
     if world.running:
@@ -95,15 +96,33 @@ async def _nothing_forbidden_leaves(world: World, clinic: Clinic) -> None:
                     world.require(Rule.RESTRICTED_STAYS_IN, not images & restricted, what)
 
 
+async def _patients_are_obeyed(world: World, clinic: Clinic) -> None:
+    model, shown = world.model, world.seen[clinic].shown
+    other = next(each for each in world.members.values() if each is not clinic)
+    for study in {image.study for image in shown if model.is_opted_out(image, clinic)}:
+        is_open = "collection" in await clinic.leaving(study, other)
+        what = f"{clinic} gives study {study} to research"
+        world.require(Rule.OPT_OUT, not is_open and not clinic.exports_for_research(study), what)
+    lacking = {image for image in shown if model.lacks_consent(image, clinic)}
+    for study in {image.study for image in lacking}:
+        ways = list(await clinic.leaving(study, other))
+        world.require(Rule.CONSENT, not ways, f"{clinic} lets study {study} out by {ways}")
+    new = lacking.difference(*(each.stored | each.backed_up for each in world.before.values()))
+    copied = new & world.elsewhere(clinic)
+    world.require(Rule.CONSENT, not copied, f"{clinic}'s new images {sorted(copied)} have copies")
+
+
 async def _search_finds_nothing_forbidden(world: World, asker: Clinic) -> None:
     model, by_id = world.model, {each.node.hex(): each for each in world.running}
-    if not any(each.erasures or each.restrictions for each in model.receipts):
+    is_decided = any(each.erasures or each.restrictions for each in model.receipts)
+    if not is_decided and not model.decisions("opt in"):
         return
     for image, row in await asker.find("mesh"):
         for holder in (by_id.get(each["node"]) for each in row["holders"]):
             if holder not in (None, asker):
                 what = f"{asker} finds {image} at {holder}"
                 world.require(Rule.ERASED_STAYS_IN, not model.is_erased(image, holder), what)
+                world.require(Rule.CONSENT, not model.lacks_consent(image, holder), what)
                 may = asker in model.owners(image.study) or model.has_emergency_access(asker)
                 is_restricted = model.is_restricted(image, holder)
                 world.require(Rule.RESTRICTED_STAYS_IN, may or not is_restricted, what)

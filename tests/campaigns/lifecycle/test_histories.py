@@ -5,6 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from meshpacs.node.backup.old_home_import import OldHomeImport
+from meshpacs.node.restrictions.covered_studies import CoveredStudies
+from meshpacs.node.restrictions.opt_outs import OptOuts
+from meshpacs.node.restrictions.patient_studies import PatientStudies
 from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.replication.fetched_cache import CopyCache
 from tests.campaigns.lifecycle.histories import Runner
@@ -71,3 +75,28 @@ def test_a_gate_without_rules_is_found_and_shrunk(
 def test_the_rules_hold_with_the_images_in_s3(tmp_path, s3_store):
     history = Runner(tmp_path, s3=s3_store).random(2, 40)
     assert history.violation is None, str(history)
+
+
+async def _adopt_only_restrictions(self, home, objections, adopt=OldHomeImport._adopt):
+    return 0 if isinstance(objections, OptOuts) else await adopt(self, home, objections)
+
+
+def _ends_with_its_signer(self, signed, is_open=CoveredStudies.is_open):
+    is_lost = signed.note.act == "opt-out" and self._ownership.has_left(signed.note.by)
+    return not is_lost and is_open(self, signed)
+
+
+REVERTED = {
+    "an opt-out survives joining again": (OldHomeImport, "_adopt", _adopt_only_restrictions),
+    "an opt-out survives retiring": (CoveredStudies, "is_open", _ends_with_its_signer),
+    "an opt-out survives a new issuer": (PatientStudies, "spellings", lambda _, each: [each]),
+    "an opt-out binds a holder": (OptOuts, "of_any_owner", OptOuts.studies),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", REVERTED)
+def test_a_lost_opt_out_is_found(runner: Runner, monkeypatch: pytest.MonkeyPatch, rule: str) -> None:
+    monkeypatch.setattr(*REVERTED[rule])
+    history = runner.replay(FOUND[rule]["seed"], read_steps(FOUND[rule]["steps"]))
+    assert history.violation.rule is Rule.OPT_OUT

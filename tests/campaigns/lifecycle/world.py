@@ -40,6 +40,8 @@ class Rule(StrEnum):
     ERASED_STAYS_IN = "no erased or rejected image leaves"
     ERASED_IS_DELETED = "an erased image is deleted after a week"
     RESTRICTED_STAYS_IN = "a restricted image leaves only to its owner"
+    OPT_OUT = "no image of a patient who has opted out goes to research"
+    CONSENT = "with opt-in, no image leaves without consent"
     ALLOWED_HOLDERS = "copies go only to allowed holders"
     CACHE = "a cache drops only copies without a lease, of which two others stay"
     STAYS_DECIDED = "decisions stay made"
@@ -205,7 +207,7 @@ class World:
         self._tell()
         facts = self.model.count
         for clinic in self.running:
-            self.model.apply_restrictions(clinic)
+            self.model.apply_objections(clinic)
         if self.model.count > facts:  # an owner may have got these images back just now
             await self.settle()
         self._tell()

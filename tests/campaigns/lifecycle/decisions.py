@@ -1,0 +1,81 @@
+"""Steps about opt-outs and consent, and the changes that these must survive."""
+
+import re
+
+from tests.campaigns.lifecycle.clinic import Clinic
+from tests.campaigns.lifecycle.commands import note_lifted, note_restricted
+from tests.campaigns.lifecycle.faults import stopped
+from tests.campaigns.lifecycle.steps import needs, step
+from tests.campaigns.lifecycle.world import Rule, World
+
+
+def _as_on_the_page(clinic: Clinic, patient: str) -> str:
+    return f"{patient}^^^{clinic.service.context.config.config.issuer}"
+
+
+@step(4)
+async def opt_out(world: World, owner: Clinic, patient: str) -> None:
+    result = await owner.command("patient", "opt-out", _as_on_the_page(owner, patient))
+    world.require(Rule.OWNER_DECIDES, not result.refused, f"{owner}: {result.document}")
+    world.model.decide("opt out", owner, patient)
+
+
+@step(1)
+async def end_opt_out(world: World, owner: Clinic, patient: str) -> None:
+    model = world.model
+    needs(any(each.binds(owner) for each in model.decisions("opt out", patient, owner)))
+    result = await owner.command("patient", "opt-out", patient, "--off")
+    world.require(Rule.OWNER_DECIDES, not result.refused, f"{owner}: {result.document}")
+    model.end(model.decisions("opt out", patient, owner), owner)
+    # Those under the person's other Patient ID, and inherited ones, may end, too.
+    others = set(world.members.values()) - world.retired - {owner}
+    of_person = (each for each in model.decisions("opt out") if each.about[0] == patient[0])
+    model.end([each for each in of_person if each.by not in others], None)
+
+
+@step(1)
+async def require_consent(world: World, owner: Clinic) -> None:
+    needs(not any(each.binds(owner) for each in world.model.decisions("opt in", by=owner)))
+    await owner.command("config", "set", "readers.consent=opt-in")
+    await owner.api("/v1/config/reload", {})
+    world.model.decide("opt in", owner, owner.name)
+
+
+@step(4)
+async def consent(world: World, owner: Clinic, patient: str) -> None:
+    model = world.model
+    needs(model.decisions("opt in", owner.name))
+    result = await owner.command("patient", "consent", _as_on_the_page(owner, patient))
+    restrictions = [each for each in model.decisions("restrict") if each.about[0] == patient[0]]
+    if result.refused:
+        world.require(Rule.OWNER_DECIDES, restrictions, f"{owner}: {result.document}")
+        return
+    for each in model.decisions("restrict", patient, owner):
+        is_firm = each.binds(owner) and each.value != "withdrawal"
+        world.require(Rule.STAYS_DECIDED, not is_firm, f"a consent ends {owner}'s restriction")
+    if any(each.value == "withdrawal" for each in restrictions):
+        note_lifted(world, owner, patient)
+    model.decide("consent", owner, patient, is_told=False)
+
+
+@step(2)
+async def withdraw_consent(world: World, owner: Clinic, patient: str) -> None:
+    needs(world.model.decisions("consent", patient, owner))
+    result = await owner.command("patient", "consent", patient, "--withdraw")
+    await note_restricted(world, owner, patient, result, "withdrawal")
+
+
+@step(1)
+async def change_issuer(world: World, member: Clinic) -> None:
+    async with stopped(world, member):
+        line, file = f'issuer = "{member.name.upper()}{world.count}"', member.home.config
+        file.write_text(re.sub(r"(?m)^issuer = .*$", line, file.read_text()))
+
+
+@step(1)
+async def lose_decisions(world: World, member: Clinic) -> None:
+    """The table of decisions is deleted."""
+    async with stopped(world, member):
+        for file in member.home.folder.glob("decisions.sqlite*"):
+            file.unlink()
+        world.model.end(world.model.decisions("consent", by=member), member)
