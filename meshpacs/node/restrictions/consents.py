@@ -148,14 +148,16 @@ class Consents(Component):
 
     # ------------------------------------------------------------ commands
 
-    async def give(self, patient_id: str, date: str = "") -> ConsentView:
+    async def give(self, patient_id: str, date: str = "", *, any_case: bool = False) -> ConsentView:
         """Record a consent of today or an earlier day. It ends the patient's withdrawal.
 
         Raises:
             LocalFault: a value is wrong, or an administrator has restricted the patient.
         """
         day = self._checked_day(date)
-        patient = await self._resolver.as_stored(parse_patient_id(patient_id))
+        patient = parse_patient_id(patient_id)
+        if any_case:
+            patient = await self._resolver.as_stored(patient)
         async with self._deciding:
             for each in await self._withdrawals(patient):
                 await self._restrictions.lift(str(each))

@@ -18,7 +18,7 @@ ROUTES.call("GET /v1/patients/consents", "consents", Consents.all, "patients")
 
 @ROUTES.add("POST /v1/patients/consent")
 async def _consent(consents: Consents, *, patient: str, date: str = "") -> object:
-    return await consents.give(patient, date)
+    return await consents.give(patient, date, any_case=True)
 
 
 @ROUTES.add("POST /v1/patients/consent/withdraw")

@@ -195,6 +195,7 @@ class ReadersForm(Form):
         ticked = {
             f"{key}:{each}": "on" for key in self.lists for each in self._entries(config, key)
         }
+        ticked["consent"] = config.readers_consent
         return ticked | {"browse": "all" if "*" in config.readers_browse else "chosen"}
 
     def values(self, fields: Fields, _config: Config) -> dict[str, Value]:
@@ -204,6 +205,8 @@ class ReadersForm(Form):
         }
         if fields.get("browse") == "all":
             values["readers.browse"] = ("*",)
+        if "consent" in fields:
+            values["readers.consent"] = fields["consent"]
         return values
 
     def facts(self) -> Mapping[str, object]:

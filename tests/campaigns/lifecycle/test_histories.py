@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from meshpacs.node.backup.old_home_import import OldHomeImport
+from meshpacs.node.outgoing.gate import Gate
+from meshpacs.node.replication.fetched_cache import CopyCache
 from meshpacs.node.restrictions.covered_studies import CoveredStudies
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.patient_studies import PatientStudies
-from meshpacs.node.outgoing.gate import Gate
-from meshpacs.node.replication.fetched_cache import CopyCache
 from tests.campaigns.lifecycle.histories import Runner
 from tests.campaigns.lifecycle.steps import read_steps
 from tests.campaigns.lifecycle.world import Rule
@@ -96,7 +96,9 @@ REVERTED = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", REVERTED)
-def test_a_lost_opt_out_is_found(runner: Runner, monkeypatch: pytest.MonkeyPatch, rule: str) -> None:
+def test_a_lost_opt_out_is_found(
+    runner: Runner, monkeypatch: pytest.MonkeyPatch, rule: str
+) -> None:
     monkeypatch.setattr(*REVERTED[rule])
     history = runner.replay(FOUND[rule]["seed"], read_steps(FOUND[rule]["steps"]))
     assert history.violation.rule is Rule.OPT_OUT

@@ -1,5 +1,9 @@
 """With opt-in nothing of a patient leaves without consent, whatever is lost or restored."""
 
+from pathlib import Path
+from tempfile import mkdtemp
+from unittest.mock import AsyncMock
+
 import pytest
 
 from meshpacs.common.errors import LocalFault
@@ -97,12 +101,24 @@ async def test_a_consent_does_not_lift_a_restriction_and_needs_a_past_date(nord)
     assert not await consents.all()
 
 
-async def test_a_lost_table_means_no(nord):
+async def test_a_lost_table_means_no_also_for_a_portable_disk(nord, tmp_path):
+    async def written():
+        disk = Path(mkdtemp(dir=tmp_path))
+        return (
+            await nord.service.copies.export_to_disk(disk, "Sued", AsyncMock(), every=True)
+        ).studies
+
+    sued = await nord.mesh.member("Sued", nord, **COPYING)
+    await until(lambda: nord.context.roster.members()[sued.context.node].hours)
+    await sued.stop()
     await nord.service.consents.give("7")
+    await nord.service.copies.overview()
+    assert await until(written) == 1
     await nord.stop()
     nord.home.decisions.unlink()
     await nord.start()
     assert await withheld(nord) == {FIRST, SECOND}
+    assert not await written()
 
 
 async def test_a_restore_undoes_neither_a_withdrawal_nor_the_choice_of_opt_in(nord, tmp_path):

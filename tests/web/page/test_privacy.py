@@ -118,7 +118,7 @@ async def test_a_node_on_loopback_makes_an_invite_for_this_host_and_says_so(brow
 @pytest.mark.expensive
 async def test_consent_is_one_click_at_the_patient_and_when_scheduling(browser):
     assert "/privacy/consent" not in text(await browser.get("/patients/1.1"))
-    await browser.node.change_settings({"readers.consent": "opt-in"})
+    await browser.post("/settings/readers", {"browse": "all", "consent": "opt-in"})
     assert "/privacy/consent" not in text(await browser.get("/patients/1.2"))
     form = {"patient": value(text(await browser.get("/patients/1.1")), "patient"), "study": "1.1"}
     text(await browser.post("/privacy/consent", form), 303)
