@@ -13,7 +13,7 @@ def _as_on_the_page(clinic: Clinic, patient: str) -> str:
     return f"{patient}^^^{clinic.service.context.config.config.issuer}"
 
 
-@step(4)
+@step(3)
 async def opt_out(world: World, owner: Clinic, patient: str) -> None:
     result = await owner.command("patient", "opt-out", _as_on_the_page(owner, patient))
     world.require(Rule.OWNER_DECIDES, not result.refused, f"{owner}: {result.document}")
@@ -33,7 +33,7 @@ async def end_opt_out(world: World, owner: Clinic, patient: str) -> None:
     model.end([each for each in of_person if each.by not in others], None)
 
 
-@step(1)
+@step(2)
 async def require_consent(world: World, owner: Clinic) -> None:
     needs(not any(each.binds(owner) for each in world.model.decisions("opt in", by=owner)))
     await owner.command("config", "set", "readers.consent=opt-in")
@@ -41,7 +41,7 @@ async def require_consent(world: World, owner: Clinic) -> None:
     world.model.decide("opt in", owner, owner.name)
 
 
-@step(4)
+@step(8)
 async def consent(world: World, owner: Clinic, patient: str) -> None:
     model = world.model
     needs(model.decisions("opt in", owner.name))
@@ -58,9 +58,9 @@ async def consent(world: World, owner: Clinic, patient: str) -> None:
     model.decide("consent", owner, patient, is_told=False)
 
 
-@step(2)
+@step(4)
 async def withdraw_consent(world: World, owner: Clinic, patient: str) -> None:
-    needs(world.model.decisions("consent", patient, owner))
+    needs(world.model.decisions("opt in", owner.name))
     result = await owner.command("patient", "consent", patient, "--withdraw")
     await note_restricted(world, owner, patient, result, "withdrawal")
 
