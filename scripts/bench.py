@@ -57,6 +57,7 @@ BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
     "relay": relay.bench,
     "query": query.bench,
     "list": study_list.bench,
+    "practices": study_list.bench_practices,
     "text": text.bench,
     "deidentify": deidentify.bench,
     "memory": startup_memory.bench_memory,

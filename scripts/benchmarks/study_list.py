@@ -1,11 +1,13 @@
-"""The response time of the page's study list, with large archives at three clinics."""
+"""The response time of the page's study list, with large archives."""
 
 import html
 import json
 import random
 import re
 import sqlite3
+import time
 import urllib.request
+from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -22,6 +24,7 @@ from meshpacs.archive.index.instance_header import header_of
 from meshpacs.archive.index.writer import add_row
 from meshpacs.dataset.attributes import tag_of
 from meshpacs.node.core.home import Home
+from meshpacs.node.core.init_join import read_stored_identity
 from meshpacs.query.order import COLUMNS
 from meshpacs.web.page.study_filters import PAGE_ROWS
 from meshpacs.web.users import UserRole, add_user
@@ -31,6 +34,7 @@ from testbed.nodes import NodeProcess, mesh
 CLINICS = 3
 STUDIES = 100_000
 PAGE = 50
+GRANTS = 500
 
 PASSWORD = "four words make one"
 
@@ -88,9 +92,65 @@ def bench(context: BenchmarkContext) -> list[Figure]:
     ]
 
 
+def bench_practices(context: BenchmarkContext) -> list[Figure]:
+    """Two clinics that keep each other's studies: with browsing, and as separate practices."""
+    studies, grants = context.size(STUDIES, 300), context.size(GRANTS, 10)
+    forms = {"first page": {"sort": "-date"}, "search by name": {"text": FAMILIES[0]}}
+    pages = defaultdict[tuple[str, bool], list[_Listed]](list)
+
+    def prepare(nodes: Sequence[NodeProcess]) -> None:
+        archives = [folder / f"archive-{number}" for number in (0, 1)]
+        for number, archive in enumerate(archives):
+            fill_index(archive, number * NODE_STUDIES, studies)
+            other = read_stored_identity(Home(nodes[1 - number].home)).identity.node
+            _add_studies(archive, (1 - number) * NODE_STUDIES, studies, other)
+        _prepare(archives, nodes)
+        for node in nodes:
+            node.configure("search.text", value=False)  # its indexing would run meanwhile
+
+    def separate(*, is_on: bool) -> None:
+        for node in nodes:
+            node.configure("readers.browse", [] if is_on else ["*"])
+            node.client().post("/v1/config/reload", {})
+        while nodes[0].ask("/v1/find", {"keys": ["PatientID=none"]})["complete"] == is_on:
+            time.sleep(0.1)
+
+    context.say(f"filling 2 indexes with {studies} studies and {studies} copies each")
+    with (
+        context.temporary_folder_in_memory("practices") as folder,
+        mesh(folder, 2, prepare) as nodes,
+    ):
+        user = _User(nodes[0])
+        separate(is_on=True)
+        for match in nodes[1].ask("/v1/find", {"scope": "local", "limit": grants})["matches"]:
+            keys = [f"{k}={match['attributes'][k]}" for k in ("PatientName", "PatientBirthDate")]
+            nodes[0].ask("/v1/find", {"keys": keys})
+            time.sleep(0.05)  # a node's queries have a rate limit
+        for is_on in (False, True) * 3 * context.rounds:
+            separate(is_on=is_on)
+            for name, form in forms.items():
+                user.ask("/studies", form)  # warms up
+                pages[name, is_on].append(user.ask("/studies", form))
+    how = f"{studies} own studies and {studies} copies at each of 2 clinics, {grants} grants"
+    figures = []
+    for name in forms:
+        browsing, limited = _whole(pages[name, False]), _whole(pages[name, True])
+        figures += [
+            Figure(f"{name}, browsing", "ms", browsing, how),
+            Figure(f"{name}, separate", "ms", limited, how),
+            ratio(f"{name}, separate : browsing", limited, browsing, under(1.3)),
+        ]
+    return figures
+
+
 def fill_index(archive: Path, first: int, studies: int) -> None:
     """Store one image, and index it as that of many studies, in no order of their dates."""
     stock(archive, first, 1, 1)
+    _add_studies(archive, first, studies)
+
+
+def _add_studies(archive: Path, first: int, studies: int, owner: bytes = b"") -> None:
+    """Add rows to an index; with `owner`, as copies of that node's studies."""
     draw = random.Random(first)
     with closing(sqlite3.connect(archive / INDEX_FILE, isolation_level=None)) as con:
         con.execute("PRAGMA cache_size = -200000")
@@ -109,7 +169,9 @@ def fill_index(archive: Path, first: int, studies: int) -> None:
                 "ReferringPhysicianName": draw.choice(FAMILIES),
             }  # fmt: skip
             header = header_of({tag_of(keyword): (text,) for keyword, text in texts.items()})
-            add_row(IndexTransaction(con, 1), header, 1, own=True, came_from="")
+            add_row(IndexTransaction(con, 1), header, 1, own=not owner, came_from="")
+            if owner:
+                con.execute("INSERT INTO manifests VALUES (?, ?, 1, x'')", (study.uid, owner))
         con.execute("COMMIT")
 
 
@@ -157,7 +219,7 @@ class _User:
             page = self._read(path, form)
         with Stopwatch() as rest:
             last = json.loads(self._read(_value(page, 'data-more="')).splitlines()[-1])
-        if f"All {CLINICS} clinics have answered" not in last.get("state", ""):
+        if last["event"] != "found" or '<div class="notice">' in last["state"]:
             raise Unmeasurable(f"The answer to {form} is not complete.")
         after = {"after": _value(last["pager"], 'name="after" value="')}
         following = _value(page, 'id="pager" method="post" action="'), after

@@ -329,7 +329,7 @@ class Patients(Component):
         """Patient IDs with such a name and birth date, this clinic's first, for a user to judge."""
         if not patient_name.strip("^= ") or not re.fullmatch(r"[0-9]{8}", birth_date):
             return ()
-        named = (NamedPatient(patient_name, birth_date),)
+        named = await self.name([StudyPatient("", self._issuer(), patient_name, birth_date)])
         found = await self.search(replace(_query((BIRTH_DATE, (birth_date,))), named=named))
         views = _patients(
             match
