@@ -251,6 +251,7 @@ class NodeParts:
             context, restrictions, self.opt_outs, self.consents, stores.unreleased
         )
         gate.rules.append(recipients.withheld)
+        self.patients.not_asked_about = recipients.not_asked_about
         self.naming.kept_inside = recipients.secret_patients
         self.emergencies = Emergencies(
             context, restrictions, recipients, exchange.store, erasures, audit, self.access

@@ -23,6 +23,7 @@ from contextlib import (
 )
 from contextvars import ContextVar
 from functools import partial
+from operator import contains
 from pathlib import Path
 from typing import TypeVar
 
@@ -217,7 +218,8 @@ class Gate:
         """
         if event is not None:  # hiding opens studies itself, also at other members
             await self.wait_hidden(study_uid)
-        if study_uid in await self.withheld(to):
+        withheld = await self.withheld(to)  # a rule may look a study up in a file
+        if withheld and await self._executor.read(contains, withheld, study_uid):
             raise Withheld
         await self.check_reader(to, study_uid)
         if event is not None and isinstance(to, OtherMember) and self.activity is not None:

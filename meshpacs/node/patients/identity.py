@@ -2,7 +2,7 @@
 
 import re
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import product
 from typing import Protocol
@@ -82,7 +82,7 @@ def parse_patient_id(text: str, default_issuer: str = "") -> PatientId:
     return PatientId(patient_id.strip(), issuer or default_issuer)
 
 
-async def _unnamed(_patients: Collection[StudyPatient]) -> tuple[NamedPatient, ...]:
+async def _none(_: object) -> tuple[()]:
     return ()
 
 
@@ -106,10 +106,12 @@ class Patients(Component):
     _issuer: Callable[[], str]
     issuers: Callable[[], Mapping[NodeId, str]] = dict
     _audit: Callable[[PatientId, str], None] = lambda _patient, _what: None
-    name: Callable[[Collection[StudyPatient]], Awaitable[tuple[NamedPatient, ...]]] = _unnamed
+    name: Callable[[Collection[StudyPatient]], Awaitable[tuple[NamedPatient, ...]]] = _none
     """Returns the names with which queries get these patients' studies from separate practices."""
 
     def __post_init__(self) -> None:
+        self.not_asked_about: Callable[[str], Awaitable[Sequence[NodeId]]] = _none
+        """Returns the other clinics, if no query of the node may describe a study's patient."""
         self._changing = trio.Lock()
         self._known: OrderedDict[str, tuple[float, Match]] = OrderedDict()
         """Time and match of each study whose patient was asked for, the oldest first."""

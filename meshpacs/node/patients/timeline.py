@@ -61,11 +61,17 @@ async def find_timeline(patients: Patients, study_uid: str) -> Timeline:
     Raises:
         LocalFault, NoHolderFound: as for `Patients.person_of`.
     """
-    (timeline,) = await find_timelines(patients, [await patients.person_of(study_uid)])
-    return timeline
+    person, not_asked = (
+        await patients.person_of(study_uid),
+        await patients.not_asked_about(study_uid),
+    )
+    (timeline,) = await find_timelines(patients, [person], local_only=bool(not_asked))
+    return replace(timeline, withholding=timeline.withholding + tuple(not_asked))
 
 
-async def find_timelines(patients: Patients, people: Sequence[Person]) -> list[Timeline]:
+async def find_timelines(
+    patients: Patients, people: Sequence[Person], *, local_only: bool = False
+) -> list[Timeline]:
     """The timelines of several people, with the same few queries.
 
     Members are asked by Patient ID and by birth date, and names are compared here. So all spellings
@@ -76,10 +82,10 @@ async def find_timelines(patients: Patients, people: Sequence[Person]) -> list[T
 
     async def search(query: Query) -> None:
         here = await patients.search(query, local_only=True)
-        found = await patients.search(query)
+        found = here if local_only else await patients.search(query)
         if found.truncated and BIRTH_DATE in dict(query.keys):
             # Thousands can have a birth date that stands for "unknown".
-            named = await patients.search(_with_names(query, people))
+            named = await patients.search(_with_names(query, people), local_only=local_only)
             found = replace(named, matches=found.matches + named.matches)
         results.append(_with_issuers_of(here, found))
 

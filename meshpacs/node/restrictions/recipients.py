@@ -3,7 +3,7 @@
 Every feature asks this module or the gate, and none combines decisions by itself.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
 
 from meshpacs.common.errors import LocalFault
@@ -118,6 +118,12 @@ class Recipients(Component):
         if any(uid in withheld for uid in studies):
             return True
         return bool(patient and await self.secret_patients([parse_patient_id(patient)]))
+
+    async def not_asked_about(self, study_uid: str) -> Sequence[NodeId]:
+        """The clinics that are not asked for a study's priors: all, if it lacks consent."""
+        lacking, context = self._consents.lacking(), self._context
+        is_inside = bool(lacking) and await context.executor.read(lambda: study_uid in lacking)
+        return context.other_archives() if is_inside else ()
 
     async def secret_patients(self, patient_ids: Collection[PatientId]) -> set[PatientId]:
         """The given Patient IDs that may be restricted, or are this clinic's and lack consent."""

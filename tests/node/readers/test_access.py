@@ -298,3 +298,15 @@ async def test_a_holder_tells_own_studies_from_copies_with_any_index(three, inde
     await nord.start()
     assert await listed(nord) == {OWN}
     assert await listed(nord, *ANNA) == {STUDY}
+
+
+async def test_the_timeline_of_a_patient_without_consent_sends_no_query(three):
+    sued = three.sued
+    await three.change(sued, consent="opt-in")
+    await receive(sued, image(OWN, ANNA, "S1"))
+    sent, ask = [], sued.context.engine_driver.ask
+    sued.context.engine_driver.ask = lambda *asked: sent.append(asked) or ask(*asked)
+    timeline = await find_timeline(sued.service.patients, OWN)
+    assert (sent, len(timeline.studies), len(timeline.withholding)) == ([], 1, 2)
+    await sued.service.consents.give("S1")
+    assert len((await find_timeline(sued.service.patients, OWN)).studies) == 2
