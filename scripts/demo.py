@@ -18,7 +18,15 @@ from meshpacs.common.disk import remove_folder
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 from meshpacs.web.users import UserRole, add_user
-from testbed.demo_studies import CLINICS, CURRENT, PRIOR, SCHEDULED, STUDIES, write_studies
+from testbed.demo_studies import (
+    CLINICS,
+    CURRENT,
+    HILLSIDE,
+    PRIOR,
+    SCHEDULED,
+    STUDIES,
+    write_studies,
+)
 from testbed.nodes import (
     Broken,
     Json,
@@ -32,6 +40,9 @@ from testbed.nodes import (
 
 LIMIT_S = 90.0
 """For each step of replication, which takes some seconds."""
+
+VISIBLE = {each.uid for each in STUDIES if each.clinic != HILLSIDE or each.name == CURRENT.name}
+"""The studies that the first clinic finds: of the separate practice, only its own patient's."""
 
 screen = console()
 
@@ -51,8 +62,12 @@ def expect(what: str, holds: Callable[[], object]) -> float:
     return time.monotonic() - began
 
 
-def find(node: NodeProcess, key: str = "PatientName=*") -> Json:
-    return node.ask("/v1/find", {"keys": [key], "scope": "mesh"})
+def find(node: NodeProcess, *keys: str) -> Json:
+    return node.ask("/v1/find", {"keys": keys or ["PatientName=*"], "scope": "mesh"})
+
+
+def uids(found: Json) -> set[str]:
+    return {match["attributes"]["StudyInstanceUID"] for match in found["matches"]}
 
 
 def short_names(names: Iterable[str]) -> str:
@@ -76,12 +91,16 @@ def start(nodes: list[NodeProcess], folder: Path) -> None:
             "--description", study.description, "--time", f"{hour}:30",
         )  # fmt: skip
     wait_complete(nodes)
+    nodes[CLINICS.index(HILLSIDE)].run("config", "set", "readers.browse=[]")
+    expect(f"{HILLSIDE} is a separate practice", lambda: not find(nodes[0])["complete"])
 
 
 def show_search(first: NodeProcess) -> None:
-    say(f"\n1. {first.name} searches all clinics for a birth date", "bold")
-    found = find(first, f"PatientBirthDate={CURRENT.born}")
-    if not found["complete"] or len(found["matches"]) != 3:
+    say(f"\n1. {first.name} searches all clinics for one of its patients", "bold")
+    born = f"PatientBirthDate={CURRENT.born}"
+    named = find(first, f"PatientName={CURRENT.name}", born)
+    found = find(first, born)  # also other spellings of the name
+    if not named["complete"] or len(found["matches"]) != 3:
         raise Broken("Expected three studies, and an answer of each clinic.")
     owners = {study.uid: study.clinic for study in STUDIES}
     table = Table("", "", "", "", "")
@@ -96,7 +115,10 @@ def show_search(first: NodeProcess) -> None:
             owners[study["StudyInstanceUID"]],
         )
     table.print()
-    say(f"  All five have answered in {found['report']['took_us'] / 1000:.0f} ms.", "green")
+    say(f"  All five have answered in {named['report']['took_us'] / 1000:.0f} ms.", "green")
+    expect(f"{HILLSIDE} shows no other patient", lambda: uids(find(first)) == VISIBLE)
+    say(f"  {HILLSIDE} is a separate practice: it shows only named patients.")
+    say(f"  So a search for everybody finds {len(VISIBLE)} of {len(STUDIES)} studies.", "green")
 
 
 def show_popular(nodes: list[NodeProcess], owner: NodeProcess) -> None:
@@ -122,17 +144,14 @@ def show_popular(nodes: list[NodeProcess], owner: NodeProcess) -> None:
 def show_lost(first: NodeProcess, lost: NodeProcess) -> None:
     own = {study.uid for study in STUDIES if study.clinic == lost.name}
 
-    def uids(found: Json) -> set[str]:
-        return {match["attributes"]["StudyInstanceUID"] for match in found["matches"]}
-
     say(f"\n3. {lost.name} loses its disk", "bold")
     lost.kill()
     remove_folder(lost.archive)
     found = find(first)
-    silent = [m["name"] for m in found["report"]["members"] if m["status"] != "answered"]
-    if len(uids(found)) != len(STUDIES) or silent != [lost.name]:
-        raise Broken(f"Expected all studies, and that only {lost.name} does not answer.")
-    say(f"  A search says that it is off, and still finds all {len(STUDIES)} studies.", "green")
+    silent = [m["name"] for m in found["report"]["members"] if m["status"] == "unreachable"]
+    if uids(found) != VISIBLE or silent != [lost.name]:
+        raise Broken(f"Expected the same studies, and that only {lost.name} does not answer.")
+    say(f"  A search says that it is off, and still finds all {len(VISIBLE)} studies.", "green")
     lost.archive.mkdir()
     (lost.archive / "accept").touch()
     lost.up()

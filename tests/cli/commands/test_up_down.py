@@ -338,6 +338,7 @@ def test_the_demo_fits_one_screen_and_its_logs_name_no_patient(tmp_path: Path) -
     )
     assert done.returncode == 0, done.stdout + done.stderr
     assert "studies back" in done.stdout
+    assert "finds 11 of 13 studies" in done.stdout
     lines = done.stdout.splitlines()
     assert len(lines) <= 24
     assert max(map(len, lines)) <= 80
