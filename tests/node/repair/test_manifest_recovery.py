@@ -112,3 +112,18 @@ async def test_a_second_owner_stays_one_after_a_restore_without_the_index(tmp_pa
         await sued.start()
         assert first in sued.context.archive.manifests(STUDY)
         assert len(sued.context.archive.own_entries(STUDY)) == 1
+
+
+@pytest.mark.parametrize("browse", [(), ("*",)])
+async def test_a_rebuilt_index_shows_a_copy_only_if_its_absent_owner_allows_it(tmp_path, browse):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        await mesh.member("West", nord, readers_browse=())
+        await nord.take_in(tmp_path / "in", {"a": study(1)})
+        await sued.fetch(STUDY)
+        await nord.service.change_settings({"readers.browse": browse})
+        await until(lambda: len(sued.context.roster.reader_lists) == 2 - len(browse))
+        await nord.stop()
+        await lose_index(sued, with_record=False)
+        assert len((await sued.find()).matches) == len(browse)
