@@ -80,6 +80,9 @@ class FakeEngine:
     def greeted(self, peer: NodeId, roster: bytes, now: Micros, *, outbound: bool) -> list[Effect]:
         return self._called("greeted", peer)
 
+    def only_callable(self, peer: NodeId, now: Micros) -> list[Effect]:
+        return self._called("only_callable", peer)
+
     def unreachable(self, peer: NodeId, now: Micros) -> list[Effect]:
         return self._called("unreachable", peer)
 

@@ -367,6 +367,11 @@ class Engine:
         effects = self._own_queries.unreachable(peer, now) + self._overlay.fill(now)
         return self._handle_ended(effects, now)
 
+    def only_callable(self, peer: NodeId, now: Micros) -> list[Effect]:
+        """The `Dial` of a member with relays has failed. Its recalls go on, through a relay."""
+        self._overlay.failed(peer, now)
+        return self._handle_ended(self._overlay.fill(now), now)
+
     def _remove(self, peer: NodeId, now: Micros) -> list[Effect]:
         if not self.peers.remove(peer):
             return []

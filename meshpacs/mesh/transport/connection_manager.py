@@ -242,16 +242,14 @@ class ConnectionManager:
         finally:
             self._dialling.pop(peer, None)
         served = link is not None and await self.serve(link)
-        if not served and peer not in self._control:
+        if served or peer in self._control:
+            return
+        if not self._is_called(peer):
             await self._driver.tell(lambda engine, now: engine.unreachable(peer, now))
-            self._check_called(peer)
-
-    def _check_called(self, peer: NodeId) -> None:
-        """After an error, find out whether a member that nobody can dial is there.
-
-        By a ping: a link that is only opened and closed would lose what the member sends into it.
-        """
-        if self._is_called(peer) and self.meters.of(peer).last_error:
+            return
+        await self._driver.tell(lambda engine, now: engine.only_callable(peer, now))
+        if self.meters.of(peer).last_error:
+            # Is it there? A link that is only opened and closed would lose what it sends meanwhile.
             self.send_direct(peer, Ping(0))
 
     def _is_called(self, peer: NodeId) -> bool:

@@ -273,6 +273,19 @@ def test_the_report_says_since_when_a_member_is_unreachable() -> None:
     assert absent[DORA].since_us == 0
 
 
+def test_a_recall_through_a_relay_has_more_time_and_outlasts_a_failed_dial() -> None:
+    called = Member(DORA, "d", Role.MEMBER, relays=(ANNA,))
+    asked = Asked(Harness((ANNA, BERT, CARL), {**EVERYBODY, DORA: called}))
+    asked.engine.local_found(asked.query_id, (), NOW)
+    for who in (ANNA, BERT):
+        asked.answer(who)
+    recall = only(Recall, sent(asked.answer(CARL), DORA))
+    asked.engine.only_callable(DORA, NOW + 20)
+    asked.engine.wake(late := NOW + 2 * SECOND)
+    (part,) = asked.harness.answer(DORA, recall, (ROW,))
+    assert final(asked.engine.receive(DORA, Part(recall.token, part), late, direct=True)).complete
+
+
 def test_the_next_query_does_not_wait_for_a_silent_member() -> None:
     asked = Asked(Harness((ANNA, BERT, CARL)))
     asked.engine.local_found(asked.query_id, (), NOW)

@@ -269,6 +269,7 @@ async def test_after_an_error_a_member_that_nobody_can_dial_is_called(setup, mon
     setup.manager.dial(BERT)
     await trio.testing.wait_all_tasks_blocked()
     assert setup.dialled == [], "without an error it is not called, which would only add load"
+    await setup.engine.until("only_callable", BERT)
     control = await setup.serve(FakeLink(BERT))
     control.end(Unavailable("The link broke off."))
     await trio.testing.wait_all_tasks_blocked()
