@@ -219,7 +219,7 @@ class Gate:
         if event is not None:  # hiding opens studies itself, also at other members
             await self.wait_hidden(study_uid)
         withheld = await self.withheld(to)  # a rule may look a study up in a file
-        if withheld and await self._executor.read(contains, withheld, study_uid):
+        if bool(withheld) and await self._executor.read(contains, withheld, study_uid):
             raise Withheld
         await self.check_reader(to, study_uid)
         if event is not None and isinstance(to, OtherMember) and self.activity is not None:
