@@ -177,8 +177,7 @@ async def _serve_once(
         await reporter.worker.catch_up()  # before a modality can repeat its request
         requests = CommitmentRequests()
         await keep_removed(node)
-        callers = Callers(TokenFile(home.tokens_file), UserFile(home.users_file), node.node)
-        callers.sessions = process.sessions
+        callers = _web_callers(node, process.sessions)
         sharing = Sharing(node, callers)
         page = web_app(
             node,
@@ -249,6 +248,15 @@ async def _serve_once(
     if node.restarting:
         limit.cancel()
     return node.restarting
+
+
+def _web_callers(node: NodeService, sessions: Sessions) -> Callers:
+    home, config = node.context.home, node.context.config
+    tokens, users = TokenFile(home.tokens_file), UserFile(home.users_file)
+    node.context.checks.add(Report.HEALTH, tokens.problems)
+    callers = Callers(tokens, users, node.node, lambda: config.config, node.audit)
+    callers.sessions = sessions
+    return callers
 
 
 def _key_problems(home: Home, config: ConfigFile) -> tuple[Problem, ...]:

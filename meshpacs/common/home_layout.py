@@ -104,7 +104,7 @@ class HomeLayout:
     # ------------------------------------------------------------ settings and access
     config = HomeFile("config.toml", "the settings", KEPT, STOPS, required=True)
     token_file = HomeFile("admin.token", "the token of the admin API", YES, ANEW)
-    users_file = HomeFile("users.json", "users, with digests of their passwords", KEPT, FAILS)
+    users_file = HomeFile("users.json", "users, password digests and TOTP keys", KEPT, FAILS)
     tokens_file = HomeFile("tokens.json", "digests of the tokens of API clients", KEPT, FAILS)
     shares_file = HomeFile("shares.json", "links to shared studies", KEPT, FAILS)
     filters_file = HomeFile("filters.json", "users' study filters", KEPT, FAILS)

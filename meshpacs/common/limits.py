@@ -424,6 +424,10 @@ MAX_RECENT_CALLERS = 30
 
 MAX_SESSIONS = 1_000
 """Users who are signed in at the same time. The session that was idle for longest ends first."""
+MAX_LOGGED_REFUSALS = 50
+"""Different refusals of one user or token, or of all unknown tokens, logged in ten minutes."""
+MAX_TOKEN_DAYS = 3650
+"""The longest life of a token that expires."""
 MAX_SEARCH_CHARACTERS = 256
 """Text that a user types to search."""
 MAX_TEXT_TERMS = 32

@@ -2,20 +2,27 @@
 
 import base64
 import binascii
+from collections.abc import Callable
 from urllib.parse import urlsplit
 
+import trio
 from starlette.datastructures import Headers
 from starlette.requests import cookie_parser
 from starlette.types import Scope
 
-from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.acting_user import ActingUser, act_for, acting_user
 from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_LOGGED_REFUSALS
+from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import NOT_ALLOWED, Event
+from meshpacs.node.core.config import DEFAULTS, Config
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.proxy import PUBLIC_URL
 from meshpacs.web.sessions import Session, Sessions
 from meshpacs.web.tokens import TokenFile, TokenRole
-from meshpacs.web.users import UserFile, UserRole
+from meshpacs.web.users import TOKEN_PREFIX, User, UserFile, UserRole
 
 CALLER = "meshpacs.caller"
 """Key in a request's ASGI scope: its `Caller`."""
@@ -25,6 +32,9 @@ BACKGROUND = "x-background"
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 """Methods that change nothing (RFC 9110 9.2.1)."""
+
+SAME_REFUSAL_S = 600.0
+"""A refusal is logged once in this time: a client that keeps trying fills no disk."""
 
 
 class Caller(Frozen):
@@ -39,12 +49,32 @@ class Caller(Frozen):
 class Callers:
     """Everyone who may send requests to the page and to DICOMweb."""
 
-    def __init__(self, tokens: TokenFile, users: UserFile, node: NodeId) -> None:
+    def __init__(
+        self,
+        tokens: TokenFile,
+        users: UserFile,
+        node: NodeId,
+        config: Callable[[], Config] = lambda: DEFAULTS,
+        audit: AuditLog | None = None,
+    ) -> None:
         """`node` distinguishes the cookies of several nodes on one host."""
         self.users = users
         self.sessions = Sessions()
         self.cookie = cookie_name(node)
         self._tokens = tokens
+        self._config = config
+        self._audit = audit
+        self._refusals: dict[str, set[tuple[str, str]]] = {}
+        """Address and reason of the refusals that were logged lately, by the caller's name."""
+        self._forget_s = 0.0
+
+    @property
+    def idle_s(self) -> float:
+        return self._config().web_idle_minutes * 60.0
+
+    def factor_state(self, user: User) -> str:
+        """The state of a user's second factor under the present settings."""
+        return user.factor_state(of_all=self._config().web_second_factor)
 
     def find(self, scope: Scope) -> Caller | None:
         """The sender of this request; None if unknown.
@@ -54,36 +84,61 @@ class Callers:
         """
         headers = Headers(scope=scope)
         # Without a known token it may be a user: some proxies pass on a password of their own.
-        token = self._tokens.find(_token_text(headers.get("authorization", "")))
+        text = _token_text(headers.get("authorization", ""))
+        token, address = self._tokens.find(text), (scope.get("client") or ("",))[0]
         caller = None
         if token is not None:
-            if token.role is not TokenRole.METRICS:
+            client = ActingUser(TOKEN_PREFIX + token.name, address)
+            if token.has_expired:
+                self._log_refusal(Event.SIGNED_IN, client, "expired token")
+            elif token.role is TokenRole.METRICS:
+                self._log_refusal(Event.CHANGED, client, f"{NOT_ALLOWED}more than metrics")
+            else:
                 caller = Caller(token.name, UserRole(token.role))
         elif scope.get("method") in SAFE_METHODS or not is_from_other_site(scope):
             caller = self._signed_in(self.secret(headers), prolong=BACKGROUND not in headers)
+            if text and caller is None:
+                client = ActingUser(f"{TOKEN_PREFIX}?", address)
+                self._log_refusal(Event.SIGNED_IN, client, "unknown token")
         if caller is not None and (on_token := scope.get("state", {}).get(ON_TOKEN)):
             on_token()
         if caller is not None:
-            act_for(ActingUser(caller.name, (scope.get("client") or ("",))[0]))
+            act_for(ActingUser((TOKEN_PREFIX if token else "") + caller.name, address))
         return caller
+
+    def log_forbidden(self, route: str) -> None:
+        """Log that the acting user may not use a route. Its text must name no patient."""
+        self._log_refusal(Event.CHANGED, acting_user(), NOT_ALLOWED + route)
+
+    def _log_refusal(self, event: Event, user: ActingUser, why: str) -> None:
+        if trio.current_time() >= self._forget_s:
+            self._refusals, self._forget_s = {}, trio.current_time() + SAME_REFUSAL_S
+        logged = self._refusals.setdefault(user.name, set())
+        if (user.address, why) not in logged and len(logged) < MAX_LOGGED_REFUSALS:
+            logged.add((user.address, why))
+            log.warning("web_caller_refused", user=user.name, host=user.address, why=why)
+            if self._audit is not None:
+                self._audit.note(event, user=user, detail=why, failed=True)
 
     def may_read_metrics(self, scope: Scope) -> bool:
         """Whether this request has any valid token, or is of a user who is signed in."""
         token = self._tokens.find(_token_text(Headers(scope=scope).get("authorization", "")))
-        if token is not None and (on_token := scope.get("state", {}).get(ON_TOKEN)):
+        if token is None or token.has_expired:
+            return self.find(scope) is not None
+        if on_token := scope.get("state", {}).get(ON_TOKEN):
             on_token()
-        return token is not None or self.find(scope) is not None
+        return True
 
     def secret(self, headers: Headers) -> str:
         """The session's secret that the browser has sent, or an empty text."""
         return cookie_parser(headers.get("cookie", "")).get(self.cookie, "")
 
     def _signed_in(self, secret: str, *, prolong: bool) -> Caller | None:
-        session = self.sessions.find(secret, prolong=prolong) if secret else None
+        session = self.sessions.find(secret, self.idle_s, prolong=prolong) if secret else None
         if session is None:
             return None
         user = self.users.find(session.user)
-        if user is None or user.password != session.password:  # removed, or a new password
+        if user is None or user.secrets != session.secrets or self.factor_state(user) == "demanded":
             self.sessions.end(secret)
             return None
         return Caller(user.name, user.role, session)

@@ -1,4 +1,4 @@
-"""Removes users and tokens again that a restore from an older backup has brought back."""
+"""Removes users, second factors and tokens again that a restore has brought back."""
 
 import trio
 
@@ -6,7 +6,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.workers import logged
 from meshpacs.node.service import NodeService
 from meshpacs.web.tokens import read_tokens, remove_token
-from meshpacs.web.users import read_users, remove_user
+from meshpacs.web.users import change_user, read_users, remove_user
 
 
 async def keep_removed(node: NodeService) -> None:
@@ -19,6 +19,9 @@ async def keep_removed(node: NodeService) -> None:
                 if is_removed(user.credential):
                     remove_user(home.users_file, user.name)
                     log.warning("user_removed_again")
+                elif is_removed(user.factor_credential):
+                    change_user(home.users_file, user.name, reset_factor=True)
+                    log.warning("second_factor_reset_again")
         with logged("removals_not_applied"):
             for token in read_tokens(home.tokens_file):
                 if is_removed(token.credential):

@@ -11,9 +11,12 @@ from collections.abc import Callable
 
 from meshpacs.common.limits import MAX_KEPT_VALUES, MAX_SESSIONS
 from meshpacs.common.structs import Mutable, field
+from meshpacs.node.core.config import DEFAULTS
 
-IDLE_S = 15 * 60.0
-"""A session ends after this time without a request."""
+IDLE_S = DEFAULTS.web_idle_minutes * 60.0
+
+LONGEST_S = 12 * 3600.0
+"""A session ends after this time even if it is in use (NIST SP 800-63B, AAL2)."""
 
 FREE_ATTEMPTS = 3
 """Wrong passwords in a row without a delay."""
@@ -28,9 +31,10 @@ class Session(Mutable):
     """One user in one browser."""
 
     user: str
-    password: str
-    """The password's digest at sign-in. The session ends when the user's digest changes."""
-    used_s: float
+    secrets: str
+    """`User.secrets` at sign-in. The session ends when they change."""
+    began_s: float
+    ends_s: float
     _kept: OrderedDict[str, object] = field(default_factory=OrderedDict)
 
     def keep(self, value: object) -> str:
@@ -58,31 +62,39 @@ class Sessions:
         self._sessions: OrderedDict[bytes, Session] = OrderedDict()
         """The sessions by the digest of their secret, the least recently used first."""
 
-    def begin(self, user: str, password: str) -> str:
-        """Begin a session and return its secret for the browser's cookie."""
-        self._end_idle()
+    def begin(self, user: str, user_secrets: str, idle_s: float = IDLE_S, before: str = "") -> str:
+        """Begin a session and return its secret for the browser's cookie.
+
+        It replaces the browser's session with the secret `before`. If that was the same user's,
+        its kept values stay, even if it has ended: open views refer to them.
+        """
+        now, old = self._clock(), self._sessions.pop(_digest(before), None)
+        session = old if old and old.user == user else Session(user, user_secrets, now, now)
+        session.secrets, session.began_s, session.ends_s = user_secrets, now, now + idle_s
         if len(self._sessions) >= MAX_SESSIONS:
             self._sessions.popitem(last=False)
         secret = secrets.token_urlsafe(32)
-        self._sessions[_digest(secret)] = Session(user, password, self._clock())
+        self._sessions[_digest(secret)] = session
         return secret
 
-    def find(self, secret: str, *, prolong: bool = True) -> Session | None:
+    def find(self, secret: str, idle_s: float = IDLE_S, *, prolong: bool = True) -> Session | None:
         """The session with this secret; None if it has ended. `prolong`: it counts as used."""
-        self._end_idle()
+        while self._sessions and self.left_s(next(iter(self._sessions.values()))) < -LONGEST_S:
+            self._sessions.popitem(last=False)
         session = self._sessions.get(_digest(secret))
-        if session is not None and prolong:
-            session.used_s = self._clock()
+        if session is None or self.left_s(session) <= 0:
+            return None
+        if prolong:
+            session.ends_s = min(self._clock() + idle_s, session.began_s + LONGEST_S)
             self._sessions.move_to_end(_digest(secret))
         return session
 
+    def left_s(self, session: Session) -> float:
+        """How long a session lasts without further activity."""
+        return session.ends_s - self._clock()
+
     def end(self, secret: str) -> None:
         self._sessions.pop(_digest(secret), None)
-
-    def _end_idle(self) -> None:
-        now = self._clock()
-        while self._sessions and now - next(iter(self._sessions.values())).used_s > IDLE_S:
-            self._sessions.popitem(last=False)
 
 
 def _digest(secret: str) -> bytes:
@@ -103,7 +115,7 @@ class SignInDelays:
         count, last_s = self._failures.get(_key(name), (0, 0.0))
         if count < FREE_ATTEMPTS:
             return 0.0
-        delay = min(2.0 ** (count - FREE_ATTEMPTS + 1), LONGEST_DELAY_S)
+        delay = min(2.0 ** min(count - FREE_ATTEMPTS + 1, 20), LONGEST_DELAY_S)
         return max(0.0, last_s + delay - self._clock())
 
     def failed(self, name: str) -> None:

@@ -5,15 +5,24 @@
 
 import hashlib
 import secrets
+from collections.abc import Iterator
 from enum import StrEnum
 from pathlib import Path
 
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND
 from meshpacs.common.json_file import JsonFile, WatchedFile
-from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_TOKENS
+from meshpacs.common.limits import MAX_NAME_CHARACTERS, MAX_TOKEN_DAYS, MAX_TOKENS
+from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
+from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.pending_changes import record_change
+
+DAY_US = 86_400 * SECOND
+
+NOTICE_US = 14 * DAY_US
+"""`health` names a token for this long before it expires."""
 
 
 class TokenRole(StrEnum):
@@ -33,6 +42,11 @@ class Token(Frozen):
     role: TokenRole
     sha256: str
     created_us: int
+    expires_us: int | None = None
+
+    @property
+    def has_expired(self) -> bool:
+        return self.expires_us is not None and self.expires_us <= wall_us()
 
     @property
     def credential(self) -> str:
@@ -53,17 +67,22 @@ def read_tokens(file: Path) -> tuple[Token, ...]:
     return _stored(file).read().tokens
 
 
-def add_token(file: Path, name: str, role: TokenRole) -> str:
+def add_token(file: Path, name: str, role: TokenRole, days: int | None = None) -> str:
     """Add a token for the API client with this name, and return it. It cannot be read again.
 
     Raises:
-        LocalFault: the name is invalid or in use, or there are too many tokens.
+        LocalFault: the name or the days cannot be used, or there are too many tokens.
     """
     if not 1 <= len(name) <= MAX_NAME_CHARACTERS or not name.isprintable() or not name.strip():
         raise LocalFault(
             "{name!r} cannot be the name of a token.",
             "Use 1 to {limit} printable characters, such as the API client's name.",
         ).format(name=name, limit=MAX_NAME_CHARACTERS)
+    if days is not None and not 1 <= days <= MAX_TOKEN_DAYS:
+        raise LocalFault("A token cannot last {n} days.", "Use 1 to {limit} days.").format(
+            n=days, limit=MAX_TOKEN_DAYS
+        )
+    expires_us = None if days is None else wall_us() + days * DAY_US
     text = secrets.token_urlsafe(32)
     with _stored(file).locked() as document:
         tokens = document.tokens
@@ -76,7 +95,7 @@ def add_token(file: Path, name: str, role: TokenRole) -> str:
             raise LocalFault("There are {n} tokens.", "Remove those that nobody uses.").format(
                 n=len(tokens)
             )
-        _write(file, (*tokens, Token(name, role, _digest(text), wall_us())))
+        _write(file, (*tokens, Token(name, role, _digest(text), wall_us(), expires_us)))
     record_change(file.parent, f"token of {name} added as {role}")
     return text
 
@@ -117,5 +136,15 @@ class TokenFile:
         )
 
     def find(self, text: str) -> Token | None:
-        """Return the token with this text, or None."""
+        """Return the token with this text, even if it has expired, or None."""
         return self._tokens.now.get(_digest(text))
+
+    def problems(self) -> Iterator[Problem]:
+        """The notes for `meshpacs health`."""
+        for token in self._tokens.now.values():
+            if token.expires_us and token.expires_us < wall_us() + NOTICE_US:
+                yield Problem(
+                    Health.FINE,
+                    "The token of {name} is not valid after {day}.",
+                    "Remove it, and make a new one if the API client is still in use.",
+                ).format(name=token.name, day=day_of(token.expires_us))

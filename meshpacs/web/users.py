@@ -3,12 +3,14 @@
 `meshpacs user` and the page edit the file. A running node applies a change at the next request.
 """
 
+import hashlib
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import StrEnum
 from functools import cache
 from pathlib import Path
+from typing import Literal
 
 from nacl.exceptions import InvalidkeyError
 from nacl.pwhash import argon2id
@@ -22,6 +24,9 @@ from meshpacs.node.core.pending_changes import record_change
 
 MIN_PASSWORD_CHARACTERS = 10
 """NIST SP 800-63B asks for 8 at least. Failed attempts are delayed (`sessions.py`)."""
+
+TOKEN_PREFIX = "token "  # noqa: S105
+"""Precedes the name of an API client in the audit log."""
 
 
 class UserRole(StrEnum):
@@ -46,6 +51,26 @@ class User(Frozen):
     password: str
     """The password's argon2id digest, with salt and parameters."""
     created_us: int
+    second_factor: bool = False
+    """Whether this user needs one, whatever `web.second_factor` says."""
+    totp_key: str = ""
+    """The key of the user's authenticator app; empty until its first code was typed."""
+    totp_step: int = 0
+    """The time step of the last accepted code."""
+
+    @property
+    def secrets(self) -> str:
+        """Changes with the password and with the second factor."""
+        return self.password + self.totp_key
+
+    @property
+    def factor_credential(self) -> str:
+        """Identifies the present second factor."""
+        return f"factor {hashlib.sha256(self.totp_key.encode()).hexdigest()}"
+
+    def factor_state(self, *, of_all: bool) -> Literal["none", "demanded", "active"]:
+        """`demanded` means that it is not set up yet. `of_all` is `web.second_factor`."""
+        return "active" if self.totp_key else "demanded" if self.second_factor or of_all else "none"
 
     @property
     def credential(self) -> str:
@@ -71,7 +96,9 @@ def known_user(file: Path, name: str) -> User:
     return _known(list(read_users(file)), name)
 
 
-def add_user(file: Path, name: str, role: UserRole, password: str) -> User:
+def add_user(
+    file: Path, name: str, role: UserRole, password: str, *, second_factor: bool = False
+) -> User:
     """Add a user. The digest takes about 0.1 s.
 
     Raises:
@@ -82,7 +109,12 @@ def add_user(file: Path, name: str, role: UserRole, password: str) -> User:
             "{name!r} cannot be the name of a user.",
             "Use 1 to {limit} printable characters without blanks around them.",
         ).format(name=name, limit=MAX_NAME_CHARACTERS)
-    user = User(name, role, _digest(password), wall_us())
+    if _key(name).startswith(TOKEN_PREFIX):
+        raise LocalFault(
+            "{name!r} cannot be the name of a user.",
+            "The audit log names API clients like that. Choose another name.",
+        ).format(name=name)
+    user = User(name, role, _digest(password), wall_us(), second_factor)
     with _edited(file) as users:
         if (known := _find(users, name)) is not None:
             raise LocalFault(
@@ -110,9 +142,17 @@ def remove_user(file: Path, name: str) -> None:
 
 
 def change_user(
-    file: Path, name: str, *, role: UserRole | None = None, password: str | None = None
+    file: Path,
+    name: str,
+    *,
+    role: UserRole | None = None,
+    password: str | None = None,
+    second_factor: bool | None = None,
+    reset_factor: bool = False,
 ) -> User:
-    """Give a user another role or password. With a new password, the sessions end.
+    """Give a user another role or password, or demand, waive or reset the second factor.
+
+    With another password or second factor, the sessions end.
 
     Raises:
         LocalFault: there is no such user, or the password cannot be used.
@@ -121,9 +161,36 @@ def change_user(
     with _edited(file) as users:
         user = _known(users, name)
         changed = replace(user, role=role or user.role, password=digest or user.password)
+        if second_factor is not None:
+            changed = replace(changed, second_factor=second_factor)
+        if reset_factor or not changed.second_factor:
+            changed = replace(changed, totp_key="", totp_step=0)
         users[users.index(user)] = changed
-    detail = f"user {changed.name} is {changed.role}"
-    record_change(file.parent, detail + ("" if password is None else ", with a new password"))
+    details = [f"user {changed.name} is {changed.role}"]
+    removed = user.factor_credential if changed.totp_key != user.totp_key else ""
+    if password is not None:
+        details.append("with a new password")
+    if changed.second_factor != user.second_factor:
+        details.append("second factor " + ("demanded" if second_factor else "waived"))
+    elif removed:
+        details.append("second factor reset")
+    record_change(file.parent, ", ".join(details), removed)
+    return changed
+
+
+def use_code(file: Path, user: User, key: str, step: int) -> User | None:
+    """Note durably that a code of this key and time step is used up. The first one sets the key.
+
+    Returns None if this or a later code was used before, or the user's secrets have changed.
+    """
+    with _edited(file) as users:
+        stored = _find(users, user.name)
+        if stored is None or stored.secrets != user.secrets or step <= stored.totp_step:
+            return None
+        changed = replace(stored, second_factor=True, totp_key=key, totp_step=step)
+        users[users.index(stored)] = changed
+    if not user.totp_key:
+        record_change(file.parent, f"user {user.name} has set up a second factor")
     return changed
 
 

@@ -9,7 +9,7 @@ from meshpacs.dicom.ae_registry import add_ae, remove_ae
 from meshpacs.node.core.pending_changes import pending_changes
 from meshpacs.web.removed_credentials import keep_removed
 from meshpacs.web.tokens import TokenRole, add_token, read_tokens, remove_token
-from meshpacs.web.users import UserRole, add_user, read_users, remove_user
+from meshpacs.web.users import UserRole, add_user, change_user, read_users, remove_user, use_code
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 from tests.web.sharing.test_share_state import removals
@@ -61,3 +61,18 @@ async def test_removals_return_from_a_member_and_spare_a_later_user_of_the_name(
         add_user(home.users_file, "eva", UserRole.STAFF, PASSWORD)
         await keep_removed(node.service)
         assert len(read_users(home.users_file)) == 1
+
+
+async def test_a_restore_does_not_bring_back_the_second_factor_of_a_lost_phone(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        node = mesh.new_node("Nord")
+        node.found_mesh()
+        file = node.home.users_file
+        use_code(file, add_user(file, "eva", UserRole.STAFF, PASSWORD), "A" * 32, 1)
+        older = file.read_bytes()
+        change_user(file, "eva", reset_factor=True)
+        await node.start()
+        await until(lambda: not pending_changes(node.home.folder))
+        file.write_bytes(older)
+        await keep_removed(node.service)
+        assert read_users(file)[0].factor_state(of_all=False) == "demanded"

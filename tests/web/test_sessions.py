@@ -56,3 +56,16 @@ def test_delays_after_wrong_passwords_grow_for_each_name():
     assert delays.remaining_s("anna") == LONGEST_DELAY_S - 10
     delays.succeeded("ANNA")
     assert delays.remaining_s("anna") == 0
+
+
+def test_a_sign_in_replaces_the_browsers_session_and_only_the_same_user_gets_its_values():
+    clock = Clock()
+    sessions = Sessions(clock)
+    first = sessions.begin("anna", "x")
+    name = sessions.find(first).keep("a search")
+    clock.now += IDLE_S
+    assert sessions.find(first, 2 * IDLE_S) is None
+    second = sessions.begin("anna", "x", before=first)
+    assert sessions.find(second).kept(name) == "a search"
+    assert sessions.find(sessions.begin("ben", "x", before=second)).kept(name) is None
+    assert sessions.find(first) is sessions.find(second) is None

@@ -24,7 +24,8 @@ def token() -> None:
     show_default=True,
     help="viewer: search and retrieve. staff: also store. metrics: only /metrics.",
 )
-def add(name: str, role: str, home: Home) -> Output:
+@click.option("--days", type=int, help="Let it expire after this many days. Default: never.")
+def add(name: str, role: str, days: int | None, home: Home) -> Output:
     """Make a token for the API client NAME and print it, alone on standard output.
 
         meshpacs token add ohif
@@ -33,7 +34,7 @@ def add(name: str, role: str, home: Home) -> Output:
     """
     from meshpacs.web.tokens import TokenRole, add_token
 
-    text = add_token(home.tokens_file, name, TokenRole(role))
+    text = add_token(home.tokens_file, name, TokenRole(role), days)
     yield Answer({"name": name, "role": role, "token": text})
     yield text
 
@@ -44,11 +45,13 @@ def list_(home: Home) -> Output:
     from meshpacs.web.tokens import read_tokens
 
     tokens = read_tokens(home.tokens_file)
-    keys = ("name", "role", "created_us")
+    keys = ("name", "role", "created_us", "expires_us")
     yield Answer({"tokens": [{key: getattr(each, key) for key in keys} for each in tokens]})
-    listing = Table("API client", "Role", "Since")
+    listing = Table("API client", "Role", "Since", "Expires")
     for each in tokens:
-        listing.add_row(each.name, each.role, day(each.created_us))
+        expires = day(each.expires_us) if each.expires_us else "never"
+        expires += " (expired)" if each.has_expired else ""
+        listing.add_row(each.name, each.role, day(each.created_us), expires)
     yield listing or "No API client has a token. Make one with `meshpacs token add NAME`."
 
 

@@ -1,16 +1,43 @@
 """`meshpacs user`: manages the users of the web page."""
 
+from typing import TYPE_CHECKING
+
 import click
 
 from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.cli.output import ask_secret
 from meshpacs.cli.tables import Table
 from meshpacs.cli.wording import day
+from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
+
+if TYPE_CHECKING:
+    from meshpacs.web.users import User
 
 COMMANDS = {"Modalities and users": {"user": "Manage the users of the web page."}}
 
 ROLE = click.Choice(["viewer", "staff", "administrator"])
+
+FACTOR = {
+    "none": "",
+    "demanded": ", and must then set up an authenticator app",
+    "active": ", with a code from the authenticator app",
+}
+
+
+def _factor_state(home: Home, of: "User") -> str:
+    from meshpacs.node.core.config_file import load_config
+
+    try:
+        return of.factor_state(of_all=load_config(home.config).web_second_factor)
+    except LocalFault:  # users can be managed while the settings have an error
+        return of.factor_state(of_all=False)
+
+
+def _result(home: Home, of: "User") -> Output:
+    state = _factor_state(home, of)
+    yield Answer({"name": of.name, "role": of.role, "second_factor": state})
+    yield f"{of.name} can sign in as {of.role}{FACTOR[state]}."
 
 
 @click.group()
@@ -28,7 +55,8 @@ def user() -> None:
     help="viewer: search and look at images. staff: also upload, attach, download, export, send "
     "and share. administrator: also correct patients and manage users, modalities and the mesh.",
 )
-def add(name: str, role: str, home: Home) -> Output:
+@click.option("--second-factor", is_flag=True, help="Demand a code from an authenticator app.")
+def add(name: str, role: str, *, second_factor: bool, home: Home) -> Output:
     """Add the user NAME, and ask for a password.
 
         meshpacs user add "Eva Muster" --role staff
@@ -37,9 +65,9 @@ def add(name: str, role: str, home: Home) -> Output:
     """
     from meshpacs.web.users import UserRole, add_user
 
-    added = add_user(home.users_file, name, UserRole(role), ask_secret("Password", twice=True))
-    yield Answer({"name": added.name, "role": added.role})
-    yield f"{added.name} can sign in as {added.role}."
+    password = ask_secret("Password", twice=True)
+    added = add_user(home.users_file, name, UserRole(role), password, second_factor=second_factor)
+    yield from _result(home, added)
 
 
 @home_command(user, "list")
@@ -47,12 +75,15 @@ def list_(home: Home) -> Output:
     """List the users of the web page."""
     from meshpacs.web.users import read_users
 
-    users = read_users(home.users_file)
     keys = ("name", "role", "created_us")
-    yield Answer({"users": [{key: getattr(each, key) for key in keys} for each in users]})
-    listing = Table("User", "Role", "Since")
+    users = [
+        {key: getattr(each, key) for key in keys} | {"second_factor": _factor_state(home, each)}
+        for each in read_users(home.users_file)
+    ]
+    yield Answer({"users": users})
+    listing = Table("User", "Role", "Since", "Second factor")
     for each in users:
-        listing.add_row(each.name, each.role, day(each.created_us))
+        listing.add_row(each["name"], each["role"], day(each["created_us"]), each["second_factor"])
     yield listing or "Nobody can sign in. Add a user with `meshpacs user add NAME`."
 
 
@@ -60,20 +91,40 @@ def list_(home: Home) -> Output:
 @click.argument("name")
 @click.option("--role", type=ROLE, help="Give the user this role.")
 @click.option("--password", is_flag=True, help="Ask for a new password.")
-def change(name: str, role: str | None, *, password: bool, home: Home) -> Output:
-    """Give the user NAME another role or password."""
+@click.option(
+    "--second-factor/--no-second-factor",
+    default=None,
+    help="Demand a code from an authenticator app, or no longer.",
+)
+@click.option(
+    "--reset-second-factor",
+    "reset",
+    is_flag=True,
+    help="Forget the user's app, as for a lost phone. The next sign-in sets up another.",
+)
+def change(
+    name: str,
+    role: str | None,
+    *,
+    password: bool,
+    second_factor: bool | None,
+    reset: bool,
+    home: Home,
+) -> Output:
+    """Give the user NAME another role, password or second factor."""
     from meshpacs.web.users import UserRole, change_user
 
-    if role is None and not password:
-        raise click.UsageError("Say what to change: --role or --password.")
+    if role is None and second_factor is None and not password and not reset:
+        raise click.UsageError("Say what to change: --role or --password, or the second factor.")
     changed = change_user(
         home.users_file,
         name,
         role=None if role is None else UserRole(role),
         password=ask_secret("Password", twice=True) if password else None,
+        second_factor=second_factor,
+        reset_factor=reset,
     )
-    yield Answer({"name": changed.name, "role": changed.role})
-    yield f"{changed.name} can sign in as {changed.role}."
+    yield from _result(home, changed)
 
 
 @home_command(user)

@@ -23,6 +23,9 @@ NAMED = "named the patient"
 PREFETCHED_FROM = "prefetch from "
 """The prefix, before the holder's name, of the detail at the clinic that has prefetched."""
 
+SIGNED_OUT, NOT_ALLOWED = "signed out", "not allowed: "
+"""The detail of a sign-out, and the prefix of that of a request which a role forbids."""
+
 
 def listing_of(owner: NodeId) -> str:
     """The beginning of the detail that counts the listed studies of an owner."""

@@ -13,17 +13,27 @@ from urllib.parse import quote
 from xml.etree.ElementTree import Element, SubElement, tostring
 
 from meshpacs.common.patient_id import PatientId
-from meshpacs.node.audit.messages import OTHER, PATIENT, PREFETCHED_FROM, STUDY, Event, access_view
+from meshpacs.node.audit.messages import (
+    NOT_ALLOWED,
+    OTHER,
+    PATIENT,
+    PREFETCHED_FROM,
+    SIGNED_OUT,
+    STUDY,
+    Event,
+    access_view,
+)
 from meshpacs.node.audit.views import AccessView
 
 SOURCE, DESTINATION, DESTINATION_MEDIA, SOURCE_MEDIA = "110153", "110152", "110154", "110155"
 LOGIN, EMERGENCY, SOFTWARE, OBJECT, USER = "110122", "110127", "110131", "110135", "110137"
-URI_MEDIA, SEARCH = "110037", "10"
+LOGOUT, RESTRICTED, URI_MEDIA, SEARCH = "110123", "110132", "110037", "10"
 
 MEANINGS = {
     SOURCE: "Source Role ID", DESTINATION: "Destination Role ID",
     DESTINATION_MEDIA: "Destination Media", SOURCE_MEDIA: "Source Media", URI_MEDIA: "URI",
     LOGIN: "Login", EMERGENCY: "Emergency Override Started", SOFTWARE: "Software Configuration",
+    LOGOUT: "Logout", RESTRICTED: "Use of Restricted Function",
     OBJECT: "Object Security Attributes Changed", USER: "User Security Attributes Changed",
     STUDY: "Study Instance UID", PATIENT: "Patient Number", SEARCH: "Search Criteria", OTHER: "URI",
 }  # fmt: skip
@@ -76,8 +86,12 @@ def xml_message(message: Mapping[str, Any]) -> bytes:
 
 
 def _event_type(event: Event, entry: AccessView) -> str:
+    if event is Event.SIGNED_IN:
+        return LOGOUT if entry.detail == SIGNED_OUT else LOGIN
     if event is not Event.CHANGED:
-        return LOGIN if event is Event.SIGNED_IN else ""
+        return ""
+    if entry.detail.startswith(NOT_ALLOWED):
+        return RESTRICTED
     if entry.detail.startswith("emergency:"):
         return EMERGENCY
     if entry.study_uid or entry.patient_id:

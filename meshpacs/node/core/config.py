@@ -128,6 +128,15 @@ class Config(Frozen):
         'Other sites whose viewers may use DICOMweb from a browser, or "*" for all. They also need '
         "a token.", restart=True,
     )] = ()
+    web_idle_minutes: Annotated[int, Setting(
+        "web.idle_minutes", "30",
+        "A user's session ends after this many minutes without activity, and after 12 hours in "
+        "any case.", range=(1, 720),
+    )] = 15
+    web_second_factor: Annotated[bool, Setting(
+        "web.second_factor", "true",
+        "Whether all users need a code from an authenticator app to sign in.",
+    )] = False
     dicom_listen: Annotated[tuple[str, ...], Setting(
         "dicom.listen", '["0.0.0.0:11112"]',
         "Where modalities and workstations connect without TLS; [] for nowhere. AEs on other hosts "

@@ -12,12 +12,22 @@ from pathlib import Path
 from urllib.parse import quote
 
 import trio
+from markupsafe import Markup
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import FileResponse, Response
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.web.page.view_base import HEADERS, STATIC, Views, address, get, media_type_of
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    STATIC,
+    Views,
+    address,
+    caller_of,
+    get,
+    media_type_of,
+    static_digest,
+)
 
 POLICY = (
     "default-src 'none'; script-src 'self' 'unsafe-eval' blob: {inline}; worker-src 'self' blob:; "
@@ -54,7 +64,10 @@ class FullViewer(Views):
         digests = [b64encode(sha256(script).digest()).decode() for script in scripts]
         policy = POLICY.format(inline=" ".join(f"'sha256-{digest}'" for digest in digests))
         headers = HEADERS | {"Content-Security-Policy": policy}
-        return Response(html, headers=headers, media_type="text/html")
+        lock = Markup('<script type="module" src="{}" data-user="{}"></script>').format(
+            address(request, f"/static/{static_digest()}/session.js"), caller_of(request).name
+        )
+        return Response(html + lock.encode(), headers=headers, media_type="text/html")
 
     @get("/app-config.js", role=None)
     async def configuration(self, request: Request) -> Response:

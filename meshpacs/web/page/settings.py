@@ -43,6 +43,7 @@ class SettingViews(Views):
             users=await trio.to_thread.run_sync(read_users, self._users),
             tokens=await trio.to_thread.run_sync(read_tokens, self._tokens),
             new_token=token,
+            factor_state=self._writer.callers.factor_state,
         )
 
     @post("/settings/users", UserRole.ADMINISTRATOR)
@@ -55,7 +56,7 @@ class SettingViews(Views):
 
     @post("/settings/users/change", UserRole.ADMINISTRATOR)
     async def change_user(self, request: Request) -> Response:
-        """Give a user another role, or a new password if one is typed."""
+        """Give a user another role or second factor, or a new password if one is typed."""
         form = await read_form(request)
         name, role = form.get("name", ""), choice(UserRole, form.get("role", ""))
         if name == caller_of(request).name and role is not UserRole.ADMINISTRATOR:
@@ -63,7 +64,18 @@ class SettingViews(Views):
                 "You would lose the right to manage users.", "Let another administrator do it."
             )
         password = form.get("password") or None
-        change = partial(change_user, self._users, name, role=role, password=password)
+        # Only a changed box counts: the user may have set up an app since the form was shown.
+        demand = "second_factor" in form
+        second_factor = None if demand == ("had_factor" in form) else demand
+        change = partial(
+            change_user,
+            self._users,
+            name,
+            role=role,
+            password=password,
+            second_factor=second_factor,
+            reset_factor="reset_factor" in form,
+        )
         await trio.to_thread.run_sync(change)
         return redirect(request, "/settings")
 
@@ -81,7 +93,8 @@ class SettingViews(Views):
         form = await read_form(request)
         role = TokenRole.STAFF if form.get("role") == TokenRole.STAFF else TokenRole.VIEWER
         name = form.get("name", "").strip()
-        token = await trio.to_thread.run_sync(add_token, self._tokens, name, role)
+        days = choice(int, form["days"]) if form.get("days") else None
+        token = await trio.to_thread.run_sync(add_token, self._tokens, name, role, days)
         return await self.show(request, token)
 
     @post("/settings/tokens/remove", UserRole.ADMINISTRATOR)

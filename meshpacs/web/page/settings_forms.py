@@ -117,6 +117,11 @@ class ClinicForm(Form):
         return {"suggestion": "" if config.issuer else default_issuer(config.name, self.node.node)}
 
 
+class SessionsForm(Form):
+    name = "sessions"
+    keys = ("web.second_factor", "web.idle_minutes")
+
+
 class NetworkForm(Form):
     name = "network"
     keys = ("mesh.advertise",)
@@ -336,7 +341,15 @@ class SettingsForms(Views):
 
     def views(self) -> Iterator[View]:
         yield from super().views()
-        for kind in (ClinicForm, NetworkForm, ReadersForm, ReplicationForm, BackupForm, MailForm):
+        for kind in (
+            ClinicForm,
+            SessionsForm,
+            NetworkForm,
+            ReadersForm,
+            ReplicationForm,
+            BackupForm,
+            MailForm,
+        ):
             form, path = kind(self._node), f"/settings/{kind.name}"
             yield View(path, partial(self.show, form), "GET", UserRole.ADMINISTRATOR)
             yield View(path, partial(self.save, form), "POST", UserRole.ADMINISTRATOR)

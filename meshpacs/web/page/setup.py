@@ -244,7 +244,7 @@ class Setup:
             request, "starting.html", target=site + LAST_STEP, ready="/settings/started", step=4
         )
         response = HTMLResponse(page, 200, HEADERS)
-        secret = self.sessions.begin(user.name, user.password)
+        secret = self.sessions.begin(user.name, user.secrets)
         response.set_cookie(
             cookie_name(init_join.read_identity(home).node), secret, httponly=True, samesite="lax"
         )

@@ -1,18 +1,26 @@
 """The views with which a user signs in and out, and chooses a language."""
 
+import hashlib
 from functools import partial
+from typing import Any
 from urllib.parse import urlsplit
 
+import segno
 import trio
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import JSONResponse, Response
 
-from meshpacs.common.acting_user import ActingUser
+from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND
 from meshpacs.common.logger import log
-from meshpacs.node.audit.messages import Event
+from meshpacs.node.audit.messages import SIGNED_OUT, Event
+from meshpacs.web import second_factor
+from meshpacs.web.callers import CALLER
 from meshpacs.web.page.texts import languages
 from meshpacs.web.page.view_base import (
+    HEADERS,
     LANGUAGE_COOKIE,
     PageWriter,
     Views,
@@ -22,16 +30,20 @@ from meshpacs.web.page.view_base import (
     post,
     read_form,
     redirect,
+    session_of,
     texts_of,
 )
-from meshpacs.web.sessions import SignInDelays
-from meshpacs.web.users import User, change_user, password_is_right
+from meshpacs.web.sessions import Sessions, SignInDelays
+from meshpacs.web.users import User, change_user, password_is_right, use_code
 
 START = "/studies"
 """The first view after signing in."""
 
 PASSWORDS_AT_ONCE = 2
 """Passwords that are checked at the same time; each check takes 64 MiB of memory."""
+
+CODE_WAIT_S = 600.0
+"""The time between password and code; enough to install an app."""
 
 YEAR_S = 365 * 24 * 3600
 
@@ -41,6 +53,10 @@ class SignIn(Views):
         super().__init__(writer)
         self._callers = writer.callers
         self._delays = SignInDelays()
+        self._code_delays = SignInDelays()
+        """Separate, since a right password must not allow further guesses of the code."""
+        self._tickets = Sessions()
+        """Sign-ins that have the right password, and wait for the code."""
         self._comparing = trio.CapacityLimiter(PASSWORDS_AT_ONCE)
 
     @get("/", role=None)
@@ -61,19 +77,68 @@ class SignIn(Views):
         """Begin a session, or say what is wrong."""
         form = await read_form(request)
         name, to, texts = form.get("name", ""), _local_path(form.get("next", "")), texts_of(request)
-        if problem := self._delay(request, name):
+        if problem := _delay(request, self._delays, name):
             return self._form(request, to, name, problem, 429)
         user = await self._is_right(request, name, form.get("password", ""))
         if user is None:
             return self._form(request, to, name, texts("sign_in.wrong"), 403)
-        log.info("signed_in", user=user.name)
-        self._node.audit.note(Event.SIGNED_IN, user=_person(request, user.name))
-        return self._signed_in(request, user, to)
+        if self._callers.factor_state(user) == "none":
+            return self._admit(request, user, to)
+        proof = request.cookies.get(_browser_cookie(user), "")
+        if user.totp_key and second_factor.is_remembered(user.secrets, proof, wall_us() // SECOND):
+            return self._admit(request, user, to, "in a remembered browser")
+        ticket = self._tickets.begin(user.name, user.secrets, CODE_WAIT_S)
+        return self._code_form(request, user, ticket, to)
 
-    def _delay(self, request: Request, name: str) -> str:
-        """How long to wait after wrong passwords, as a sentence; empty if not at all."""
-        wait = self._delays.remaining_s(name)
-        return texts_of(request)("sign_in.wait", n=int(wait) + 1) if wait > 0 else ""
+    @post("/sign-in/code", role=None)
+    async def check_code(self, request: Request) -> Response:
+        """The second step of a sign-in. A user's first code completes the set-up of the app."""
+        form, texts = await read_form(request), texts_of(request)
+        ticket, to = form.get("ticket", ""), _local_path(form.get("next", ""))
+        waiting = self._tickets.find(ticket, prolong=False)
+        user = self._callers.users.find(waiting.user) if waiting else None
+        if waiting is None or user is None or user.secrets != waiting.secrets:
+            return self._form(request, to, "", texts("sign_in.again"), 403)
+        if problem := _delay(request, self._code_delays, user.name):
+            return self._code_form(request, user, ticket, to, problem, 429)
+        self._code_delays.failed(user.name)
+        act_for(_person(request, user.name))
+        key, now_s = user.totp_key or second_factor.key_from(ticket), wall_us() // SECOND
+        step = second_factor.step_of(key, form.get("code", ""), now_s)
+        use = partial(use_code, self._callers.users.file, user, key, step)
+        if not step or (proven := await trio.to_thread.run_sync(use)) is None:
+            why = "used" if step else "wrong"
+            log.warning("code_refused", user=user.name, why=why)
+            self._node.audit.note(Event.SIGNED_IN, detail=f"{why} code", failed=True)
+            return self._code_form(request, user, ticket, to, texts(f"sign_in.code_{why}"), 403)
+        self._code_delays.succeeded(user.name)
+        self._tickets.end(ticket)
+        response = self._admit(request, proven, to, "with a code")
+        if "remember" in form:
+            proof, options = (
+                second_factor.browser_proof(proven.secrets, now_s),
+                _private(request, "/sign-in"),
+            )
+            response.set_cookie(_browser_cookie(user), proof, second_factor.REMEMBER_S, **options)
+        return response
+
+    def _code_form(
+        self, request: Request, user: User, ticket: str, to: str, problem: str = "", status: int = 0
+    ) -> Response:
+        values = {"next": to, "ticket": ticket, "problem": problem, "new_key": ""}
+        if not user.totp_key:
+            key, clinic = (
+                second_factor.key_from(ticket),
+                self._node.names().get(self._node.node, ""),
+            )
+            code = segno.make(second_factor.key_uri(key, user.name, f"meshpacs {clinic}"))
+            values |= {"new_key": key, "picture": code.svg_data_uri(scale=4, light="white")}
+        return self._writer.page(request, "sign_in_code.html", status=status, **values)
+
+    def _admit(self, request: Request, user: User, to: str, how: str = "") -> Response:
+        log.info("signed_in", user=user.name)
+        self._node.audit.note(Event.SIGNED_IN, user=_person(request, user.name), detail=how)
+        return self._signed_in(request, user, to)
 
     async def _is_right(self, request: Request, name: str, password: str) -> User | None:
         """The user with this name and password; None counts as a wrong attempt."""
@@ -92,15 +157,9 @@ class SignIn(Views):
 
     def _signed_in(self, request: Request, user: User, to: str) -> Response:
         response = redirect(request, self._writer.start if to == START else to)
-        secure = "https" in (request.url.scheme, request.headers.get("x-forwarded-proto"))
-        response.set_cookie(
-            self._callers.cookie,
-            self._callers.sessions.begin(user.name, user.password),
-            path=address(request, "/"),
-            secure=secure,
-            httponly=True,
-            samesite="lax",
-        )
+        before = self._callers.secret(request.headers)
+        secret = self._callers.sessions.begin(user.name, user.secrets, self._callers.idle_s, before)
+        response.set_cookie(self._callers.cookie, secret, **_private(request, "/"))
         return response
 
     def _form(
@@ -118,10 +177,23 @@ class SignIn(Views):
 
     @post("/sign-out", role=None)
     async def sign_out(self, request: Request) -> Response:
+        if (caller := request.scope[CALLER]) and caller.session:
+            log.info("signed_out", user=caller.name)
+            self._node.audit.note(Event.SIGNED_IN, detail=SIGNED_OUT)
         self._callers.sessions.end(self._callers.secret(request.headers))
         response = redirect(request, "/sign-in")
         response.delete_cookie(self._callers.cookie, path=address(request, "/"))
         return response
+
+    @get("/session", role=None)
+    async def session(self, request: Request) -> Response:
+        """Who is signed in, and for how long, for `session.js`."""
+        state = {"user": None, "left_s": 0.0}
+        if caller := request.scope[CALLER]:
+            left_s = self._callers.sessions.left_s(caller.session) if caller.session else YEAR_S
+            state = {"user": caller.name, "left_s": left_s}
+        texts = {key: texts_of(request)(f"sign_in.{key}") for key in ("ended", "unreachable")}
+        return JSONResponse({**state, "texts": texts}, headers=HEADERS)
 
     @get("/password")
     async def password_form(self, request: Request) -> Response:
@@ -131,8 +203,9 @@ class SignIn(Views):
     @post("/password")
     async def change_password(self, request: Request) -> Response:
         """Give the user another password. All sessions end but this one."""
+        session_of(caller_of(request))  # else a token of the same name would replace the code
         form, name = await read_form(request), caller_of(request).name
-        if problem := self._delay(request, name):
+        if problem := _delay(request, self._delays, name):
             return self._writer.page(request, "password.html", problem=problem, status=429)
         if not await self._is_right(request, name, form.get("old", "")):
             problem = texts_of(request)("sign_in.old_wrong")
@@ -156,6 +229,23 @@ async def choose_language(request: Request) -> Response:
         samesite="lax",
     )
     return response
+
+
+def _delay(request: Request, delays: SignInDelays, name: str) -> str:
+    """How long to wait after wrong attempts, as a sentence; empty if not at all."""
+    wait = delays.remaining_s(name)
+    return texts_of(request)("sign_in.wait", n=int(wait) + 1) if wait > 0 else ""
+
+
+def _browser_cookie(user: User) -> str:
+    """The name of the cookie that saves this user the code. Users may share a browser."""
+    return f"meshpacs-known-{hashlib.sha256(user.credential.encode()).hexdigest()[:8]}"
+
+
+def _private(request: Request, path: str) -> dict[str, Any]:
+    """The options of a cookie with a secret."""
+    secure = "https" in (request.url.scheme, request.headers.get("x-forwarded-proto"))
+    return {"path": address(request, path), "secure": secure, "httponly": True, "samesite": "lax"}
 
 
 def _person(request: Request, name: str) -> ActingUser:

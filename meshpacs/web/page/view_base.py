@@ -59,6 +59,9 @@ TEMPLATES.globals |= {"readable": person_name} | {each.__name__: each for each i
 
 LANGUAGE_COOKIE = "meshpacs-language"
 
+STAY_COOKIE = "meshpacs-stay"
+"""`session.js` sets it when a form is sent: if the session has ended, it shows the sign-in."""
+
 HEADERS = {
     "Cache-Control": "no-store",
     "Content-Security-Policy": "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; "
@@ -320,11 +323,9 @@ class ViewHandler:
         if role is None:
             return None
         if caller is None:
-            if request.method != "GET" or _wants_json(request):
-                error = LocalFault("You are not signed in.", "Sign in, and try again.")
-                return _json_error(request, error, 401)
-            return redirect(request, f"/sign-in?next={quote(path_of(request))}")
+            return self._ask_to_sign_in(request)
         if not caller.role.includes(role):
+            self._writer.callers.log_forbidden(f"{self._view.method} {self._view.path}")
             texts = texts_of(request)
             error = LocalFault(
                 "This needs the role {role}, and you have the role {other}.",
@@ -332,6 +333,17 @@ class ViewHandler:
             ).format(role=texts(f"roles.{role}"), other=texts(f"roles.{caller.role}"))
             return self._error(request, error, 403)
         return None
+
+    def _ask_to_sign_in(self, request: Request) -> Response:
+        if request.method == "GET" and not _wants_json(request):
+            return redirect(request, f"/sign-in?next={quote(path_of(request))}")
+        if "text/html" not in request.headers.get("accept", ""):
+            error = LocalFault("You are not signed in.", "Sign in, and try again.")
+            return _json_error(request, error, 401)
+        if STAY_COOKIE in request.cookies:
+            return Response(None, 204, HEADERS)  # a browser then stays at the filled form
+        values = {"next": "", "name": "", "problem": texts_of(request)("sign_in.not_saved")}
+        return self._writer.page(request, "sign_in.html", status=401, no_users=False, **values)
 
     async def _answer(self, request: Request) -> ASGIApp:
         try:

@@ -24,7 +24,8 @@ async def test_a_person_who_is_signed_in_sees_the_viewer_at_all_its_addresses(tm
     await person.sign_in()
     for path in ("/viewer", "/viewer/viewer?StudyInstanceUIDs=1.2"):
         reply = await person.get(path)
-        assert reply.body == INDEX
+        assert reply.body.startswith(INDEX)
+        assert b'/session.js" data-user="eva"' in reply.body
         policy = reply.headers["content-security-policy"]
         assert "'unsafe-eval'" in policy
         assert "'sha256-" in policy

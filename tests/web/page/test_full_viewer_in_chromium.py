@@ -6,6 +6,8 @@ import pytest
 from pydicom import dcmread
 from pydicom.data import get_testdata_file
 
+from tests.web.page.browser import PASSWORD
+
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(600)]
 
 PACKAGE = Path(__file__).parents[2] / "interop/node_modules/ohif-app-3.13.2.tgz"
@@ -47,3 +49,13 @@ def test_it_lists_all_clinics_studies_and_beside_an_opened_one_only_those_of_thi
     page.locator("[data-cy=study-browser-thumbnail] img").wait_for()
     page.get_by_text("Anna here").wait_for()
     assert not page.get_by_text("Bela there").count()
+
+
+def test_it_hides_its_patients_while_nobody_is_signed_in(node, open_page):
+    page = open_page(node, "/viewer", role="viewer")
+    page.set_default_timeout(120_000)
+    page.get_by_text("Anna here").wait_for()
+    page.context.clear_cookies()
+    page.get_by_text("Anna here").wait_for(state="hidden")
+    page.get_by_label("Password").press_sequentially(PASSWORD + "\n")
+    page.get_by_text("Anna here").wait_for()

@@ -18,6 +18,7 @@ ROUTES = {
     "nobody": """
         GET /  GET /app-config.js  GET /IHEInvokeImageDisplay
         GET /sign-in  POST /sign-in  POST /sign-out  POST /language
+        POST /sign-in/code  GET /session
     """,
     "viewer": """
         GET /password  POST /password
@@ -54,7 +55,7 @@ ROUTES = {
         POST /machines/remove  POST /machines/check  GET /setup/modality
         GET /settings  POST /settings/users  POST /settings/users/change
         POST /settings/users/remove  POST /settings/tokens  POST /settings/tokens/remove
-        GET /settings/clinic  POST /settings/clinic
+        GET /settings/clinic  POST /settings/clinic  GET /settings/sessions  POST /settings/sessions
         GET /settings/network  POST /settings/network  GET /settings/authority.pem
         GET /settings/readers  POST /settings/readers
         GET /settings/replication  POST /settings/replication

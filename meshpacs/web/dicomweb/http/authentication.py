@@ -2,7 +2,7 @@
 
 from starlette.datastructures import Headers
 from starlette.responses import JSONResponse
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshpacs.web.callers import CALLER, Callers
 
@@ -20,14 +20,20 @@ class CallerMiddleware:
         if scope["type"] == "lifespan":
             await self._app(scope, receive, send)
             return
+
+        async def send_and_log(message: Message) -> None:
+            if message.get("status") == 403:
+                self._callers.log_forbidden(f"{scope.get('method')} /dicomweb")
+            await send(message)
+
         caller = self._callers.find(scope)
         if caller is not None:
-            await self._app({**scope, CALLER: caller}, receive, send)
+            await self._app({**scope, CALLER: caller}, receive, send_and_log)
             return
         if scope["type"] != "http":
             return  # the server closes a WebSocket that nobody accepts
         body = {
-            "what": "The token is missing or wrong.",
+            "what": "The token is missing or wrong, or has expired.",
             "mend": "Make one with `meshpacs token add NAME`, and send it as `Authorization: "
             "Bearer TOKEN`, or as the password of any user.",
         }

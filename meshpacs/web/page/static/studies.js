@@ -58,7 +58,6 @@ function show(event) {
 async function listOthers(inBackground = false) {
   const headers = { Accept: "application/json", ...(inBackground && { "X-Background": "1" }) };
   const response = await fetch(table.dataset.more, { headers });
-  if (response.status === 401) location.reload();
   for await (const event of events(response)) {
     if (event.what) throw new Error(`${event.what} ${event.mend}`);
     if (!inBackground || event.event === "found") show(event);
