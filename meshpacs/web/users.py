@@ -4,6 +4,7 @@
 """
 
 import hashlib
+import re
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -24,6 +25,12 @@ from meshpacs.node.core.pending_changes import record_change
 
 MIN_PASSWORD_CHARACTERS = 10
 """NIST SP 800-63B asks for 8 at least. Failed attempts are delayed (`sessions.py`)."""
+
+MIN_GUESSES = 10**8
+"""The least that zxcvbn may estimate for a new password: its score 3."""
+
+RATED_CHARACTERS = 72
+"""zxcvbn refuses longer texts, which would take it too long."""
 
 TOKEN_PREFIX = "token "  # noqa: S105
 """Precedes the name of an API client in the audit log."""
@@ -114,7 +121,7 @@ def add_user(
             "{name!r} cannot be the name of a user.",
             "The audit log names API clients like that. Choose another name.",
         ).format(name=name)
-    user = User(name, role, _digest(password), wall_us(), second_factor)
+    user = User(name, role, _digest(password, name), wall_us(), second_factor)
     with _edited(file) as users:
         if (known := _find(users, name)) is not None:
             raise LocalFault(
@@ -157,7 +164,7 @@ def change_user(
     Raises:
         LocalFault: there is no such user, or the password cannot be used.
     """
-    digest = None if password is None else _digest(password)
+    digest = None if password is None else _digest(password, name)
     with _edited(file) as users:
         user = _known(users, name)
         changed = replace(user, role=role or user.role, password=digest or user.password)
@@ -219,12 +226,28 @@ def _known(users: list[User], name: str) -> User:
 # ---------------------------------------------------------------- passwords
 
 
-def _digest(password: str) -> str:
+def _digest(password: str, name: str) -> str:
     if not MIN_PASSWORD_CHARACTERS <= len(password) <= MAX_PASSWORD_CHARACTERS:
         raise LocalFault(
             "The password has {n} characters.", "Use at least {characters}, such as four words."
         ).format(n=len(password), characters=MIN_PASSWORD_CHARACTERS)
+    if _is_common(password, name):
+        raise LocalFault(
+            "This password is common or easy to guess.",
+            "Use four words that do not belong together.",
+        )
     return _argon2id(password)
+
+
+def _is_common(password: str, name: str) -> bool:
+    from zxcvbn import zxcvbn  # not at the top: only a new password needs its word lists
+
+    # Those lists are English, so one word and a number, as in `Sommer2026!`, needs a rule.
+    found = re.fullmatch(r"([^\W\d_]{1,14})[\W_]?\d{1,4}[\W_]{0,2}", password.strip())
+    if found and (found[1][1:].islower() or found[1].isupper()):
+        return True
+    known = ["meshpacs", name, *name.split()]
+    return bool(zxcvbn(password[:RATED_CHARACTERS], known)["guesses"] < MIN_GUESSES)
 
 
 def _argon2id(password: str) -> str:

@@ -3,6 +3,7 @@
 import pytest
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.web import users
 from meshpacs.web.users import (
     UserFile,
     UserRole,
@@ -68,3 +69,24 @@ def test_a_digest_costs_what_libsodium_recommends(tmp_path, quick_digests):
     quick_digests.undo()
     add_user(tmp_path / "users.json", "Eva Muster", UserRole.STAFF, PASSWORD)
     assert "$argon2id$v=19$m=65536,t=2," in (tmp_path / "users.json").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize(
+    "password",
+    ["1234567890", "P@ssw0rd123!", "qwertzuiop", "Frühling2027!", "Eva Quastel", "a" * 80],
+)
+def test_a_common_password_cannot_be_set_but_an_existing_one_works(tmp_path, monkeypatch, password):
+    file, name = tmp_path / "users.json", "Eva Quastel"
+    with pytest.raises(LocalFault, match="easy to guess"):
+        add_user(file, name, UserRole.VIEWER, password)
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(users, "_is_common", lambda *_: False)
+        add_user(file, name, UserRole.VIEWER, password)
+    assert password_is_right(change_user(file, name, role=UserRole.STAFF), password)
+    with pytest.raises(LocalFault, match="easy to guess"):
+        change_user(file, name, password=password)
+
+
+def test_no_user_can_be_named_like_a_token_in_the_audit_log(tmp_path):
+    with pytest.raises(LocalFault, match="cannot be the name"):
+        add_user(tmp_path / "users.json", "Token ohif", UserRole.VIEWER, PASSWORD)
