@@ -220,11 +220,17 @@ class Clinic:
 
     # ------------------------------------------------------------ what can be seen
 
-    async def find(self, scope: str) -> Iterator[tuple[Image, Json]]:
+    async def find(self, scope: str, *keys: str) -> Iterator[tuple[Image, Json]]:
         """The images that a search finds, with their matches."""
-        found = await self.api("/v1/find", {"keys": IMAGE_KEYS, "level": "IMAGE", "scope": scope})
+        body = {"keys": (*IMAGE_KEYS, *keys), "level": "IMAGE", "scope": scope}
+        found = await self.api("/v1/find", body)
         rows = ((image_of(row["attributes"]["SOPInstanceUID"]), row) for row in found["matches"])
         return ((image, row) for image, row in rows if image.series != NOTE_SERIES)
+
+    async def find_without_lists(self) -> Iterator[tuple[Image, Json]]:
+        """The images that a search here would find if this clinic could browse all studies."""
+        with patch.object(self.service.naming, "unreadable", tuple):
+            return await self.find("local")
 
     async def exported(self, study: int) -> set[Image]:
         """The images that a user here gets as files."""

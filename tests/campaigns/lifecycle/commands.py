@@ -12,6 +12,7 @@ from tests.campaigns.lifecycle.images import (
     study_uid,
 )
 from tests.campaigns.lifecycle.model import Receipt
+from tests.campaigns.lifecycle.reading import is_open
 from tests.campaigns.lifecycle.rules import check_rules
 from tests.campaigns.lifecycle.steps import has_command, needs, step
 from tests.campaigns.lifecycle.world import SETTLE_S, Rule, World
@@ -140,29 +141,46 @@ async def reject(world: World, owner: Clinic, image: Image, reason: str) -> None
 
 @step(4)
 async def fetch(world: World, clinic: Clinic, study: int) -> None:
+    await fetch_study(world, clinic, study)
+
+
+async def fetch_study(world: World, clinic: Clinic, study: int, named: str = "") -> None:
     _images(world, study)
+    offered = offered_images(world, clinic, study, named)
+    is_intact = all(_shown(world, each, study) <= world.seen[each].stored for each in world.running)
+    world.model.decide("fetch", clinic, study, is_told=False)
+    result = await clinic.command("fetch", study_uid(study))
+    await world.settle()
+    missing = offered - world.seen[clinic].readable
+    if result.code == 0:
+        world.require(Rule.TRUE_REPORT, not missing, f"{clinic} has not got {sorted(missing)}")
+    elif named and is_intact:
+        world.require(Rule.READABLE, not missing, f"{clinic} cannot fetch: {result.document}")
+
+
+def offered_images(world: World, clinic: Clinic, study: int, named: str) -> set[Image]:
+    """The images of a study that a clinic must get, which has just `named` a person."""
     model, others = world.model, world.connected(clinic)
-    offered = set().union(
+    if any(
+        model.may_be_restricted(study, each) or not is_open(model, study, clinic, each, named)
+        for each in others
+    ):
+        return set()
+    alive = {each.image for each in model.receipts if not each.erasures and each.is_certain}
+    return alive & set().union(
         *(
             _shown(world, each, study) & world.seen[each].stored
             for each in others
             if each is clinic or not _may_be_excluded(world, each, study)
         )
     )
-    is_free = not any(model.may_be_restricted(study, each) for each in others)
-    model.decide("fetch", clinic, study, is_told=False)
-    result = await clinic.command("fetch", study_uid(study))
-    await world.settle()
-    if result.code == 0 and is_free:
-        alive = {r.image for r in model.receipts if not r.erasures and r.is_certain}
-        missing = (offered & alive) - _shown(world, clinic, study)
-        world.require(Rule.TRUE_REPORT, not missing, f"{clinic} has not got {sorted(missing)}")
 
 
 def _may_be_excluded(world: World, holder: Clinic, study: int) -> bool:
-    """Whether `copies.members` of an owner may keep a holder from passing a study on."""
+    """Whether `copies.members` or a block may keep a holder from passing a study on."""
     owners = world.model.owners(study)
-    return any(
+    blocks = world.model.decisions("block", holder)
+    return any(each.may_bind(holder) for each in blocks) or any(
         each.value != holder.name and each.by is not holder
         for each in world.model.decisions("allow")
         if each.by in owners or each.by not in world.members.values() or each.by in world.retired
@@ -201,7 +219,9 @@ async def _leased_studies(world: World, clinic: Clinic) -> set[int]:
 
 @step(1)
 async def fetch_in_emergency(world: World, clinic: Clinic, study: int) -> None:
-    needs(world.model.may_be_restricted(study, clinic) and not clinic.host.clock_error_s)
+    is_limited = not is_open(world.model, study, clinic, clinic)
+    needs(is_limited or world.model.may_be_restricted(study, clinic))
+    needs(not clinic.host.clock_error_s)
     world.model.decide("fetch", clinic, study, is_told=False)
     world.model.decide("emergency", clinic, study)
     await clinic.command("fetch", study_uid(study), "--emergency", "unconscious")

@@ -9,7 +9,12 @@ from pathlib import Path
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.images import Image, images_in, study_uid
 from tests.campaigns.lifecycle.model import DAY_S, Receipt
-from tests.campaigns.lifecycle.rules import check_deleted, check_health, must_be_deleted
+from tests.campaigns.lifecycle.rules import (
+    check_copied,
+    check_deleted,
+    check_health,
+    must_be_deleted,
+)
 from tests.campaigns.lifecycle.steps import has_command, needs, step
 from tests.campaigns.lifecycle.world import RECONNECT_S, Rule, World
 
@@ -44,6 +49,8 @@ async def set_clock(world: World, member: Clinic, days: int) -> None:
     needs(member.host.clock_error_s != error_s)
     async with stopped(world, member):
         member.host.clock_error_s = error_s
+        world.model.decide("set clock", member, None, is_told=False)
+        world.model.end(world.model.decisions("grant", by=member), None)
         world.is_daily = False
 
 
@@ -72,11 +79,23 @@ async def wait_four_days(world: World) -> None:
 
 @step(1)
 async def wait_eight_days(world: World) -> None:
+    await _wait_long(world, 8)
+
+
+@step(2)
+async def wait_a_month(world: World) -> None:
+    """Grants expire."""
+    needs(world.model.decisions("name"))
+    await _wait_long(world, 31)
+
+
+async def _wait_long(world: World, days: int) -> None:
     world.is_daily = False
-    await _wait(world, 8)
+    await _wait(world, days)
     await world.settle(3601)  # hourly work that needs the first hour's
     await check_health(world, counts_absence=False)
     check_deleted(world)
+    check_copied(world)
 
 
 async def _wait(world: World, *days: int) -> None:
@@ -135,6 +154,7 @@ async def lose_index(world: World, holder: Clinic) -> None:
     async with stopped(world, holder):
         for file in holder.home.archive.glob("index.sqlite*"):
             file.unlink()
+        world.model.decide("lose index", holder, None, is_told=False)
         stored = world.seen[holder].stored
         gone = [each for each in world.model.owned(holder) if each.image not in stored]
         world.model.forget(gone, world.elsewhere(holder))

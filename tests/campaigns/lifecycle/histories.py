@@ -18,7 +18,7 @@ import trio
 
 from testbed.seaweedfs import SeaweedFS, seaweedfs
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome
-from tests.campaigns.lifecycle import commands, decisions, faults  # noqa: F401 - they declare steps
+from tests.campaigns.lifecycle import commands, decisions, faults, readers  # noqa: F401 - steps
 from tests.campaigns.lifecycle.hosts import Simulation
 from tests.campaigns.lifecycle.model import DAY_S
 from tests.campaigns.lifecycle.rules import check_rules
@@ -33,7 +33,7 @@ ALWAYS_DRAWN = ("receive", "reconnect", "switch_on", "back_up")
 DRAWS = 50
 """For each step. Few kinds of steps can come to a state that none of them fits."""
 
-LONGEST_STEP_S = 9 * DAY_S
+LONGEST_STEP_S = 32 * DAY_S
 
 Steps = Callable[[World], Iterable[Step]]
 
@@ -63,6 +63,8 @@ def random_steps(seed: int, count: int, only: Collection[str], world: World) -> 
     kinds = [kind for kind in KINDS if kind in ALWAYS_DRAWN or random.random() < 0.6]
     kinds = [kind for kind in KINDS if kind in (*only, "receive")] if only else kinds
     weights = [KINDS[kind].weight for kind in kinds]
+    if "separate_practices" in kinds and random.random() < 0.5:
+        yield Step("separate_practices")
     for _ in range(DRAWS * count):
         if world.count == count:
             break

@@ -128,6 +128,11 @@ class Model:
     def restore(self, clinic: Clinic, elsewhere: Collection[Image]) -> None:
         """A clinic is back at its last backup. Other members have the images `elsewhere`."""
         facts, receipts = self._backups[clinic]
+        self.end(self.decisions("grant", by=clinic), None)
+        self.end([each for each in self.lists(clinic) if each not in facts], None)
+        for each in self.lists(clinic):  # its settings are those of the backup
+            if each in facts and each.ends:
+                self.end([self.decide(each.kind, clinic, each.about)], None)
         for fact in self._facts:
             if fact not in facts:
                 fact.known_by.discard(clinic)
@@ -202,6 +207,10 @@ class Model:
             and about in (None, each.about)
             and by in (None, each.by)
         ]
+
+    def lists(self, by: Clinic = None) -> list[Decision]:
+        """The changes of `readers.browse` and `readers.blocked` that have limited somebody."""
+        return [*self.decisions("list", by=by), *self.decisions("block", by=by)]
 
     def of(self, image: Image) -> list[Receipt]:
         return [each for each in self.receipts if each.image == image]

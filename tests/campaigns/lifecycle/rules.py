@@ -6,6 +6,7 @@ What a command reports is checked by its step.
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.images import Image
 from tests.campaigns.lifecycle.model import DAY_S
+from tests.campaigns.lifecycle.reading import is_blocked, is_closed, is_open
 from tests.campaigns.lifecycle.world import Rule, World
 
 WEEK_S = 7 * DAY_S
@@ -20,6 +21,7 @@ async def check_rules(world: World) -> None:
         _users_see_what_they_may(world, clinic)
         await _nothing_forbidden_leaves(world, clinic)
         await _patients_are_obeyed(world, clinic)
+        await _lists_are_obeyed(world, clinic)
         _copies_go_to_allowed_holders(world, clinic)
         await _decisions_stay_made(world, clinic)
     if world.running:
@@ -100,9 +102,9 @@ async def _patients_are_obeyed(world: World, clinic: Clinic) -> None:
     model, shown = world.model, world.seen[clinic].shown
     other = next(each for each in world.members.values() if each is not clinic)
     for study in {image.study for image in shown if model.is_opted_out(image, clinic)}:
-        is_open = "collection" in await clinic.leaving(study, other)
+        is_given = "collection" in await clinic.leaving(study, other)
         what = f"{clinic} gives study {study} to research"
-        world.require(Rule.OPT_OUT, not is_open and not clinic.exports_for_research(study), what)
+        world.require(Rule.OPT_OUT, not is_given and not clinic.exports_for_research(study), what)
     lacking = {image for image in shown if model.lacks_consent(image, clinic)}
     for study in {image.study for image in lacking}:
         ways = list(await clinic.leaving(study, other))
@@ -112,10 +114,30 @@ async def _patients_are_obeyed(world: World, clinic: Clinic) -> None:
     world.require(Rule.CONSENT, not copied, f"{clinic}'s new images {sorted(copied)} have copies")
 
 
+async def _lists_are_obeyed(world: World, clinic: Clinic) -> None:
+    model, seen = world.model, world.seen[clinic]
+    for study in {image.study for image in seen.shown} if model.lists() else ():
+        images = {image for image in seen.shown if image.study == study}
+        if is_open(model, study, clinic, clinic):
+            what = f"{clinic} keeps study {study} from its users"
+            world.require(Rule.READABLE, images <= seen.readable, what)
+        for reader in world.members.values():
+            if not (closed := {each for each in images if is_closed(model, each, reader, clinic)}):
+                continue
+            ways = await clinic.leaving(study, reader)
+            if reader is clinic:
+                ways |= {"search": seen.readable, "export": await clinic.exported(study)}
+            for way in (
+                ("search", "export", "link", "collection") if reader is clinic else ["fetch"]
+            ):
+                what = f"{reader} reads study {study} at {clinic} by {way}"
+                world.require(Rule.UNREADABLE, closed.isdisjoint(ways.get(way, ())), what)
+
+
 async def _search_finds_nothing_forbidden(world: World, asker: Clinic) -> None:
     model, by_id = world.model, {each.node.hex(): each for each in world.running}
     is_decided = any(each.erasures or each.restrictions for each in model.receipts)
-    if not is_decided and not model.decisions("opt in"):
+    if not is_decided and not model.decisions("opt in") and not model.lists():
         return
     for image, row in await asker.find("mesh"):
         for holder in (by_id.get(each["node"]) for each in row["holders"]):
@@ -123,6 +145,7 @@ async def _search_finds_nothing_forbidden(world: World, asker: Clinic) -> None:
                 what = f"{asker} finds {image} at {holder}"
                 world.require(Rule.ERASED_STAYS_IN, not model.is_erased(image, holder), what)
                 world.require(Rule.CONSENT, not model.lacks_consent(image, holder), what)
+                world.require(Rule.UNREADABLE, not is_closed(model, image, asker, holder), what)
                 may = asker in model.owners(image.study) or model.has_emergency_access(asker)
                 is_restricted = model.is_restricted(image, holder)
                 world.require(Rule.RESTRICTED_STAYS_IN, may or not is_restricted, what)
@@ -147,6 +170,8 @@ def _copies_go_to_allowed_holders(world: World, clinic: Clinic) -> None:
         if image.study not in fetched and image not in before.shown:
             what = f"{clinic} has got a copy of {image}"
             world.require(Rule.ALLOWED_HOLDERS, allows(world, image, clinic), what)
+            blocked = is_blocked(world.model, image, clinic, [*world.members.values()])
+            world.require(Rule.ALLOWED_HOLDERS, not blocked, f"{what}, although it is blocked")
 
 
 async def _decisions_stay_made(world: World, clinic: Clinic) -> None:
@@ -213,6 +238,28 @@ async def check_health(world: World, *, counts_absence: bool) -> None:
                 wanted = 1
             what = f"{connected} are fine, and {owner}'s image {image} is only at {holders}"
             world.require(Rule.TRUE_HEALTH, len(holders) >= wanted, what)
+
+
+def check_copied(world: World) -> None:
+    """Under lists, an undamaged study about which nothing else was decided has a copy."""
+    model = world.model
+    if not (model.lists() and world.is_whole) or world.retired or model.decisions("allow"):
+        return
+    for owner in world.running:
+        seen = world.seen[owner]
+        blocked = {e.about for e in model.decisions("block", by=owner) if e.may_bind(owner)}
+        others = set(world.running) - blocked - {owner}
+        for study in {each.image.study for each in model.in_force(owner)} if others else ():
+            receipts = model.owned(owner, study)
+            images = {each.image for each in receipts}
+            if (
+                model.owners(study) == {owner}
+                and all(each.is_certain and not each.erasures for each in receipts)
+                and images <= seen.stored & seen.shown.keys()
+                and not model.may_be_restricted(study, owner)
+            ):
+                is_copied = any(images <= world.seen[each].shown.keys() for each in others)
+                world.require(Rule.COPIED, is_copied, f"{owner}'s study {study} has no copy")
 
 
 def check_deleted(world: World) -> None:

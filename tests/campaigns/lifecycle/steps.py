@@ -1,6 +1,6 @@
 """`Step`: one line of a history, such as `erase North 1`, and how random ones are drawn.
 
-A kind of step is a function in `commands.py` or `faults.py`. The names of its parameters say how
+A kind of step is a function with the decorator `step`. The names of its parameters say how
 their values are drawn and read. A step that does not fit the state of the world is left out, so
 that any part of a history is a history.
 """

@@ -2,12 +2,17 @@
 
 import tomllib
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from meshpacs.node.backup.old_home_import import OldHomeImport
+from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate
+from meshpacs.node.readers.grants import Grants
+from meshpacs.node.readers.lists import ReaderLists
 from meshpacs.node.replication.fetched_cache import CopyCache
+from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.restrictions.covered_studies import CoveredStudies
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.patient_studies import PatientStudies
@@ -102,3 +107,35 @@ def test_a_lost_opt_out_is_found(
     monkeypatch.setattr(*REVERTED[rule])
     history = runner.replay(FOUND[rule]["seed"], read_steps(FOUND[rule]["steps"]))
     assert history.violation.rule is Rule.OPT_OUT
+
+
+def _without_blocks(self, lists=NodeContext.own_reader_lists):
+    return lists(self)[0], ()
+
+
+def _only_for_others(self, reader, limits=ReaderLists.limits):
+    return None if reader == self._context.node else limits(self, reader)
+
+
+SWITCHED_OFF = {
+    "lists": (ReaderLists, "limits", lambda *_: None, Rule.UNREADABLE),
+    "own users": (ReaderLists, "limits", _only_for_others, Rule.UNREADABLE),
+    "answers": (Gate, "left_out", Gate.withheld, Rule.UNREADABLE),
+    "gate": (Gate, "check_reader", AsyncMock(), Rule.UNREADABLE),
+    "blocks": (NodeContext, "own_reader_lists", _without_blocks, Rule.UNREADABLE),
+    "expiry": ("meshpacs.node.readers.grants.GRANT_S", 10**9, Rule.UNREADABLE),
+    "grants": (Grants, "cover", lambda *_: False, Rule.READABLE),
+    "stored grants": (Grants, "load", AsyncMock(), Rule.READABLE),
+    "offers": (OfferCheck, "may_copy", AsyncMock(return_value=False), Rule.COPIED),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", SWITCHED_OFF)
+def test_a_missing_part_of_the_rule_for_readers_is_found(
+    runner: Runner, monkeypatch: pytest.MonkeyPatch, part: str
+) -> None:
+    *replacement, rule = SWITCHED_OFF[part]
+    monkeypatch.setattr(*replacement)
+    found = FOUND["a practice reads a named patient for a month, unless it is blocked"]
+    assert runner.replay(found["seed"], read_steps(found["steps"])).violation.rule is rule

@@ -42,6 +42,9 @@ class Rule(StrEnum):
     RESTRICTED_STAYS_IN = "a restricted image leaves only to its owner"
     OPT_OUT = "no image of a patient who has opted out goes to research"
     CONSENT = "with opt-in, no image leaves without consent"
+    UNREADABLE = "a clinic reads only what it owns, may browse or has named"
+    READABLE = "a clinic reads what it owns, may browse or has named"
+    COPIED = "a study gets its copy, whoever may browse it"
     ALLOWED_HOLDERS = "copies go only to allowed holders"
     CACHE = "a cache drops only copies without a lease, of which two others stay"
     STAYS_DECIDED = "decisions stay made"
@@ -61,7 +64,7 @@ class Seen:
     """The images at one clinic."""
 
     shown: dict[Image, str] = field(default_factory=dict)
-    """What its users find in its archive, or did when it last ran, with the Patient IDs."""
+    """What its archive has and does not hide, or had when it last ran, with the Patient IDs."""
     stored: set[Image] = field(default_factory=set)
     """In an undamaged file of its home, hidden or not."""
     backed_up: set[Image] = field(default_factory=set)
@@ -69,6 +72,8 @@ class Seen:
     """Erased for more than a week."""
     unrecorded: set[Image] = field(default_factory=set)
     """In its backup alone when it lost its records. The backup's next run begins their week."""
+    readable: set[Image] = field(default_factory=set)
+    """The part of `shown` that the owners' lists let its users find."""
     known: set[Fact] = field(default_factory=set)
 
 
@@ -222,9 +227,11 @@ class World:
             return
         seen = self.seen[clinic]
         seen.stored = self.stored(clinic, clinic.home.archive)
-        seen.shown = {
-            image: row["attributes"]["PatientID"] for image, row in await clinic.find("local")
-        }
+        found = dict(await clinic.find("local"))
+        seen.readable = set(found)
+        if self.model.lists():
+            found = dict(await clinic.find_without_lists())
+        seen.shown = {image: row["attributes"]["PatientID"] for image, row in found.items()}
         for receipt in self.model.owned(clinic):
             if receipt.image in seen.shown:
                 receipt.patient, receipt.deleted_s = seen.shown[receipt.image], None
