@@ -101,6 +101,8 @@ async def _use_parts_of_the_daemon(node):
     service.prefetch._stored.kept.add(STUDY)
     await service.prefetch._save()
     await service.notifier._write_sent()
+    service.activity.note_retrieval(bytes(32), STUDY, prefetch=False)
+    await service.activity.worker.catch_up()
 
 
 def _use_commands(home, config, folder):
