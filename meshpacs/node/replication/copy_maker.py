@@ -6,7 +6,7 @@ it is reported, as the coordinator then counts on it. If the report is lost, the
 study again.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 import trio
@@ -56,6 +56,7 @@ class CopyMaker(Component):
     _links: CopyLinks
     _used: PendingNotes[str]
     """Collects the studies that local users have used."""
+    _kept_inside: Callable[[], Collection[str]]
 
     def __post_init__(self) -> None:
         self._node = self._context.node
@@ -109,12 +110,15 @@ class CopyMaker(Component):
             ]
         )
         offered_bytes = (await self.space()).offered_bytes
-        here = set(uids).difference(absent)
+        here, inside = set(uids).difference(absent), list[str]()
+        if here and offerer != self._node:  # a second owner must not count on a withheld copy
+            inside = await read(lambda: [*filter(self._kept_inside().__contains__, here)])
         now_s = self._context.clock.wall_s()
 
         def accept() -> tuple[OfferAnswer, ...]:
             store = self._store
             refused = {uid: OfferAnswer.NO_SPACE for uid in uids if store.is_removed(uid)}
+            refused |= dict.fromkeys(inside, OfferAnswer.NO_SPACE)
             refused |= {uid: OfferAnswer.REFUSED for uid in uids if store.is_deleted(uid)}
             fetched = {
                 uid

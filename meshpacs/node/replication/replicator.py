@@ -235,7 +235,7 @@ class CopyService:
 
     def _create_parts(self, store: CopyStore, links: CopyLinks) -> _Parts:
         context, times = self._context, self._times
-        maker = CopyMaker(context, store, self._fetcher, links, self._used)
+        maker = CopyMaker(context, store, self._fetcher, links, self._used, self._rules.restricted)
         offers = CopyOffers(context, store, links, maker, times)
         space = CopySpace(context, store, self._fetcher, self._rules)
         proofs = CopyProofs(context, store, times)
