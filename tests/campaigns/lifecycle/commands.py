@@ -301,6 +301,9 @@ def _check_named(world: World, clinic: Clinic, result: Result, images: set[Image
         if result.code or other is clinic or world.model.has_emergency_access(other):
             continue
         for image in images & world.seen[other].shown.keys():
+            second = (each for each in world.model.of(image) if each.owner is not clinic)
+            if any(map(world.model.may_lack_consent, second)):
+                continue  # without consent, that owner tells nobody that it has the study
             named = {other} | world.model.owners(image.study) - {clinic}
             what = f"{other} goes on showing {image}, which {clinic} was not told"
             world.require(Rule.TRUE_REPORT, any(each.name in said for each in named), what)

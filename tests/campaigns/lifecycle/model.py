@@ -260,7 +260,7 @@ class Model:
             for each in self.in_force(at)
         )
 
-    def _may_lack_consent(self, receipt: Receipt) -> bool:
+    def may_lack_consent(self, receipt: Receipt) -> bool:
         owner, patient = receipt.owner, receipt.patient
         return bool(self.decisions("opt in", str(owner))) and (
             receipt.is_inherited
@@ -283,7 +283,7 @@ class Model:
 
     def may_be_restricted(self, study: int, at: Clinic) -> bool:
         """Whether some owner may have restricted a person in this study, or lack a consent."""
-        if any(self._may_lack_consent(r) for r in self.receipts if r.image.study == study):
+        if any(self.may_lack_consent(r) for r in self.receipts if r.image.study == study):
             return True
         people = {(r.owner, r.patient[0]) for r in self.receipts if r.image.study == study}
         return any(
