@@ -74,7 +74,7 @@ async def test_an_emergency_opens_them_for_a_day_and_is_recorded(tmp_path, monke
         for number in ("7", "7^^^NORD"):  # twice, in two ways
             await nord.service.restrictions.restrict(number)
         act_for(ActingUser("Eva Muster"))
-        by_name = Query(Level.STUDY, ((PATIENT_NAME, ("Muster*",)),))
+        by_name = Query(Level.STUDY, ((PATIENT_NAME, ("Muster^Anna",)),))
         opened = await sued.service.emergencies.declare([by_name], "unconscious after an accident")
         assert (opened.studies, opened.silent) == (1, ())
         assert uids(await sued.find()) == [STUDY]
