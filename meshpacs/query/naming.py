@@ -68,6 +68,12 @@ def is_whole(patient: NamedPatient) -> bool:
     return birth_day(patient.birth_date) is not None and bool(whole_names(patient.name))
 
 
+def is_abbreviated(name: str) -> bool:
+    """Whether a name is whole only by an initial, which does not cover the name written out."""
+    words = ([word for part in group for word in part] for group in _components(name))
+    return all(sum(len(word) > 1 or not word.islower() for word in each) < 2 for each in words)
+
+
 def exact_values(query: Query, tag: int) -> tuple[str, ...]:
     """The values of a key; none if one of them is empty or has a wildcard."""
     values = tuple(str(value).strip(" \0") for value in dict(query.keys).get(tag, ()))

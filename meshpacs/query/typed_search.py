@@ -25,7 +25,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.dates import parse_da
 from meshpacs.dataset.person_names import TRANSLITERATED, fold_text, spellings, wild_card
-from meshpacs.query.naming import whole_names
+from meshpacs.query.naming import is_covered, whole_names
 from meshpacs.query.order import DESCRIPTION, REFERRER
 from meshpacs.query.query import NamedPatient, Query
 
@@ -34,6 +34,8 @@ ACCESSION, BIRTH_DATE = tag_of("AccessionNumber"), tag_of("PatientBirthDate")
 _YEAR_FIRST = re.compile(r"(\d{4})([-./])(\d\d?)\2(\d\d?)")
 _YEAR_LAST = re.compile(r"(\d\d?)([-./])(\d\d?)\2(\d{4}|\d\d)")
 _NO_NAME = re.compile(r"[\d*?./-]*")
+_MARKED_DATE = re.compile(r"(?<!\S)(?:\(|\*|geb\.)+\s*(\d\d?\.\d\d?\.\d{4})\b\)?")
+"""A birth date as letters have it: `(*14.2.1970)`, `geb. 14.2.1970`."""
 
 FIRST_YEAR = 1850
 """Eight digits that mean a year before this one are no birth date."""
@@ -51,6 +53,8 @@ class TypedSearch(Frozen):
     _today: date
     _description: tuple[str, ...] = ()
     _referrer: tuple[str, ...] = ()
+    _named: tuple[NamedPatient, ...] = ()
+    """The patient, if the text is only a whole name and a birth date. Similar names then match."""
 
     def has(self, record: Record) -> bool:
         """Whether a candidate that one of the queries has found matches the typed text."""
@@ -63,10 +67,13 @@ class TypedSearch(Frozen):
         if any(_is_one_of(" ".join(self._words), numbers)):
             return True
         born = first_text(record, BIRTH_DATE).replace(".", "").strip()
+        name = first_text(record, PATIENT_NAME)
+        if any(born == day and is_covered(name, whole_names(typed)) for typed, day in self._named):
+            return True
         return all(
             born in birth_dates(word, self._today)
             or any(_is_one_of(word, numbers))
-            or is_in_name(word, first_text(record, PATIENT_NAME))
+            or is_in_name(word, name)
             for word in self._words
         )
 
@@ -92,6 +99,7 @@ def read_search(
             "The text has more than {limit} characters.",
             "Type a name, a Patient ID or a birth date.",
         ).format(limit=MAX_SEARCH_CHARACTERS)
+    text = _MARKED_DATE.sub(r"\1", text)
     words, described, referring = map(typed_words, (text, description, referrer))
     days = {word: birth_dates(word, today) for word in words}
     # Without a year of four digits it can also be a number such as 12-11-56.
@@ -108,7 +116,13 @@ def read_search(
     if certain:
         shared[BIRTH_DATE] = days[certain[0]]
     keys: list[tuple[int, Value]] = []
-    if names := [word for word in others if not _NO_NAME.fullmatch(word)]:
+    names = [word for word in others if not _NO_NAME.fullmatch(word)]
+    named = _named_patients(names, next(filter(None, days.values()), ("",)))
+    alone = named if len(certain) == 1 and not any(map(_has_digit, others)) else ()
+    if alone:  # the stored name may lack any one of the words
+        longest_words = sorted(names, key=len)[-3:]
+        keys.append((PATIENT_NAME, tuple(v for word in longest_words for v in name_key([word]))))
+    elif names:
         keys.append((PATIENT_NAME, name_key(names)))
     if numbers := [word for word in others if _has_digit(word)]:
         typed = (" ".join(others), *numbers)
@@ -117,11 +131,17 @@ def read_search(
         if not certain and (possible := tuple(day for word in numbers for day in days[word])):
             keys.append((BIRTH_DATE, possible))
     queries = [shared | dict([key]) for key in keys] if others else [shared]
-    name = " ".join(word for word in words if not days[word] and not _NO_NAME.fullmatch(word))
-    born = next(filter(None, days.values()), ("",))
-    named = tuple(NamedPatient(name, day) for day in born) if whole_names(name) else None
-    asked = tuple(Query(Level.STUDY, tuple(sorted(each.items())), named=named) for each in queries)
-    return TypedSearch(asked, words, today, described, referring)
+    asked = tuple(
+        Query(Level.STUDY, tuple(sorted(each.items())), named=named or None) for each in queries
+    )
+    return TypedSearch(asked, words, today, described, referring, alone)
+
+
+def _named_patients(words: Sequence[str], days: Iterable[str]) -> tuple[NamedPatient, ...]:
+    """The patient for each possible birth date, if possible without titles such as `Dr.`."""
+    names = " ".join(word for word in words if not word.endswith(".")), " ".join(words)
+    name = next(filter(whole_names, names), "")
+    return tuple(NamedPatient(name, day) for day in days if name)
 
 
 def typed_words(text: str) -> tuple[str, ...]:

@@ -4,8 +4,9 @@ from datetime import date
 
 import pytest
 
-from meshpacs.dataset.attributes import Level
-from meshpacs.query.naming import is_covered, named_in, whole_names
+from meshpacs.dataset.attributes import PATIENT_NAME, Level
+from meshpacs.dataset.person_names import NameKey
+from meshpacs.query.naming import BIRTH_DATE, is_abbreviated, is_covered, named_in, whole_names
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import NamedPatient, Query, beyond_limits
 from meshpacs.query.typed_search import read_search
@@ -71,3 +72,30 @@ def test_a_query_names_a_limited_number_of_patients():
     named = (NamedPatient("Meier^Anna", "19700214"),) * 128
     assert not beyond_limits(Query(Level.STUDY, named=named))
     assert beyond_limits(Query(Level.STUDY, named=named * 2))
+
+
+@pytest.mark.parametrize(
+    ("text", "stored", "is_found"),
+    [
+        ("Meier Anna Katharina 1970-02-14", "Meier^Anna", True),
+        ("Meier-Lüdenscheidt Anna 1970-02-14", "Meier^Anna", True),
+        ("Frau Anna Meier, geb. 14.02.1970", "Meier^Anna", True),
+        ("Anna Meier (*14.2.1970)", "Meier^Anna", True),
+        ("Dr. Karl Heide 14.2.1970", "von der Heide^Karl-Heinz", True),
+        ("OBrien Sean 14.2.1970", "O'Brien^Sean", True),
+        ("Meier Eva 14.2.1970", "Meier^Anna", False),
+        ("Meier Anna 15.2.1970", "Meier^Anna", False),
+        ("Meier Anna 4711 14.2.1970", "Meier^Anna", False),
+    ],
+)
+def test_a_typed_search_finds_the_patient_whom_it_names(text, stored, is_found):
+    search = read_search(text, (), date(2026, 1, 1))
+    query = search.queries[0]
+    assert any(NameKey(each).matches(stored) for each in dict(query.keys)[PATIENT_NAME])
+    assert search.has({PATIENT_NAME: (stored,), BIRTH_DATE: ("19700214",)}) == is_found
+    assert not is_found or is_covered(stored, whole_names(query.named[0].name))
+
+
+def test_an_initial_is_no_given_name_but_a_character_can_be():
+    names = "Meier^A.", "Иванов^И", "Meier^Anna^K", "Li^Li", "王^伟"
+    assert [*filter(is_abbreviated, names)] == ["Meier^A.", "Иванов^И"]
