@@ -69,8 +69,8 @@ STATUSES = (
     (RETRIEVE, s.SUCCESS, "all sent; with zero counts: all members answered and none has it"),
     (RETRIEVE, s.CANNOT_COUNT_MATCHES, "the mesh could not be queried"),
     (RETRIEVE, s.CANNOT_PERFORM_SUB_OPERATIONS,
-     ("none sent: the study is lost, nothing was found while members are missing, or the "
-     "destination is unreachable; see the Error Comment")),
+     ("none sent: the study is lost, nothing was found while members are missing or need a "
+      "named patient, or the destination is unreachable; see the Error Comment")),
     (RETRIEVE, s.SUB_OPERATIONS_WARNING,
      "some sub-operations failed or had warnings; or `LOST STUDIES MAY MATCH` the patient"),
     (RETRIEVE, s.PENDING, "sub-operations go on"),

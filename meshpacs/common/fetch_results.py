@@ -56,5 +56,9 @@ class NoHolderFound(Unavailable):
         self.silent = silent
 
 
+class MayBeWithheld(NoHolderFound):
+    """No member shows the requested study, but some owners do not let this clinic browse."""
+
+
 class StudyLost(NoHolderFound):
     """No member that answered has the requested study, and one says that it has lost it."""

@@ -61,6 +61,11 @@ class QueryResult(Frozen):
         return bool(self.unindexed) or any(each.unindexed for each in members)
 
     @property
+    def withholding(self) -> tuple[NodeId, ...]:
+        """The owners whose lists may have kept matches from this clinic."""
+        return () if self.report is None else self.report.withholding
+
+    @property
     def complete(self) -> bool:
         """Whether all members answered, with all their rows, and all matches are resolved."""
         whole = self.report is None or self.report.complete

@@ -174,4 +174,4 @@ def _lines(done: Json) -> Lines:
         )
     if done["unheard"]:
         names = ", ".join(done["unheard"])
-        yield warning(f"No answer from {names}. Other clinics may have more.")
+        yield warning(f"No complete answer from {names}. Other clinics may have more.")

@@ -17,7 +17,7 @@ from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.identifiers import RetrieveIdentifier
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, error_comment
 from meshpacs.dicom.scp.c_find import has_default_issuer, has_outside_issuer, search, with_issuer
-from meshpacs.dicom.scp.sub_operations import RetrievalFailed, not_found_yet
+from meshpacs.dicom.scp.sub_operations import RetrievalFailed, not_found_yet, not_named
 from meshpacs.node.patients.person import PERSON_TAGS, are_one_person
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query, Status
@@ -114,8 +114,9 @@ async def _find_matches(
     found = [replace(m, record=with_issuer(m, result, node_id)) for m in result.matches]
     if lost:
         return found, RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, MAY_BE_LOST)
-    silent = _silent_members(result)
-    return found, not_found_yet(silent) if silent else None
+    if silent := _silent_members(result):
+        return found, not_found_yet(silent)
+    return found, not_named() if result.withholding else None
 
 
 def _silent_members(result: QueryResult) -> int:

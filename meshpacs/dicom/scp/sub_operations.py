@@ -14,7 +14,7 @@ from functools import partial
 import trio
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
-from meshpacs.common.fetch_results import NoHolderFound, StudyLost
+from meshpacs.common.fetch_results import MayBeWithheld, NoHolderFound, StudyLost
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_DELIVERY_INSTANCES
 from meshpacs.common.logger import log
@@ -27,6 +27,7 @@ from meshpacs.dicom.scp.accepted_association import Operation, destination_comme
 from meshpacs.dicom.scu.c_store import CannotSend, InstanceSender, Originator
 from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_association, verify
 from meshpacs.dicom.tls_key_store import TlsCredentials
+from meshpacs.node.outgoing.gate import Withheld
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
@@ -59,6 +60,12 @@ class RetrievalFailed(Exception):
 def not_found_yet(silent: int) -> RetrievalFailed:
     """Nothing was found, but not all members have answered."""
     comment = f"NOT FOUND, AND {silent} MEMBERS ARE SILENT"
+    return RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
+
+
+def not_named() -> RetrievalFailed:
+    """Nothing was found, but some owners answer only for a named patient."""
+    comment = "NOT FOUND: QUERY BY FULL NAME AND BIRTH DATE FIRST"
     return RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
 
 
@@ -121,6 +128,8 @@ class SubOperations(Frozen):
         try:
             sources = [await stack.enter_async_context(retrieve(study)) for study in studies]
             return [(source, await _entries(source)) for source in sources]
+        except Withheld as fault:
+            raise not_named() from fault
         except MeshError as fault:
             comment = error_comment(fault, self._calling_title)
             raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment) from fault
@@ -162,6 +171,8 @@ async def _entries(source: RetrievedInstances) -> tuple[InstanceEntry, ...]:
     except NoHolderFound as fault:
         if fault.silent:
             raise not_found_yet(fault.silent) from fault
+        if isinstance(fault, MayBeWithheld):
+            raise not_named() from fault
         return ()
 
 

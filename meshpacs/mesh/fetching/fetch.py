@@ -18,7 +18,13 @@ import trio
 
 from meshpacs.archive.writers.staging import Stage
 from meshpacs.common.errors import MeshError, Refused, Unavailable, ungrouped
-from meshpacs.common.fetch_results import FetchDone, FetchProgress, NoHolderFound, StudyLost
+from meshpacs.common.fetch_results import (
+    FetchDone,
+    FetchProgress,
+    MayBeWithheld,
+    NoHolderFound,
+    StudyLost,
+)
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry, leaf_count
 from meshpacs.common.limits import LEAF_BYTES
@@ -462,7 +468,10 @@ class Fetch:
         if lost_at := [self._services.name(each.node) for each in members if each.lost]:
             raise StudyLost(
                 "The study {uid} was lost at {names}, and no clinic that answered has it.",
-                "It must be restored from a backup there, or sent again.",
+                "Search for the patient by family name, given name and birth date. If that finds "
+                "nothing, it must be restored from a backup there."
+                if located.report is not None and located.report.withholding
+                else "It must be restored from a backup there, or sent again.",
                 silent=len(lost_at) + len(located.unheard),
             ).format(uid=self.selection.study_uid, names=", ".join(lost_at))
 
@@ -480,11 +489,17 @@ class Fetch:
                 silent=len(unlisted),
             ).format(uid=self.selection.study_uid, names=self._names(unlisted))
         silent = dict.fromkeys(located.unheard, "no answer") | self._sessions.unreached
-        if not silent and located.report is not None and located.report.withholding:
-            return NoHolderFound(
+        if located.report is not None and located.report.withholding:
+            return MayBeWithheld(
                 "No clinic shows the study {uid}. This clinic may not browse those of {names}.",
-                "Search for the patient by family name, given name and birth date first.",
-                silent=0,
+                phrase(
+                    "Search for the patient by family name, given name and birth date. If that "
+                    "finds nothing, wait for {names}.",
+                    names=self._names(silent),
+                )
+                if silent
+                else "Search for the patient by family name, given name and birth date first.",
+                silent=len(silent),
             ).format(
                 uid=self.selection.study_uid,
                 names=", ".join(sorted(map(self._services.name, located.report.withholding))),

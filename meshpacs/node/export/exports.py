@@ -147,7 +147,7 @@ class Exports(Component):
         found, names = await self._patients.studies(person), self._context.names()
         asked = () if found.report is None else found.report.asked
         unheard = {names[each.node] for each in asked if each.status is not Status.ANSWERED}
-        unheard.update(map(self._context.name_of, found.report.withholding if found.report else ()))
+        unheard.update(map(self._context.name_of, found.withholding))
         matches = (person.study, *found.matches)
         return [first_text(match.record, STUDY_INSTANCE_UID) for match in matches], unheard
 

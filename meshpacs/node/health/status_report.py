@@ -322,7 +322,8 @@ class StatusReporter(Component):
             Health.DEGRADED,
             "The disk has lost instances ({count} in all) of these studies: {studies}{more}.",
             "Check the disk. `meshpacs fetch STUDY_UID` gets them again from clinics that have "
-            "them, `meshpacs restore FOLDER --archive` from a backup. Or send them again.",
+            "them, `meshpacs restore FOLDER --archive` from a backup. Or send them again. "
+            "If it is another clinic's study, `meshpacs delete STUDY_UID` gives up this copy.",
         ).format(count=count, studies=", ".join(studies[:SHOWN_LOSSES]), more=more)
 
     async def _commitments(self) -> tuple[CommitmentsView, list[Problem]]:

@@ -218,6 +218,12 @@ class Patients(Component):
             )
         if not found.matches:
             silent = _silent(found)
+            if found.withholding:
+                raise NoHolderFound(
+                    "No clinic shows this study.",
+                    "Search for the patient by family name, given name and birth date first.",
+                    silent=silent,
+                )
             what = "No clinic that answers has this study."
             raise NoHolderFound(what, _remedy(silent), silent=silent)
         return found.matches[0]
@@ -245,6 +251,7 @@ class Patients(Component):
             result = await self.search(query)
         found = [match for match in result.matches if _is_of(match, patient_id)]
         if not found:
+            _check_not_withheld(result)
             raise LocalFault("No study has this accession number.", _remedy(_silent(result)))
         if not all(map(self.person(found[0]).has, found)):
             raise LocalFault(
@@ -274,6 +281,8 @@ class Patients(Component):
         found = await self.search(_query((PATIENT_ID, (patient_id.number,))))
         views = tuple(view for view in _patients(found.matches) if view.patient_id == patient_id)
         if not views:
+            if patient_id.issuer != self._issuer():
+                _check_not_withheld(found)
             silent = _silent(found)
             raise LocalFault(
                 "No study has the Patient ID {id}.",
@@ -305,6 +314,8 @@ class Patients(Component):
         found = await self.search(query, local_only=not patient_id.issuer)
         matches = [match for match in found.matches if patient_id_in(match.record) == patient_id]
         if not matches:
+            if patient_id.issuer != self._issuer():
+                _check_not_withheld(found)
             silent = _silent(found)
             raise LocalFault(
                 "No study has this Patient ID.",
@@ -493,6 +504,14 @@ def _described(view: PatientView) -> StudyPatient:
 def has_same_name(one: Record, other: Record) -> bool:
     """Whether two records have a name in common, whatever its case, accents and script."""
     return are_same_name(first_text(one, PATIENT_NAME), first_text(other, PATIENT_NAME))
+
+
+def _check_not_withheld(result: QueryResult) -> None:
+    if result.withholding:
+        raise LocalFault(
+            "No study was found, but this clinic may not browse all.",
+            "Search for the patient by family name, given name and birth date first.",
+        )
 
 
 def _remedy(silent: int) -> str:

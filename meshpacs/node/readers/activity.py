@@ -161,7 +161,8 @@ class MemberActivity(Component):
             grants = self._access.grants
             opened = [s for s, g in grants.of_last_day(member) if g.reason == Reason.EMERGENCY]
             here = await context.executor.read(partial(grants.candidates, opened)) if opened else ()
-            if any(subject.covers(patient) for subject in opened for patient in here):
+            uids = {each.study_uid for each in here if any(s.covers(each) for s in opened)}
+            if uids and uids - await self._access.unreadable(member, uids):
                 yield Problem(
                     Health.DEGRADED,
                     "{clinic} has opened a study here by emergency access.",

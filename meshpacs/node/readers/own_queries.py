@@ -11,6 +11,7 @@ from contextlib import suppress
 
 from meshpacs.archive.index.reader_filter import IndexedPatient
 from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_KNOWN_PATIENTS, MAX_NAMED_PATIENTS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
@@ -24,7 +25,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.person import PERSON_TAGS, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.access import ReadAccess
-from meshpacs.query.naming import birth_day, exact_values, is_whole, named_in
+from meshpacs.query.naming import birth_day, exact_values, is_abbreviated, is_whole, named_in
 from meshpacs.query.query import NamedPatient, Query, ReaderLimits, Row
 
 AUTOMATIC_SHARE = 0.8
@@ -65,6 +66,7 @@ class PatientNaming(Component):
         if not named and query.named is None:
             named, is_named = await self._implied(query, for_own=for_own)
         named = tuple(dict.fromkeys(named))[:MAX_NAMED_PATIENTS]
+        is_named = is_named and not all(is_abbreviated(each.name) for each in named)
         asked = replace(query, named=named or None)
         return asked, ReaderLimits(limits.named_only, limits.blocked_by, is_named)
 
@@ -78,6 +80,13 @@ class PatientNaming(Component):
         if await self._access.name(self._context.node, named, AUTOMATIC_SHARE):
             return named
         return tuple(filter(self._is_granted, named))
+
+    async def withholding(self, patients: Collection[StudyPatient]) -> tuple[NodeId, ...]:
+        """The owners that may hide priors of the one person whom these describe."""
+        if (limits := self._access.lists.limits(self._context.node)) is None:
+            return ()
+        is_named = not all(is_abbreviated(each.name) for each in await self.name(patients))
+        return ReaderLimits(limits.named_only, limits.blocked_by, is_named).missing
 
     def note_rows(self, rows: Iterable[Row]) -> None:
         for row in rows if self.is_needed else ():

@@ -14,7 +14,7 @@ from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.audit.browsing import COLUMNS, AuditFilter, csv_rows, csv_text
 from meshpacs.node.audit.messages import NAMED, PREFETCHED_FROM, Event
-from meshpacs.node.audit.views import AccessState
+from meshpacs.node.audit.views import AccessState, AccessView
 from meshpacs.web.page.settings import settings_page
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.view_base import (
@@ -103,6 +103,14 @@ class AuditViews(Views):
             at = datetime.fromtimestamp(at_us / SECOND, UTC).astimezone()
             return texts.day_time(f"{at:%Y%m%d}", f"{at:%H%M}")
 
+        entries: dict[object, AccessView] = {}
+        for at, each in enumerate(found.accesses):
+            if each.detail == NAMED:  # every holder records a grant, and each spelling makes one
+                day = datetime.fromtimestamp(each.at_us / SECOND, UTC).astimezone().date()
+                user = "" if each.clinic else each.user
+                entries.setdefault((each.study_uid, each.clinic or each.record_of, user, day), each)
+            elif EVENTS.get(each.event) != "asked":
+                entries[at] = each
         partial = (c for c in found.clinics if c.truncated or c.state is not AccessState.ANSWERED)
         return self._writer.page(
             request,
@@ -110,7 +118,7 @@ class AuditViews(Views):
             patient=person.patient,
             name=" · ".join(readable_names(person.patient.patient_name)),
             studies=studies,
-            entries=[each for each in found.accesses if EVENTS.get(each.event) != "asked"],
+            entries=[*entries.values()],
             missing=[clinic.name for clinic in partial],
             events=EVENTS,
             named=NAMED,

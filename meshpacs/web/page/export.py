@@ -55,6 +55,7 @@ class ExportViews(Views):
             birth_date=text(person.study.record, "PatientBirthDate"),
             studies=sorted(records.items(), key=lambda each: each[1].get("StudyDate", ""))[::-1],
             unheard=[names[each.node] for each in asked if each.status is not Status.ANSWERED],
+            withholding=sorted(map(self._node.context.name_of, found.withholding)),
             none_chosen=none_chosen,
         )
 

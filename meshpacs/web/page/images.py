@@ -105,7 +105,8 @@ class Images(Views):
                     break
             members = () if result.report is None else result.report.members
             lost = {"lost": True} if any(member.lost for member in members) else {}
-            await send({"event": "end", "missing": self._missing(result), **lost})
+            limited = {"limited": True} if result.withholding else {}
+            await send({"event": "end", "missing": self._missing(result), **lost, **limited})
             # The states at other clinics come last, as the answer may take long.
             if any(_is_state(each) and not self._is_here(each) for each in result.matches):
                 await send_annotations()

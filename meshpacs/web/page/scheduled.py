@@ -27,7 +27,7 @@ from meshpacs.dicom.scp.worklist_entries import (
 )
 from meshpacs.dicom.scp.worklist_files import STUDY_UID
 from meshpacs.node.patients.identity import InUse
-from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.patients.person import Person, study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timelines
 from meshpacs.node.patients.views import Relation
 from meshpacs.node.prefetch.views import PriorsView
@@ -68,6 +68,8 @@ class _Row(Frozen):
     has_entry: bool
     prefetched: PriorsView | None
     consent: ConsentView | None
+    withholding: list[str]
+    """The owners that may have priors which they do not show."""
 
 
 class ScheduledViews(Views):
@@ -88,7 +90,7 @@ class ScheduledViews(Views):
         shown = of_day[start : start + PAGE_ROWS]
         people = [self._node.patients.person(as_study(each.step, self._node)) for each in shown]
         await self._node.prefetch.catch_up()
-        timelines = await find_timelines(self._node.patients, people)
+        timelines = await self._timelines(people)
         offered = {today, day, *sorted(each for each in counts if each > today)[: DAYS_SHOWN - 1]}
         return self._writer.page(
             request,
@@ -99,10 +101,27 @@ class ScheduledViews(Views):
             rows=[await self._row(*each) for each in zip(shown, timelines, strict=True)],
             previous=max(0, start - PAGE_ROWS) if start else None,
             following=start + PAGE_ROWS if start + PAGE_ROWS < len(of_day) else None,
-            missing=[names.get(n) or short(n) for each in timelines[:1] for n in each.missing],
+            missing=sorted({names.get(n) or short(n) for each in timelines for n in each.missing}),
             unusable=found.unusable,
             iso_day=_iso_day,
         )
+
+    async def _timelines(self, people: Sequence[Person]) -> list[Timeline]:
+        """The timeline of each person. No clinic is asked about one who lacks a needed consent."""
+        node, found = self._node, []
+        views = [await node.consents.if_required(each.patient.patient_id) for each in people]
+        is_inside = [view is not None and view.consent is None for view in views]
+        shared = [each for each, inside in zip(people, is_inside, strict=True) if not inside]
+        from_mesh = iter(await find_timelines(node.patients, shared))
+        for person, inside in zip(people, is_inside, strict=True):
+            if inside:
+                (timeline,) = await find_timelines(node.patients, [person], local_only=True)
+                withholding = tuple(node.context.other_archives())
+            else:
+                timeline = next(from_mesh)
+                withholding = await node.naming.withholding(person.described)
+            found.append(replace(timeline, withholding=withholding))
+        return found
 
     async def _row(self, examination: Examination, timeline: Timeline) -> _Row:
         step, progress = examination.step, examination.progress
@@ -136,6 +155,7 @@ class ScheduledViews(Views):
             examination.has_entry,
             prefetched,
             await self._node.consents.if_required(timeline.person.patient.patient_id),
+            sorted(map(self._node.context.name_of, timeline.withholding)),
         )
 
     # ------------------------------------------------------------ the form

@@ -7,8 +7,9 @@ from datetime import date
 import pytest
 import trio
 
-from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.members import Member
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.node.audit.messages import NAMED
@@ -225,6 +226,20 @@ async def test_emergency_access_needs_a_named_patient_or_the_uid(three):
     assert "Sued has opened a study here by emergency access" in await problems(three.west)
 
 
+async def test_a_blocked_clinic_is_not_reported_as_having_opened_a_study(three):
+    await three.change(three.nord, browse=())
+    await three.change(three.west, blocked=("Sued",))
+    query = parse_query([f"StudyInstanceUID={STUDY}"], Level.STUDY)
+    await three.sued.service.emergencies.declare([query], "CPR")
+    assert "emergency" not in await problems(three.west)
+
+
+async def test_an_opt_out_at_a_holder_does_not_tell_the_name_behind_a_patient_id(three):
+    for node, count in ((three.nord, 0), (three.west, 1)):
+        (view,) = await node.service.collections.opt_out(PatientId("Muster-7", "WEST"), is_on=True)
+        assert len(view.names) == count
+
+
 async def test_an_older_release_is_refused_rather_than_misled(three, monkeypatch):
     await until(
         lambda: three.west.service.copies.store.execute("SELECT 1 FROM studies WHERE good = 2")
@@ -310,3 +325,18 @@ async def test_the_timeline_of_a_patient_without_consent_sends_no_query(three):
     assert (sent, len(timeline.studies), len(timeline.withholding)) == ([], 1, 2)
     await sued.service.consents.give("S1")
     assert len((await find_timeline(sued.service.patients, OWN)).studies) == 2
+
+
+async def test_a_holder_can_give_up_a_damaged_copy_that_it_may_not_fetch(three):
+    nord, archive = three.nord.service, three.nord.context.archive
+    await nord.change_settings({"copies.space_gib": 0})  # so the owner does not offer it again
+    (entry,) = archive.study_entries(STUDY)
+    for file in three.nord.home.archive.glob("fetched/*/*.dcm"):
+        file.write_bytes(file.read_bytes()[:-1] + b"?")
+    with pytest.raises(Damaged):
+        archive.verify(entry.root, entry.transfer_syntax)
+    with pytest.raises(MeshError, match="given name and birth date"):
+        await three.nord.fetch(STUDY)
+    assert "gives up this copy" in str((await nord.health.report()).troubles)
+    await nord.deletion.delete(STUDY, confirmed=True)
+    assert STUDY not in {each.study_uid for each in archive.losses()}

@@ -134,8 +134,7 @@ class Reports:
                     received[key] += 1
                     deleted[key] += is_deleted
         return OptOutView(
-            entry.patient, entry.by, entry.at_us, context.archive.patient_names(studies),
-            len(own),
+            entry.patient, entry.by, entry.at_us, context.archive.patient_names(own), len(own),
             tuple(sorted({context.name_of(n) for each in owners for n in each - {context.node}})),
             tuple(Receipt(*key, n, deleted[key]) for key, n in received.items()),
             *self._sources.cohorts.opt_outs.unbound(own), self._sent.unreachable(own),

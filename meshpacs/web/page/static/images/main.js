@@ -38,13 +38,14 @@ async function load(study, uid, onKnown) {
 }
 
 /** Say which clinics may have more of a study, or that it is lost. */
-function showMissing(study, { missing, lost }) {
+function showMissing(study, { missing, lost, limited }) {
   const clinics = missing.join(", ");
   if (!study.contents) {
     const elsewhere = texts.maybe_elsewhere.replace("{clinics}", clinics);
-    const absent = clinics ? elsewhere : texts.nowhere;
+    const absent = limited ? texts.not_named : clinics ? elsewhere : texts.nowhere;
     study.showState(lost ? texts.lost : absent);
-  } else if (clinics) {
+  }
+  if (clinics && (study.contents || limited)) {
     const note = document.createElement("p");
     note.textContent = texts.maybe_more.replace("{clinics}", clinics);
     study.list.append(note);
