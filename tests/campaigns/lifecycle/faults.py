@@ -217,8 +217,14 @@ async def recover(world: World, owner: Clinic) -> None:
     # The files of an erased image can be those of an earlier receipt.
     erased = {each.image for each in model.receipts if each.erasures}
     at_members, backed_up = world.elsewhere(owner) - erased, seen.backed_up - erased
-    # A holder gives a hidden copy only to the owners that it knows.
-    shown = set().union(*(world.seen[each].shown for each in world.members.values()))
+    # A holder gives a hidden or imported restricted copy only to the owners that it knows.
+    shown = {
+        image
+        for holder in world.members.values()
+        for image in world.seen[holder].shown
+        if not model.decisions("import", image, holder)
+        or not model.may_be_restricted(image.study, holder)
+    }
     at_members -= {each for each in at_members - shown if len(model.of(each)) > 1}
     needs(world.is_whole and missing(at_members | backed_up))
     await run("fetch", "--own")
@@ -311,3 +317,4 @@ async def import_old_home(world: World, former: str) -> None:
             if model.is_restricted(image, new):
                 receipt.restrictions = [n for each in earlier for n in each.restrictions]
             model.receipts.append(receipt)
+            model.decide("import", new, image, is_told=False)
