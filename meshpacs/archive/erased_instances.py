@@ -29,7 +29,7 @@ from meshpacs.archive.index.writer import add_row
 from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common import disk
 from meshpacs.common.clock import wall_us
-from meshpacs.common.errors import Refused
+from meshpacs.common.errors import MeshError, Refused
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content
 from meshpacs.common.structs import Frozen
@@ -294,6 +294,7 @@ class HiddenStudies:
         """
         self._storage.blobs.check_folder()  # on an absent disk nothing is deleted
         hidden = [path for root, path in self.files(name).items() if root in roots]
+        self._note_deleted(hidden)
         names = {root.hex() for root in roots}
         damaged = [
             path
@@ -319,10 +320,21 @@ class HiddenStudies:
         """
         folder = self.folder / name
         self._storage.blobs.check_folder()
-        count = self.count(name)
+        hidden = self._instances(name)
+        self._note_deleted(hidden)
         with disk.disk_faults(folder), suppress(FileNotFoundError), self._removing:
             disk.remove_folder(folder)
-        return count
+        return len(hidden)
+
+    def _note_deleted(self, hidden: list[Path]) -> None:
+        """Let backups remove these files, too. An index that was rebuilt has no record of them."""
+        insert = (
+            "INSERT OR IGNORE INTO deletions SELECT ?1, ?2"
+            " WHERE NOT EXISTS (SELECT 1 FROM contents WHERE root = ?1 AND transfer_syntax = ?2)"
+        )
+        if rows := [(blob.root, blob.transfer_syntax) for blob in map(_blob_of, hidden) if blob]:
+            with suppress(MeshError):  # a full disk must not keep erased files
+                self._storage.index.write(lambda tx: tx.con.executemany(insert, rows).rowcount)
 
 
 def knows_erasure(con: Connection, study_uid: str, version: int) -> bool:
