@@ -296,6 +296,7 @@ async def hand_over(world: World, former: str, clinic: Clinic) -> None:
     world.require(Rule.OWNER_DECIDES, offer.code == accepted.code == 0, what)
     world.model.hand_over(old, clinic, world.elsewhere(old))
     world.model.inherit_restrictions(old, clinic)
+    await world.settle()
 
 
 @step(3)
