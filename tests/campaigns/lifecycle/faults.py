@@ -281,7 +281,11 @@ async def _revoke(world: World, member: Clinic) -> None:
 @step(4)
 async def join_again(world: World, former: str) -> None:
     needs(former in world.former and former not in world.members and world.is_whole)
-    await world.join(former)
+    clinic, model = await world.join(former), world.model
+    for each in model.decisions("list", by=world.founder):  # an invite passes the choice on
+        if each.may_bind(world.founder):
+            inherited = model.decide("list", clinic, clinic)
+            model.end([] if each.binds(world.founder) else [inherited], None)
     await world.settle(*RECONNECT_S)
 
 
