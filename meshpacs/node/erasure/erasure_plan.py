@@ -123,7 +123,9 @@ def _not_ours(
             "Copy a Study Instance UID that `meshpacs find --scope local` shows.",
         ).format(uid=study_uid)
     remedy = phrase("Erase it there.")
-    if any(map(ownership.has_left, owners)):
+    if any(map(ownership.has_left, ownership.restricting(study_uid))):
+        remedy = phrase("Erase it there, or at that clinic's successor: see `meshpacs handover`.")
+    elif any(map(ownership.has_left, owners)):
         remedy = phrase("For a clinic that has left the mesh, the founding clinic can erase it.")
     return LocalFault(
         "The study {uid} is owned by {owners}.",
