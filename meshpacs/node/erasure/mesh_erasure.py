@@ -105,6 +105,8 @@ class Erasures(Component):
         if not plan.is_known_to_all(self._context.node):
             old |= self._context.outdated_members()
         name_of, traces = self._context.name_of, await self._traces.find(plan)
+        # A founder can erase a former member's study without being one of its readers.
+        may_name = await self._context.executor.read(self._audit.may_name, study_uid)
         view = EraseView(
             study_uid=study_uid,
             erased=False,
@@ -115,7 +117,7 @@ class Erasures(Component):
             copies=copies,
             unheard=tuple(sorted({*located.unheard, *located.holders} - copies.keys())),
             unsupporting=tuple(sorted(copies.keys() & old)),
-            patients=await patients_of(self._context, plan),
+            patients=await patients_of(self._context, plan) if may_name else (),
             owners=tuple(map(name_of, plan.owners)),
             former_owners=tuple(map(name_of, filter(self._ownership.has_left, plan.owners))),
             laboratories=(await self.laboratories([study_uid], is_planned=True))[study_uid],

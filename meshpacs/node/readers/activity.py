@@ -13,7 +13,7 @@ from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.limits import MAX_LISTED_ROWS
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Mutable, field
-from meshpacs.common.workers import Worker
+from meshpacs.common.workers import Worker, logged
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.node.audit.audit_log import AuditLog
@@ -65,11 +65,10 @@ class MemberActivity(Component):
         self._retrieved.add((member, study_uid, prefetch))
 
     async def _stop(self) -> None:
-        try:
+        with logged("member_activity_lost"):
             await self._keep_up(inf)
-            await self._audit.write()
-        finally:
-            await self._store.close()
+        await self._audit.write()
+        await self._store.close()
 
     async def _keep_up(self, now_s: float | None = None) -> None:
         """Store retrievals, and audit listings.

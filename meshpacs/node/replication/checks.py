@@ -182,7 +182,7 @@ def _owed(copies: CopiesView, absent: Collection[NodeId], *, alone: bool, settle
         return Problem(
             Health.DEGRADED,
             "{problem} copies.members allows too few of the clinics that take part.",
-            "Add clinics to copies.members in config.toml.",
+            "Add clinics to copies.members in config.toml. Blocked ones get no copies.",
         ).format(problem=what)
     if copies.deleted and len(allowed) < copies.least:
         return Problem(

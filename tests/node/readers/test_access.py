@@ -3,6 +3,7 @@
 import sqlite3
 from contextlib import closing
 from datetime import date
+from functools import partial
 
 import pytest
 import trio
@@ -340,3 +341,12 @@ async def test_a_holder_can_give_up_a_damaged_copy_that_it_may_not_fetch(three):
     assert "gives up this copy" in str((await nord.health.report()).troubles)
     await nord.deletion.delete(STUDY, confirmed=True)
     assert STUDY not in {each.study_uid for each in archive.losses()}
+
+
+async def test_the_lists_of_an_owner_that_has_left_also_bind_the_founder(three):
+    await three.west.stop()
+    await three.nord.service.membership.revoke("West")
+    erase = partial(three.nord.service.erasures.erase, STUDY, "requested", confirmed=False)
+    assert (await listed(three.nord), (await erase()).patients) == (set(), ())
+    assert await listed(three.nord, *ANNA) == {STUDY}
+    assert len((await erase()).patients) == 1

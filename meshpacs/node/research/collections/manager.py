@@ -236,7 +236,8 @@ class Collections(Registry):
         try:
             await (self.opt_outs.add([patient]) if is_on else self.opt_outs.end(patient))
         finally:
-            await self.look_again()  # also if this call fails or is cancelled
+            with trio.move_on_after(RECEIPTS_S, shield=True):
+                await self.look_again()  # also if this call fails or is cancelled
         for collection in self.all():
             await self.sources.refresh(collection)
         if is_on and self.unopened:
