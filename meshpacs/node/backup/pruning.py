@@ -11,7 +11,7 @@
 
 import sqlite3
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -22,7 +22,15 @@ from meshpacs.archive.writers.restoring import SavedInstance
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND
 from meshpacs.common.structs import Frozen, Mutable, field, replace
-from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, ErasureState
+from meshpacs.mesh.signed_notes.study_notes import (
+    STOPPABLE_S,
+    Act,
+    ErasureState,
+    SignedNote,
+    origin_of,
+    part_name,
+    parts_of,
+)
 from meshpacs.node.backup import catalog
 from meshpacs.node.backup.coding import Undecryptable
 from meshpacs.node.backup.folder import BackupFolder, BackupRecord, create_database, listed_images
@@ -214,16 +222,30 @@ class Review(Mutable):
         if image.state is not catalog.ImageState.ERASED:
             return False
         # A node that has lost its disk signs the same receipt, but has not recorded a deletion.
-        notes, node = self.decisions.notes, self.decisions.node
+        notes = self.decisions.notes
         erasures = notes.erasures(self.decisions.digest(uid))
         if any(notes.state(each) is ErasureState.WAITING for each in erasures):
             return False
         if any(e.note.act == Act.WITHDRAW and e.note.number > time.time() for e in erasures):
             return False  # their retention period has not ended
-        receipts = [notes.receipt(each, node) for each in erasures]
-        is_final = all(each is not None and each.note.act == Act.DELETED for each in receipts)
+        is_final = self._is_final(erasures, image)
         period_s = RECOVERABLE_S if self.decisions.is_only_restricted(uid) else STOPPABLE_S
         return passed_s >= period_s or (is_final and self._is_deleted(image.key))
+
+    def _is_final(self, erasures: Collection[SignedNote], image: catalog.SavedImage) -> bool:
+        """Whether each origin's erasures are carried out here, or one that names this image."""
+        notes, node = self.decisions.notes, self.decisions.node
+        sop_uid, pending, done = image.instance.sop_uid, set(), set()
+        names = {part_name(sop_uid), part_name(sop_uid, image.key[0])}
+        for each in erasures:
+            receipt = notes.receipt(each, node)
+            if receipt is None or receipt.note.act != Act.DELETED:
+                pending.add(origin_of(each.note))
+            # The newest receipt says "hidden" again while other images of the study are.
+            was_done = any(one.note.by == node for one in notes.about(each.digest, Act.DELETED))
+            if was_done and not names.isdisjoint(parts_of(each.note)):
+                done.add(origin_of(each.note))
+        return pending <= done
 
 
 def _described(backup: BackupFolder, name: BlobName, path: Path) -> catalog.SavedImage | None:
