@@ -168,6 +168,9 @@ async def lose_disk(world: World, holder: Clinic) -> None:
         holder.home.archive.mkdir()
         (holder.home.archive / "accept").touch()
         world.model.forget(world.model.owned(holder), world.elsewhere(holder))
+        left = world.elsewhere(holder).union(*(each.backed_up for each in world.seen.values()))
+        for receipt in world.model.receipts:  # this may have been the last record of it
+            receipt.is_certain &= receipt.is_remembered or receipt.image in left
 
 
 @step(4)
