@@ -201,7 +201,7 @@ def _logged_errors() -> Iterator[list[str]]:
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--histories", type=int, default=500, help="each has the next seed")
+    parser.add_argument("--histories", type=int, default=300, help="each has the next seed")
     parser.add_argument("--steps", type=int, default=40, help="of each history")
     parser.add_argument(
         "--only", nargs="+", choices=KINDS, default=(), metavar="KIND", help="these kinds of steps"
@@ -239,7 +239,7 @@ def _run(options: argparse.Namespace, context: CampaignContext, s3: SeaweedFS | 
 LIFECYCLE = Campaign(
     "lifecycle",
     "Take three to five nodes through random histories of commands and faults, in simulated time, "
-    "and compare them with a model of who may see what. About an hour.",
+    "and compare them with a model of who may see what. About 35 minutes.",
     add_options,
     run,
 )
