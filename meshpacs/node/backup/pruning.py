@@ -22,6 +22,7 @@ from meshpacs.archive.writers.restoring import SavedInstance
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND
 from meshpacs.common.structs import Frozen, Mutable, field, replace
+from meshpacs.mesh.fetching.manifest import read_body, read_signed
 from meshpacs.mesh.signed_notes.study_notes import (
     STOPPABLE_S,
     Act,
@@ -168,7 +169,7 @@ class Review(Mutable):
         for key, before in list(study.images.items()):
             name, path = files[key]
             image = self._updated(before, name, is_erased=key in erased)
-            if not is_held and self._has_expired(uid, image):
+            if not is_held and self._has_expired(study, image):
                 self.removable.append(path)
                 del study.images[key]
                 continue
@@ -215,8 +216,8 @@ class Review(Mutable):
         is_lost = self._row("SELECT 1 FROM losses", key)
         return bool(self._row(f"SELECT 1 FROM {table}", key)) and not is_lost  # noqa: S608
 
-    def _has_expired(self, uid: str, image: catalog.SavedImage) -> bool:
-        passed_s = self.now_s - image.since_s
+    def _has_expired(self, study: catalog.SavedStudy, image: catalog.SavedImage) -> bool:
+        uid, passed_s = study.uid, self.now_s - image.since_s
         if image.state is catalog.ImageState.DELETED:
             return passed_s >= RECOVERABLE_S
         if image.state is not catalog.ImageState.ERASED:
@@ -228,11 +229,13 @@ class Review(Mutable):
             return False
         if any(e.note.act == Act.WITHDRAW and e.note.number > time.time() for e in erasures):
             return False  # their retention period has not ended
-        is_final = self._is_final(erasures, image)
+        is_final = self._is_final(erasures, study, image)
         period_s = RECOVERABLE_S if self.decisions.is_only_restricted(uid) else STOPPABLE_S
         return passed_s >= period_s or (is_final and self._is_deleted(image.key))
 
-    def _is_final(self, erasures: Collection[SignedNote], image: catalog.SavedImage) -> bool:
+    def _is_final(
+        self, erasures: Collection[SignedNote], study: catalog.SavedStudy, image: catalog.SavedImage
+    ) -> bool:
         """Whether each origin's erasures are carried out here, or one that names this image."""
         notes, node = self.decisions.notes, self.decisions.node
         sop_uid, pending, done = image.instance.sop_uid, set(), set()
@@ -245,6 +248,10 @@ class Review(Mutable):
             was_done = any(one.note.by == node for one in notes.about(each.digest, Act.DELETED))
             if was_done and not names.isdisjoint(parts_of(each.note)):
                 done.add(origin_of(each.note))
+        for origin in pending.intersection(study.manifests) - {node} if done else ():
+            entries = read_body(read_signed(study.manifests[origin][1]).manifest).entries
+            if all(entry.sop_uid != sop_uid for entry in entries):  # it owns other images
+                done.add(origin)
         return pending <= done
 
 
