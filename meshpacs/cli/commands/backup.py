@@ -306,7 +306,7 @@ def _typed_key() -> "BackupKey":
     from meshpacs.node.backup.coding import BackupKey
 
     # Not `click.prompt`, which writes to the standard output, where --json has its document.
-    click.echo("Backup key, from the paper: ", nl=False, err=True)
+    print_lines("Backup key, from the paper:", err=True)
     if not (typed := sys.stdin.readline().strip("\ufeff \r\n")):
         raise LocalFault(
             "This backup is encrypted, and no key was typed.",
