@@ -69,6 +69,9 @@ EXPECTED = (
     Expected(
         "metadata that is prepared on request instead", "worker_failed", '"metadata_preparation"'
     ),
+    Expected("retrievals that are counted later", "worker_failed", '"member_activity"'),
+    Expected("the same at a stop", "member_activity_lost"),
+    Expected("owners that are recorded later", "worker_failed", '"owner_record"'),
     Expected("images that are checked later", "worker_failed", '"image_checks"'),
     Expected("a start that a full disk refuses", text="The disk that holds"),
     Expected("a start that a full disk refuses", text="Make room on it"),

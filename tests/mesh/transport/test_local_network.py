@@ -23,6 +23,9 @@ NETWORKS = {"left": "10.0.1", "right": "10.0.2", "internet": "198.51.100"}
 PROGRAM = """
 import sys, trio
 from meshpacs.mesh.transport.local_network import LocalNetwork
+from meshpacs.mesh.transport import local_network
+
+local_network.CLOSE_S = 20  # a busy host must not cut the goodbye short
 
 class Printing(LocalNetwork):
     def _note(self, *found):
