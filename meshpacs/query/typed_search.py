@@ -25,11 +25,11 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.dates import parse_da
 from meshpacs.dataset.person_names import TRANSLITERATED, fold_text, spellings, wild_card
-from meshpacs.query.naming import is_covered, whole_names
+from meshpacs.query.naming import BIRTH_DATE, is_covered, whole_names
 from meshpacs.query.order import DESCRIPTION, REFERRER
 from meshpacs.query.query import NamedPatient, Query
 
-ACCESSION, BIRTH_DATE = tag_of("AccessionNumber"), tag_of("PatientBirthDate")
+ACCESSION = tag_of("AccessionNumber")
 
 _YEAR_FIRST = re.compile(r"(\d{4})([-./])(\d\d?)\2(\d\d?)")
 _YEAR_LAST = re.compile(r"(\d\d?)([-./])(\d\d?)\2(\d{4}|\d\d)")
