@@ -98,6 +98,7 @@ from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.copy_search import CopySearch
 from meshpacs.node.restrictions.emergency_access import Emergencies
 from meshpacs.node.restrictions.emergency_file import EmergencyFile
+from meshpacs.node.restrictions.list_notes import ListNotes
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.patient_studies import PatientStudies
 from meshpacs.node.restrictions.recipients import Recipients
@@ -247,6 +248,8 @@ class NodeParts:
         self.consents = Consents(
             context, stores.decisions, restrictions, self._links, exchange, audit
         )
+        self._hidden.without_consent = self.consents.lacking
+        self.list_notes = ListNotes(context, stores.decisions, exchange, self.membership.publish)
         self.recipients = recipients = Recipients(
             context, restrictions, self.opt_outs, self.consents, stores.unreleased
         )
@@ -372,10 +375,12 @@ class NodeParts:
             OldHomeImport, context, services, exchange, self.restrictions, self.opt_outs,
             self.consents, unreleased,
         )  # fmt: skip
-        self._restored = RestoredHome(context, exchange, self.gate, self._apply_notes)
+        self._restored = RestoredHome(
+            context, exchange, self.gate, self._apply_notes, self.list_notes.worker.wake
+        )
 
     async def _apply_notes(self) -> None:
-        for part in (self.restrictions, self.opt_outs, self.consents):
+        for part in (self.restrictions, self.opt_outs, self.consents, self.list_notes):
             await part.catch_up()
 
     def _add_checks(self) -> None:
@@ -411,14 +416,19 @@ class NodeParts:
         for part in (
             self._disk_monitor, self.membership, self.copies, self.audit,
             SyslogSender(context.home, lambda: context.config.config), self.emergencies,
-            self.corrections, self._hidden, self.handovers, self.rejections,
+            self.corrections, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             ImageChecks(context, self._fetcher), self.access_changes, self._restored,
             self.backup_schedule, self.activity,
         ):  # fmt: skip
             yield part.worker
         yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)
-        yield from (*self.opt_outs.workers, self.consents.worker)
+        yield from (
+            *self._hidden.workers,
+            *self.opt_outs.workers,
+            self.consents.worker,
+            self.list_notes.worker,
+        )
         yield Worker("expired_grants", self.access.grants.load, DAY_S, delay_s=DAY_S)
         yield from archive_workers(context)
         yield last_heard.last_heard_worker(context)

@@ -174,6 +174,7 @@ class NodeService(NodeParts):
         """
         view = self.context.config.reload()
         if not view.refused:
+            self.list_notes.worker.wake()
             await self.membership.publish()
         return view
 

@@ -94,6 +94,8 @@ class Act(StrEnum):
     """Like `PATIENT`, for an opt-out."""
     OPT_IN = "opt-in"
     """The signer shares only the studies of patients who have consented."""
+    LIST = "list"
+    """A part of version `number` of a setting that lists who gets the signer's studies."""
     RELEASED = "released"
     """The signer has released studies of a collection to the reader in `about`."""
     REMOVE = "remove"

@@ -153,11 +153,14 @@ class AuditRequests(Component):
     ) -> AuditEntriesView:
         read, node = self._context.executor.read, self._context.node
         signed = await read(lambda: [u for u in uids if self._context.archive.manifests(u)])
-        studies = tuple(sorted(await read(self._told, node, signed)))[:MAX_WANTS_PER_REQUEST]
+        studies = tuple(sorted(await read(self._told, node, signed)))
         if not studies:
             return AuditEntriesView(own)
-        wanted = WantAccesses(0, studies, user=acting_user().name)
-        return await self._ask_all(wanted, own, as_owner=True)
+        wanted = WantAccesses(0, studies[:MAX_WANTS_PER_REQUEST], user=acting_user().name)
+        view = await self._ask_all(wanted, own, as_owner=True)
+        if wanted.studies == studies:
+            return view
+        return replace(view, clinics=tuple(replace(each, truncated=True) for each in view.clinics))
 
     async def _ask_all(
         self, wanted: WantAccesses, own: Sequence[AccessView], *, as_owner: bool = False

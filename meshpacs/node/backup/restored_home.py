@@ -47,13 +47,12 @@ class RestoredHome(Component):
     _gate: Gate
     _apply: Callable[[], Awaitable[None]]
     """Restricts the patients whom the notes name."""
+    _on_current: Callable[[], object]
 
     def __post_init__(self) -> None:
         self._current = trio.Event()
         if self._context.home.restored.exists():
-            self._gate.rules.insert(
-                0, self._withheld
-            )  # first, so that the other rules see the notes
+            self._gate.rules.insert(0, self._withheld)  # the other rules must see the notes
         else:
             self._current.set()
         self.worker = Worker("restored_home", self._catch_up, UNTIL_WOKEN)
@@ -70,6 +69,7 @@ class RestoredHome(Component):
                     await self._apply()
                     await trio.Path(self._context.home.restored).unlink(missing_ok=True)
                 self._current.set()
+                self._on_current()
 
     async def _withheld(self, to: Recipient) -> Collection[str]:
         if isinstance(to, OtherMember | CopyHolder | CollectionReader):

@@ -2,10 +2,11 @@
 
 A holder deletes a hidden copy only after the owner has confirmed having it. Until then the owner
 fetches back the instances that it lacks: it may have deleted the study before, or lost its disk. A
-clinic also gets its own part back from another owner that has restricted the study.
+clinic also gets its own part back from another owner that has restricted the study, or lacks the
+patient's consent.
 """
 
-from collections.abc import AsyncGenerator, Collection
+from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import aclosing, suppress
 from functools import partial
 from math import inf
@@ -48,6 +49,9 @@ LOOK_S = 5.0
 AGAIN_S = 3600.0
 """Seconds until a holder is asked again for a study that is still not whole here."""
 
+WITHOUT_CONSENT = Digest(bytes(32))
+"""In place of a study: the digests of the asker's studies that are withheld for lack of consent."""
+
 
 class RestrictedCopies(Component):
     """Both sides: this node may own some restricted studies, and have hidden copies of others."""
@@ -64,10 +68,16 @@ class RestrictedCopies(Component):
         """By study and holder: when it was asked in vain, and when notes were last compared."""
         self._whole: dict[tuple[Digest, NodeId], tuple[int, int, int]] = {}
         """By complete study and holder: instance counts here and there, and the last comparison."""
+        self._unconsented: dict[NodeId, set[Digest]] = {}
+        """This clinic's studies that each member withholds. No note tells of a missing consent."""
+        self.without_consent: Callable[[], Collection[str]] = tuple
         self._context.requests.serve(ConfirmHeld, self._confirm)
         self._context.requests.serve(ReadHidden, self._read)
         self._context.events.used.add(self._get_from_owners)
-        self.worker = Worker("restricted_copies", self.get_back, LOOK_S)
+        self.workers = (
+            Worker("restricted_copies", self.get_back, LOOK_S),
+            Worker("withheld_parts", self._ask_opt_in_members, AGAIN_S, delay_s=ANSWER_S),
+        )
 
     # ------------------------------------------------------------ as a holder
 
@@ -95,12 +105,15 @@ class RestrictedCopies(Component):
         return held
 
     async def _read(self, peer: NodeId, message: ReadHidden) -> HiddenPart:
-        """Answer only an owner of a restricted study, and only with its own instances."""
+        """Answer only an owner of a withheld study, and only with its own instances."""
         table, study, offset = self._store.table, message.study, max(0, message.offset)
-        study_uid = (await self._store.call(table.study_uids)).get(study, "")
-        if not study_uid or not table.notes.restrictions(study):
-            return HiddenPart("", b"")
         archive, read = self._context.archive, self._context.executor.read
+        if study == WITHOUT_CONSENT:
+            return HiddenPart("", (await self._withheld_from(peer))[offset : offset + PART_BYTES])
+        study_uid = (await self._store.call(table.study_uids)).get(study, "")
+        lacks_consent = await read(lambda: study_uid in self.without_consent())
+        if not study_uid or not (lacks_consent or table.notes.restrictions(study)):
+            return HiddenPart("", b"")
         if not message.root:
             stored = await read(lambda: archive.manifests(study_uid))
             own = [s for one, (_, s) in stored.items() if self._ownership.owner_of(one) == peer]
@@ -113,6 +126,19 @@ class RestrictedCopies(Component):
             study.hex(), Digest(message.root), offset, PART_BYTES
         )
         return HiddenPart(study_uid, data)
+
+    async def _withheld_from(self, peer: NodeId) -> bytes:
+        """The digests of the studies that lack consent here, and of which a member owns a part."""
+        context, store = self._context, self._store
+
+        def is_shared(study_uid: str) -> bool:
+            origins = context.archive.origins_of(study_uid, context.node)
+            return peer in map(self._ownership.owner_of, origins)
+
+        uids = await context.executor.read(lambda: {*filter(is_shared, self.without_consent())})
+        for uid in uids.difference((await store.call(store.table.study_uids)).values()):
+            await store.name_study(uid)
+        return b"".join(sorted(map(store.digest, uids)))
 
     # ------------------------------------------------------------ as the owner
 
@@ -178,9 +204,10 @@ class RestrictedCopies(Component):
     async def _get_from_owners(self, study_uid: str) -> None:
         """For a study that a user opens, fetch this clinic's part from owners that withhold it."""
         study, now_s = self._store.digest(study_uid), trio.current_time()
+        unconsented = [node for node, studies in self._unconsented.items() if study in studies]
         owners = [
             owner
-            for owner in await self._withholding(study_uid)
+            for owner in sorted({*await self._withholding(study_uid), *unconsented})
             if owner in self._context.other_archives()
             and now_s > self._asked.get((study, owner), (-inf, 0))[0] + LOOK_S
         ]
@@ -200,12 +227,28 @@ class RestrictedCopies(Component):
         return owners
 
     async def own_manifests(self, link: Link) -> AsyncGenerator[tuple[str, StudyManifests], None]:
-        """This clinic's manifests of the studies that the member at a link has restricted."""
+        """This clinic's manifests of the studies that the member at a link withholds."""
         notes = self._store.table.notes
         for each in notes.all(Act.RESTRICT):
             is_its = self._ownership.owner_of(each.note.by) == link.peer and not notes.ends(each)
             if is_its and (found := await self._manifests_at(link, each.note.about)):
                 yield found
+        await self._ask_unconsented(link)
+        for study in sorted(self._unconsented[link.peer]):
+            if found := await self._manifests_at(link, study):
+                yield found
+
+    async def _ask_opt_in_members(self) -> None:
+        notes, context = self._store.table.notes, self._context
+        signers = {each.note.by for each in notes.all(Act.OPT_IN) if not notes.ends(each)}
+        members = [node for node in context.other_archives() if node in signers]
+        await ask_members(context.connections, members, self._ask_unconsented, inf, "holder_silent")
+
+    async def _ask_unconsented(self, link: Link) -> None:
+        async with aclosing(_parts(link, WITHOUT_CONSENT, b"", MANIFESTS_BYTES)) as coming:
+            data, size = b"".join([part.data async for part in coming]), len(WITHOUT_CONSENT)
+        digests = (data[at : at + size] for at in range(0, len(data), size))
+        self._unconsented[link.peer] = {*map(Digest, digests)}
 
     async def holders_manifests(self, study_uid: str) -> list[Manifest]:
         """This clinic's manifests of a restricted study at the holders of hidden copies."""

@@ -142,7 +142,7 @@ class Membership:
         context = self._context
         identity = context.stored_identity.identity
         config, addresses = context.config.config, self.advertised
-        name = config.name
+        name, is_restored = config.name, context.home.restored.exists()
 
         def work(engine: Engine, now: Micros) -> tuple[bool, list[Effect]]:
             known = context.roster.record(context.node)
@@ -161,6 +161,11 @@ class Membership:
                     relays = old.relays
                 number = max(number, old.number + 1)
             browsers, blocked = context.own_reader_lists()
+            holders = context.own_allowed_holders()
+            if known is not None and is_restored:  # a record with newer lists must outrank this one
+                old = known.record
+                browsers, blocked, holders = old.browsers, old.blocked, old.copy_holders
+                number = old.number + 1
             record = NodeRecord(
                 node=identity.node,
                 number=number,
@@ -175,7 +180,7 @@ class Membership:
                 relaying=config.relay_connections > 0 and not relays,
                 issuer=config.issuer.strip(),
                 meeting_place=config.sharing_meeting_place.rstrip("/"),
-                copy_holders=context.own_allowed_holders(),
+                copy_holders=holders,
                 browsers=browsers,
                 blocked=blocked,
             )

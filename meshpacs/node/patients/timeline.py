@@ -2,12 +2,13 @@
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 
 import trio
 
 from meshpacs.common.errors import fault_within
 from meshpacs.common.ids import NodeId, short
-from meshpacs.common.limits import MAX_VALUE_CHARACTERS, MAX_VALUES_PER_KEY
+from meshpacs.common.limits import MAX_NAMED_PATIENTS, MAX_VALUE_CHARACTERS, MAX_VALUES_PER_KEY
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, stripped_text, tag_of
@@ -77,7 +78,11 @@ async def find_timelines(
     Members are asked by Patient ID and by birth date, and names are compared here. So all spellings
     are found, also at clinics with an older release. Separate practices also get the names.
     """
-    names = await patients.name([each for person in people for each in person.described])
+    described = [each for person in people for each in person.described]
+    if len({(e.patient_name, e.birth_date) for e in described}) > MAX_NAMED_PATIENTS and people[1:]:
+        half, find = len(people) // 2, partial(find_timelines, patients, local_only=local_only)
+        return await find(people[:half]) + await find(people[half:])
+    names = await patients.name(described)
     results: list[QueryResult] = []
 
     async def search(query: Query) -> None:

@@ -152,6 +152,7 @@ class ReadAccess(Component):
             return True
         clinic = "" if reader == self.node else self._context.name_of(reader)
         acting = ActingUser(user or clinic) if clinic else None
+        event = Event.CHANGED if reason is Reason.EMERGENCY else Event.QUERIED
 
         def opened(new: Sequence[Subject]) -> set[str]:
             return {
@@ -166,5 +167,5 @@ class ReadAccess(Component):
         new = await self.grants.add(reader, subjects, reason, most)
         with trio.move_on_after(AUDIT_S, shield=True):  # a cancelled search leaves its grants
             for uid in sorted(await self._context.executor.read(opened, new) if new else ()):
-                self._audit.note(Event.QUERIED, uid, clinic=clinic, user=acting, detail=detail)
+                self._audit.note(event, uid, clinic=clinic, user=acting, detail=detail)
         return new is not None

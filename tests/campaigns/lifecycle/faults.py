@@ -200,7 +200,6 @@ async def lose_host(world: World, member: Clinic) -> None:
         world.require(Rule.RECOVERABLE, not result.refused, f"{member}: {result.document}")
         needs(not result.refused)
         world.model.restore(member, world.elsewhere(member))
-        world.model.end(world.model.decisions("allow", by=member), None)
         world.before[member].known &= world.model.known(member)
 
 

@@ -129,10 +129,6 @@ class Model:
         """A clinic is back at its last backup. Other members have the images `elsewhere`."""
         facts, receipts = self._backups[clinic]
         self.end(self.decisions("grant", by=clinic), None)
-        self.end([each for each in self.lists(clinic) if each not in facts], None)
-        for each in self.lists(clinic):  # its settings are those of the backup
-            if each in facts and each.ends:
-                self.end([self.decide(each.kind, clinic, each.about)], None)
         for fact in self._facts:
             if fact not in facts:
                 fact.known_by.discard(clinic)

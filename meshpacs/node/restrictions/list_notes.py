@@ -1,0 +1,92 @@
+"""`ListNotes`: signs the lists of who gets this clinic's studies, so that a restore keeps them.
+
+All notes about one setting that have the same `number` are one version of its list.
+"""
+
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from meshpacs.common.limits import MAX_NAME_CHARACTERS
+from meshpacs.common.logger import log
+from meshpacs.common.structs import Component
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
+from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.node.core.config import DEFAULTS, SETTINGS
+from meshpacs.node.core.config_change import change_settings
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.restrictions.table import DecisionTable
+from meshpacs.node.signed_notes.exchange import NoteExchange
+
+FIELDS = ("readers_browse", "readers_blocked", "copies_members")
+
+NOTE_ENTRIES = 6
+"""Entries in one note. So many of the longest names fit."""
+
+
+class ListNotes(Component):
+    _context: NodeContext
+    _table: DecisionTable
+    """Has the version of each list that `config.toml` has got, as a fact."""
+    _exchange: NoteExchange
+    _publish: Callable[[], Awaitable[object]]
+
+    def __post_init__(self) -> None:
+        self._store, self._lock = self._exchange.store, trio.Lock()
+        self.worker = Worker("list_notes", self._update, UNTIL_WOKEN)
+        self._exchange.on_new({Act.LIST}, self._wake)
+
+    async def _wake(self) -> None:
+        self.worker.wake()
+
+    async def _update(self) -> None:
+        if not self._context.home.restored.exists():  # or the backup's lists would seem newest
+            await self.catch_up()
+            await self._publish()
+
+    async def catch_up(self) -> None:
+        """Write newer signed lists into the settings, and sign settings that have changed."""
+        async with self._lock:
+            for field in FIELDS:
+                await self._reconcile(field)
+
+    async def _reconcile(self, field: str) -> None:
+        context, key, run = self._context, SETTINGS[field].key, trio.to_thread.run_sync
+        versions = self._versions(field)
+        newest, applied = max(versions), max(map(int, self._table.fact(key)), default=0)
+        if newest > applied:
+            entries, present = versions[newest], self._entries(field)
+            if present != versions.get(applied):  # it was changed here, too
+                entries = _stricter(field, entries, present)
+            if entries != present:
+                await run(change_settings, context.home.config, {key: tuple(sorted(entries))})
+                context.config.reload()
+                log.warning("list_restored", setting=key)
+            await run(self._table.set_fact, key, [str(newest)])
+        if (present := self._entries(field)) != versions[newest]:
+            number, listed = max(self._store.now_s, newest + 1, applied + 1), sorted(present)
+            await run(self._table.set_fact, key, [str(number)])  # a crash may leave half a list
+            for at in range(0, len(listed) or 1, NOTE_ENTRIES):
+                part = "\n".join(listed[at : at + NOTE_ENTRIES]).encode()
+                about, sealed = self._store.digest(key), self._store.seal(key, part)
+                await self._store.write(Act.LIST, about, number=number, sealed=sealed)
+            self._exchange.contact()
+
+    def _entries(self, field: str) -> set[str]:
+        typed = getattr(self._context.config.config, field)
+        return {" ".join(each.split())[:MAX_NAME_CHARACTERS].strip() for each in typed} - {""}
+
+    def _versions(self, field: str) -> dict[int, set[str]]:
+        key, found = SETTINGS[field].key, {0: {*getattr(DEFAULTS, field)}}
+        for each in self._store.table.notes.about(self._store.digest(key), Act.LIST):
+            if each.note.by == self._context.node:
+                part = self._store.unseal(key, each.note.sealed) or b""
+                found.setdefault(each.note.number, set()).update(part.decode().splitlines())
+        return found
+
+
+def _stricter(field: str, first: set[str], second: set[str]) -> set[str]:
+    """The list that admits only the members whom both admit."""
+    if field == "readers_blocked":
+        return first | second
+    return second if "*" in first else first if "*" in second else first & second

@@ -1,0 +1,70 @@
+"""A practice that loses its host keeps its lists, and gets its studies back."""
+
+import pytest
+
+from meshpacs.node.core.config_change import change_settings
+from tests.mesh.fetching.fetch_nodes import STUDY
+from tests.node.backup.test_backup import lose_and_restore
+from tests.node.readers.practices import ANNA, image, listed, practices, receive
+from tests.node.restrictions.test_consents import choose, restored, same_notes, save
+from tests.waiting import until
+
+NEW = "1.2.826.0.1.78"
+
+
+async def test_a_restore_keeps_the_newest_lists(tmp_path):
+    many = ("Sued", *(f"{number:064x}" for number in range(40)), "𝔸" * 64)
+    async with practices(tmp_path) as three:
+        west, nord = three.west, three.nord
+        await three.change(west, browse=("*",))
+        await save(west, tmp_path / "backup")
+        await three.change(west, browse=(), blocked=many)
+        await west.service.change_settings({"copies.members": ("Nord",)})
+        await west.service.list_notes.catch_up()
+        await same_notes(west, nord, three.sued)
+        await restored(west, tmp_path / "backup")
+        await three.change(west)
+        config = west.context.config.config
+        assert (config.readers_browse, config.copies_members) == ((), ("Nord",))
+        assert {*config.readers_blocked} == {*many}
+        assert await listed(nord) == await listed(three.sued, *ANNA) == set()
+
+        await three.change(west, blocked=())
+        await west.service.list_notes.catch_up()
+        assert await listed(three.sued, *ANNA) == {STUDY}
+
+
+@pytest.mark.parametrize(
+    ("key", "merged"), [("blocked", ("Nord", "Ost", "Sued")), ("browse", ("Ost",))]
+)
+async def test_a_list_changed_before_the_notes_are_back_admits_nobody_new(tmp_path, key, merged):
+    async with practices(tmp_path) as three:
+        west = three.west
+        await save(west, tmp_path / "backup")
+        await three.change(west, **{key: ("Sued", "Ost")})
+        await west.service.list_notes.catch_up()
+        await same_notes(west, three.nord)
+        await three.nord.stop()
+        await three.sued.stop()
+        await lose_and_restore(west, tmp_path / "backup")
+        change_settings(west.home.config, {f"readers.{key}": ("Nord", "Ost")})
+        await west.service.reload()
+        await three.nord.start()
+        await until(lambda: not west.home.restored.exists())
+        assert getattr(west.context.config.config, f"readers_{key}") == merged
+
+
+async def test_a_holder_without_consent_returns_only_the_owners_part(tmp_path):
+    async with practices(tmp_path) as three:
+        west, nord = three.west, three.nord
+        await save(west, tmp_path / "backup")
+        await receive(west, image(NEW))
+        own = west.context.archive.study_entries(NEW)
+        await until(lambda: nord.context.archive.study_entries(NEW) == own)
+        await choose(nord, "opt-in")
+        await receive(nord, image(NEW, number=2))
+        await restored(west, tmp_path / "backup")
+        assert (await west.service.own_studies.lacking()).studies == (NEW,)
+        await west.fetch(NEW)
+        assert west.context.archive.study_entries(NEW) == own
+        assert (await three.sued.service.own_studies.lacking()).studies == ()
