@@ -365,7 +365,7 @@ async def _erase(world: World, clinic: Clinic, images: list[Image], *options: st
     result = await clinic.command("erase", study_uid(study), *options, "--reason", "other", *yes)
     if result.refused:
         # A founder cannot see what it would erase of a restricted study, and is told the way.
-        if all(each.owner is not clinic and each.may_be_restricted(clinic) for each in own):
+        if model.may_be_restricted(study, clinic) and all(each.owner is not clinic for each in own):
             must_work &= "meshpacs handover" not in result.document["error"]["mend"]
         world.require(Rule.OWNER_DECIDES, not must_work, f"{clinic}: {result.document}")
         return

@@ -15,7 +15,6 @@ from pynetdicom.sop_class import StudyRootQueryRetrieveInformationModelFind as S
 from meshpacs.mesh.fetching.row_pages import RowPages
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.web.admin_api import admin_app
-from meshpacs.web.metrics import _popular
 from tests.dicom.running_server import running_server
 from tests.node.outgoing.test_gate import Clinics
 from tests.node.readers.practices import ANNA, STUDY, listed, practices
@@ -90,8 +89,9 @@ async def everything_shown(node, source, tmp_path):
     await browser.sign_in()
     for path in PAGES:
         shown[path] = (await browser.get(path.format(STUDY))).body
-    metrics = [gauge.lines for gauge in _popular(await node.service.copies.popular.of_node())]
-    assert STUDY not in str(metrics)
+    metrics = (await browser.get("/metrics")).body.decode()
+    assert "meshpacs_studies" in metrics
+    assert not re.search(f"Muster|Quirling|{STUDY}", metrics)
     return {way: {*re.findall("Muster|Quirling", str(text))} for way, text in shown.items()}
 
 
