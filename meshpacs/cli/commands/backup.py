@@ -48,7 +48,8 @@ is none, check these after the start, and repeat what is missing:
   removed users             `meshpacs user list`
   removed tokens            `meshpacs token list`
   revoked links             `meshpacs share list`
-Changes of passwords, AEs and config.toml since then are lost in any case."""
+  readers and holders       [readers] and copies.members in config.toml
+Changes of passwords, AEs and other settings since then are lost in any case."""
 
 NEWER = """\
 `meshpacs fetch --own` gets newer studies back that other clinics have. The modalities must send

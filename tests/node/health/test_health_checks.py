@@ -168,7 +168,7 @@ async def test_clinics_with_the_same_issuer_of_patient_numbers_are_named(tmp_pat
         (
             replace(OWED, members=(replace(MEMBER, allowed=False),)),
             Health.DEGRADED,
-            "copies.members allows too few",
+            "copies.members or readers.blocked allows too few",
         ),
         (
             replace(OWED, members=(replace(MEMBER, offered_bytes=0, failing=True),)),
