@@ -181,7 +181,8 @@ def _owed(copies: CopiesView, absent: Collection[NodeId], *, alone: bool, settle
     if len(allowed) < copies.least - 1:
         return Problem(
             Health.DEGRADED,
-            "{problem} copies.members or readers.blocked allows too few of the clinics that take part.",
+            "{problem} copies.members or readers.blocked allows too few of the clinics that take "
+            "part.",
             "Add clinics to copies.members in config.toml. Blocked ones get no copies.",
         ).format(problem=what)
     if copies.deleted and len(allowed) < copies.least:
