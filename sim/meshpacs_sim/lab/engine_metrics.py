@@ -19,7 +19,6 @@ import numpy as np
 
 from meshpacs.common.ids import Micros, NodeId, QueryId
 from meshpacs.mesh.protocol.answers import SIZES
-from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import (
     Ask,
     Cancel,
@@ -34,13 +33,14 @@ from meshpacs.mesh.protocol.own_queries import query_id_of
 from meshpacs.query.query import Row
 from meshpacs_sim.simulation.events import UNLINKED
 from meshpacs_sim.simulation.hosts import SimulatedQuery
-from meshpacs_sim.simulation.network import FRAME_BYTES
+from meshpacs_sim.simulation.network import OwnMessage, OwnQuery, frame_size
 from meshpacs_sim.simulation.observers import Observer
 
 if TYPE_CHECKING:
     from meshpacs_sim.simulation.world import World
 
 
+QueryKey = QueryId | OwnQuery
 Token = tuple[int, int, int]
 """Sender, receiver and number of an Ask or Recall; answers to it carry the number."""
 
@@ -71,13 +71,15 @@ class QueryMetrics:
     """Messages of the query. Only `EngineMetrics` counts messages and bytes."""
     bytes: int = 0
     tokens: list[Token] = field(default_factory=list)
+    first_kind: str = ""
+    """The kind of message by which an own protocol spreads the query."""
 
 
 class Disclosure(Observer):
     """Records who can learn what from each query."""
 
     def __init__(self) -> None:
-        self.queries: dict[QueryId, QueryMetrics] = {}
+        self.queries: dict[QueryKey, QueryMetrics] = {}
         """The queries that are not settled."""
         self._tokens: dict[Token, QueryMetrics] = {}
 
@@ -85,7 +87,7 @@ class Disclosure(Observer):
         """Keep the tables that translate ids to nodes, and message bodies to queries."""
         self._index = world.index
 
-    def settle(self, query_id: QueryId) -> QueryMetrics:
+    def settle(self, query_id: QueryKey) -> QueryMetrics:
         """Remove a query; later messages of it are not counted as its own."""
         query = self.queries.pop(query_id)
         for token in query.tokens:
@@ -117,9 +119,13 @@ class Disclosure(Observer):
         query = self._query_of(src, dst, message)
         if query is None:
             return None
-        if isinstance(message, Ask | Recall):
+        if isinstance(message, Ask | Recall | OwnMessage):
+            is_spread = type(message) is Ask
+            if type(message) is OwnMessage:
+                query.first_kind = query.first_kind or message.kind
+                is_spread = message.kind == query.first_kind
             if dst == query.origin or dst in query.asked:
-                query.duplicates += type(message) is Ask
+                query.duplicates += is_spread
             else:
                 query.asked[dst] = None
         elif isinstance(message, Part) and dst != query.origin:
@@ -145,6 +151,8 @@ class Disclosure(Observer):
                 return self._tokens.get((dst, src, token))
             case Cancel(query_id):
                 return self.queries.get(query_id)
+            case OwnMessage(query=OwnQuery() as own):
+                return self.queries.get(own)
             case _:
                 return None
 
@@ -177,8 +185,9 @@ class EngineMetrics(Disclosure):
         if serial == UNLINKED:
             return
         query = self._record_sent(src, dst, message)
-        size = FRAME_BYTES + len(encode(message))
-        key = (self._purpose(message) if query is None else "search", type(message).__name__)
+        size = frame_size(message)
+        kind = message.kind if type(message) is OwnMessage else type(message).__name__
+        key = (self._purpose(message) if query is None else "search", kind)
         self.messages[key] += 1
         self.bytes[key] += size
         if query is not None:
@@ -199,13 +208,13 @@ class EngineMetrics(Disclosure):
         """Count a message for its receiver."""
         if self._record_arrived(src, dst, message) is not None:
             self.received_messages[dst] += 1
-            self.received_bytes[dst] += FRAME_BYTES + len(encode(message))
+            self.received_bytes[dst] += frame_size(message)
 
     def sent_about_copies(self, message: Message) -> None:
         """Count a message of replication, which has links of its own."""
         key = ("copies", type(message).__name__)
         self.messages[key] += 1
-        self.bytes[key] += FRAME_BYTES + len(encode(message))
+        self.bytes[key] += frame_size(message)
 
     def crashed(self, now: Micros, host: int) -> None:
         """Count a node that goes offline."""

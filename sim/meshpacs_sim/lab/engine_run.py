@@ -13,7 +13,7 @@ from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.query.query import Ball, CompletenessReport, Everyone, Query, Row
 from meshpacs_sim.churn.schedule import follow
 from meshpacs_sim.graphs.graph import Graph
-from meshpacs_sim.lab.engine_metrics import EngineMetrics, QueryMetrics
+from meshpacs_sim.lab.engine_metrics import EngineMetrics, QueryKey, QueryMetrics
 from meshpacs_sim.lab.results import Progress, QueryRow, Recording, is_precise
 from meshpacs_sim.lab.run_inputs import PlannedQuery, RunInputs, to_micros
 from meshpacs_sim.lab.timed_faults import schedule_faults
@@ -30,15 +30,20 @@ from meshpacs_sim.simulation.fake_archive import (
     STUDY_INSTANCE_UID,
     StudyArchive,
 )
+from meshpacs_sim.simulation.network import OwnMessage, OwnQuery
 from meshpacs_sim.simulation.observers import Observer
 from meshpacs_sim.simulation.world import World
-from meshpacs_sim.strategies.catalogue import AskBall, AskEveryone, AskRings
+from meshpacs_sim.strategies.protocol import Node, SearchProtocol
 
 RELINK_US: Micros = 2 * SECOND
 """How often failed links of the frozen overlay are dialled again: the engine's first pause."""
 
 SETTLE_US: Micros = 2 * SECOND
 """Time from a query's deadline until its messages are counted; by then the last has arrived."""
+
+
+MAX_OWN_MESSAGES = 1_000
+"""Messages for each node in one query of an own protocol. An endless flood fills the memory."""
 
 
 @dataclass(slots=True)
@@ -50,6 +55,8 @@ class RunningQuery:
     """The study or patient that it asks for."""
     ring: int = 0
     """Index of the current TTL in the strategy's `ttls`."""
+    hops: int = -1
+    """Distance of the first holder found."""
 
 
 class EngineRun(Observer):
@@ -59,20 +66,18 @@ class EngineRun(Observer):
         """Set up the mesh at time 0."""
         scenario, frozen = inputs.scenario, not inputs.scenario.mesh.repaired
         graph = inputs.overlay.graph() if frozen else Graph("own overlay", inputs.size, ())
-        assert isinstance(scenario.search, AskEveryone | AskBall | AskRings)
         self._inputs, self._recording = inputs, recording
-        self._ttls = scenario.search.ttls
         self._budget_us = to_micros(scenario.search.budget_s)
         self._metrics = EngineMetrics(graph.size)
         self._suspect_counts: list[int] = []
         """For each settled query, how many nodes can know that a member behind them answered."""
-        self._unanswered: dict[QueryId, RunningQuery] = {}
+        self._unanswered: dict[QueryKey, RunningQuery] = {}
         """Queries without a final report."""
-        self._unsettled: dict[QueryId, RunningQuery] = {}
+        self._unsettled: dict[QueryKey, RunningQuery] = {}
         """Queries whose messages are not in their rows yet."""
         clinics = inputs.copy_simulation
         self._clinics = clinics if isinstance(clinics, ClinicMesh) else None
-        holders_of: Callable[[int], Container[int]] = (
+        self._holders_of: Callable[[int], Container[int]] = (
             self._clinics.holders_of
             if self._clinics
             else cache(lambda key: frozenset(inputs.copies.of(key).tolist()))
@@ -87,7 +92,7 @@ class EngineRun(Observer):
                 pruning=scenario.mesh.pruning,
                 keepalive_us=to_micros(scenario.mesh.ping_s),
             ),
-            archives=[IndexedArchive(host, holders_of) for host in range(graph.size)],
+            archives=[IndexedArchive(host, self._holders_of) for host in range(graph.size)],
             observers=[self._metrics, self],
             relink_us=RELINK_US if frozen else None,
             dial_only=scenario.links.dial_only(inputs.seed("world"), graph.size),
@@ -178,7 +183,7 @@ class EngineRun(Observer):
             self._send(RunningQuery(row, key))
 
     def _send(self, query: RunningQuery) -> None:
-        row, ttl = query.row, self._ttls[query.ring]
+        row, ttl = query.row, self._inputs.scenario.search.ttls[query.ring]
         if self._world.hosts[row.origin].engine is None:
             row.ended = "lost"
             return
@@ -213,26 +218,26 @@ class EngineRun(Observer):
         row.complete = report.complete
         row.took_us = now - row.asked_us
         if metrics.holders:
-            self._record_holders(row, metrics, report)
-        elif query.ring + 1 < len(self._ttls):
+            first = self._world.hosts[next(iter(metrics.holders))].node
+            query.hops = next(each.hops for each in report.members if each.node == first)
+        elif query.ring + 1 < len(self._inputs.scenario.search.ttls):
             query.ring += 1
             self._world.at(now, lambda: self._send(query))
             return
+        self._record_answer(query, metrics.holders)
+
+    def _record_answer(self, query: RunningQuery, holders: dict[int, Micros]) -> None:
+        row = query.row
         row.ended = "answered"
+        if holders:
+            row.discovered, row.hops = True, query.hops
+            row.retrievable = any(self._world.hosts[node].engine is not None for node in holders)
+            row.copies_found = len(holders)
+            row.latency_us = min(holders.values()) - row.asked_us
         if self._clinics and self._inputs.content_numbers:  # a clinic has searched for a patient
-            self._clinics.retrieve(row.origin, query.key, metrics.holders)
+            self._clinics.retrieve(row.origin, query.key, holders)
 
-    def _record_holders(
-        self, row: QueryRow, metrics: QueryMetrics, report: CompletenessReport
-    ) -> None:
-        hosts, first = self._world.hosts, next(iter(metrics.holders))
-        row.discovered = True
-        row.retrievable = any(hosts[node].engine is not None for node in metrics.holders)
-        row.copies_found = len(metrics.holders)
-        row.latency_us = metrics.holders[first] - row.asked_us
-        row.hops = next(each.hops for each in report.members if each.node == hosts[first].node)
-
-    def _settle(self, query_id: QueryId) -> None:
+    def _settle(self, query_id: QueryKey) -> None:
         """Add the cost of a query to its row."""
         metrics, row = self._metrics.settle(query_id), self._unsettled.pop(query_id).row
         self._suspect_counts.append(len(metrics.suspect))
@@ -255,6 +260,68 @@ class EngineRun(Observer):
         self._recording.count_traffic(self._world.now, self._metrics.messages, self._metrics.bytes)
         interval = to_micros(self._inputs.scenario.measure.sample_s)
         self._world.at(self._world.now + interval, self._sample)
+
+
+class ProtocolRun(EngineRun):
+    """Simulates a scenario in which an own protocol searches; the `Experiment` of its nodes."""
+
+    def begin(self, world: World) -> None:
+        self._world = world
+        self._protocol: SearchProtocol = self._inputs.scenario.search
+        self._nodes: dict[int, Node] = {}
+        world.hooks["own_message"].append(self._receive)
+
+    def started(self, now: Micros, host: int) -> None:  # noqa: ARG002
+        self._nodes[host] = Node(self._world, host, self)
+        # By a timer, because churn may stop the node before the run begins.
+        self._nodes[host].after(0, self._protocol.start)
+
+    def _receive(self, _now: Micros, host: int, message: OwnMessage) -> None:
+        self._protocol.receive(self._nodes[host], message)
+
+    def _send(self, query: RunningQuery) -> None:
+        row, node = query.row, self._nodes[query.row.origin]
+        own = OwnQuery(row.query, row.origin, query.key)
+        self._unanswered[own] = self._unsettled[own] = query
+        self._metrics.queries[own] = metrics = QueryMetrics(row.origin)
+        row.complete = None
+
+        def end(_: Node) -> None:
+            row.took_us = self._budget_us
+            self._record_answer(self._unanswered.pop(own), metrics.holders)
+
+        node.after(self._protocol.budget_s, end)
+        self._world.at(row.asked_us + self._budget_us + SETTLE_US, lambda: self._settle(own))
+        self._protocol.search(node, own)
+
+    def holds(self, node: int, content: int) -> bool:
+        return node in self._holders_of(content)
+
+    def contents_of(self, node: int) -> list[int]:
+        keys = self._clinics.keys() if self._clinics else range(self._inputs.copies.contents)
+        return [key for key in dict.fromkeys(keys) if self.holds(node, key)]
+
+    def may_send(self, query: OwnQuery) -> bool:
+        if query not in self._unanswered:
+            return False
+        if self._metrics.queries[query].messages >= MAX_OWN_MESSAGES * len(self._nodes):
+            raise ValueError(f"a query has sent {MAX_OWN_MESSAGES:,} messages for each node")
+        return True
+
+    def note_holder(self, query: OwnQuery, holder: int, hops: int) -> None:
+        if (
+            query in self._unanswered
+            and holder != query.origin
+            and self.holds(holder, query.content)
+        ):
+            holders = self._metrics.queries[query].holders
+            if not holders:
+                self._unanswered[query].hops = hops
+            holders.setdefault(holder, self._world.now)
+
+    def close(self) -> None:
+        super().close()
+        del self._recording.totals["could_tell"]  # depends on the data, which are not examined
 
 
 class IndexedArchive:

@@ -14,13 +14,16 @@ import importlib.util
 import inspect
 import sys
 import time
+import traceback
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import fields, is_dataclass
 from functools import lru_cache
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
+
+from meshpacs.common.errors import LocalFault
 
 SCRIPT = ("__main__", "__mp_main__")
 """Module names of the running script; processes of a sweep import it under the second."""
@@ -59,16 +62,50 @@ def import_current(name: str) -> ModuleType:
 
 def code_digests(table: Any) -> dict[str, str]:
     """SHA-256 digests of the own classes in a dataclass and its fields, by file or class name."""
-    kind = type(table)
-    if kind.__module__ in SCRIPT:
-        code = "\n".join(_definition(kind, set()))
-        digests = {f"class {kind.__qualname__}": hashlib.sha256(code.encode()).hexdigest()}
-    else:
-        digests = _digests(_files_of(kind.__module__))
+    digests = {}
+    for kind in _own_classes(table):
+        if kind.__module__ in SCRIPT:
+            code = "\n".join(_definition(kind, set()))
+            digests[f"class {kind.__qualname__}"] = hashlib.sha256(code.encode()).hexdigest()
+        else:
+            digests |= _digests(_files_of(kind.__module__))
+    return digests
+
+
+def _own_classes(table: Any) -> Iterator[type]:
+    if type(table).__module__.partition(".")[0] not in OUR_PACKAGES:
+        yield type(table)
     for each in fields(table):
         if is_dataclass(inner := getattr(table, each.name)):
-            digests |= code_digests(inner)
-    return digests
+            yield from _own_classes(inner)
+
+
+def with_own_line(error: Exception, *classes: type) -> str:
+    """An error with the user's line that ran last, or that defines a method which it names."""
+    places = [
+        (method.__code__, method.__code__.co_firstlineno)
+        for kind in classes
+        for _, method in inspect.getmembers(kind, inspect.isfunction)
+        if f"{method.__qualname__}()" in str(error)
+    ]
+    for frame, line in traceback.walk_tb(error.__traceback__):
+        if (module := frame.f_globals.get("__name__")) in _imported or _is_own(module):
+            places.append((frame.f_code, line))
+    places = [each for each in places if each[0].co_filename != "<string>"]  # made by @dataclass
+    place = f" ({Path(places[-1][0].co_filename).name}, line {places[-1][1]})" if places else ""
+    return f"{type(error).__name__}: {error}{place}"
+
+
+@contextmanager
+def naming_own_lines(table: Any) -> Iterator[None]:
+    """Report an error in the own classes of a dataclass as a `LocalFault` with its line."""
+    try:
+        yield
+    except Exception as error:
+        text = with_own_line(error, *(classes := list(_own_classes(table))))
+        if not classes or text == f"{type(error).__name__}: {error}":
+            raise
+        raise LocalFault(f"{text}.", "Correct your class.") from error
 
 
 # ---- classes in modules

@@ -22,8 +22,9 @@ from typing import Any
 import meshpacs
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import results
-from meshpacs_sim.lab.engine_run import EngineRun
+from meshpacs_sim.lab.engine_run import EngineRun, ProtocolRun
 from meshpacs_sim.lab.kernel_run import KernelRun
+from meshpacs_sim.lab.own_code import naming_own_lines
 from meshpacs_sim.lab.results import Format, Progress, Recording, Results
 from meshpacs_sim.lab.run_folders import (
     MANIFEST_FILE,
@@ -35,6 +36,7 @@ from meshpacs_sim.lab.run_folders import (
 from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.lab.scenario import Scenario, differences, read_toml
 from meshpacs_sim.lab.viewers_run import ViewersRun, viewers_summary
+from meshpacs_sim.strategies.protocol import SearchProtocol
 
 PACKAGES = ("numpy", "numba", "scipy", "pyarrow", "msgpack", "msgspec")
 """Packages whose version can affect results."""
@@ -77,14 +79,16 @@ def run(scenario: Scenario, *, progress: Progress = lambda *_: None) -> Run:
     digest, files = scenario.digest, scenario.inputs  # before the user can edit them
     started, clock = datetime.now(UTC), time.monotonic()
     inputs, interrupted = RunInputs(scenario, progress), False
-    recording = Recording(inputs.copies, inputs.content_numbers)
-    searches = EngineRun if scenario.fidelity == "engine" else KernelRun
-    simulation = (ViewersRun if scenario.viewers.count else searches)(inputs, recording)
-    try:
-        simulation.run(inputs.note_queries)
-    except KeyboardInterrupt:
-        interrupted = True
-    simulation.close()
+    engine = ProtocolRun if isinstance(scenario.search, SearchProtocol) else EngineRun
+    searches = engine if scenario.fidelity == "engine" else KernelRun
+    with naming_own_lines(scenario):
+        recording = Recording(inputs.copies, inputs.content_numbers)
+        simulation = (ViewersRun if scenario.viewers.count else searches)(inputs, recording)
+        try:
+            simulation.run(inputs.note_queries)
+        except KeyboardInterrupt:
+            interrupted = True
+        simulation.close()
     warnings = inputs.warnings(int(recording.totals["simulated_us"]))
     if scenario.inputs != files:
         warnings.append("A file of the scenario changed during the run: run it again with --anew.")

@@ -24,7 +24,7 @@ from meshpacs_sim.lab.timed_faults import Fault
 from meshpacs_sim.lab.toml_tables import InvalidValue, OneOf
 from meshpacs_sim.lab.topology import TOPOLOGIES, Meshpacs, Regular, Snap, Topology, check
 from meshpacs_sim.replication.copies_table import ENGINE_STRATEGIES, CopiesTable
-from meshpacs_sim.simulation.adversaries import ADVERSARY_TABLES, Adversaries, NoAdversaries
+from meshpacs_sim.simulation.adversaries import ADVERSARY_TABLES, Adversaries, Liars, NoAdversaries
 from meshpacs_sim.simulation.conditions import Conditions
 from meshpacs_sim.simulation.latency import MODELS as LATENCIES
 from meshpacs_sim.simulation.latency import Constant
@@ -38,6 +38,7 @@ from meshpacs_sim.strategies.placement import (
     NoReplication,
     Placement,
 )
+from meshpacs_sim.strategies.protocol import SearchProtocol
 from meshpacs_sim.strategies.replication import Replication
 from meshpacs_sim.strategies.shared_study import Viewers
 from meshpacs_sim.workload.models import WORKLOADS, Workload, WorkloadTable
@@ -253,12 +254,16 @@ class Scenario:
             raise ValueError('has links.reachable_percent, which takes mesh.overlay = "own"')
         if any(each.bps for each in self.faults) and not self.links.lines:
             raise ValueError("has faults.bps, which takes links.lines; `[{}]` sets no other limit")
+        if isinstance(self.search, SearchProtocol):
+            if isinstance(self.adversaries, Liars):
+                raise ValueError("has adversaries.kind lie, which cannot forge an own protocol")  # noqa: TRY004
         # A kernel strategy from the catalogue is accepted: its name also selects the engine's.
-        if type(self.search) not in (*ENGINE.values(), *KERNEL.values()):
+        elif type(self.search) not in (*ENGINE.values(), *KERNEL.values()):
             raise ValueError('has a search.strategy that takes fidelity = "kernel"')
 
     def _check_kernel(self) -> None:
         engine_only = {
+            "an own protocol as search.strategy": isinstance(self.search, SearchProtocol),
             "the table links": self.links != Conditions(),
             "the table adversaries": self.adversaries != NoAdversaries(),
             "a faults.kind other than crash": any(each.kind != "crash" for each in self.faults),

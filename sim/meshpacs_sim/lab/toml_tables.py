@@ -19,7 +19,7 @@ import msgspec
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.text_files import in_toml_terms
-from meshpacs_sim.lab.own_code import SCRIPT, import_current
+from meshpacs_sim.lab.own_code import SCRIPT, import_current, with_own_line
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,8 +182,8 @@ def _import_class(name: str, members: tuple[str, ...], path: str) -> type:
     except Exception as error:  # the module's own code runs here, and can raise anything
         raise InvalidValue(
             path,
-            f"names {name}, which cannot be imported: {type(error).__name__}: {error}",
-            "Start the command in the folder of the module, or install its package.",
+            f"names {name}, which cannot be imported: {with_own_line(error)}",
+            "Correct the module, start the command in its folder, or install its package.",
         ) from error
     if not (isinstance(kind, type) and is_dataclass(kind)):
         raise InvalidValue(path, f"names {name}, which is not a dataclass", "Use @dataclass.")

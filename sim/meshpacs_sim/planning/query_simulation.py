@@ -10,7 +10,6 @@ from heapq import merge
 from typing import Protocol
 
 from meshpacs.common.ids import SECOND, Micros
-from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import (
     Ask,
     Cancel,
@@ -31,7 +30,7 @@ from meshpacs_sim.simulation.bandwidth import RECORD_HEAD_BYTES, LimitedNetwork
 from meshpacs_sim.simulation.conditions import Bandwidth, Conditions
 from meshpacs_sim.simulation.events import UNLINKED
 from meshpacs_sim.simulation.fake_archive import GrowingArchive
-from meshpacs_sim.simulation.network import FRAME_BYTES
+from meshpacs_sim.simulation.network import frame_size
 from meshpacs_sim.simulation.observers import Observer
 from meshpacs_sim.simulation.world import World
 from meshpacs_sim.workload.clinics import EXACT, NEW, Arrival, Clinics
@@ -198,7 +197,7 @@ class _QueryBytesCounter(Observer):
             return
         last, size = self._last
         if last is not message:
-            size = FRAME_BYTES + len(encode(message)) + RECORD_HEAD_BYTES
+            size = frame_size(message) + RECORD_HEAD_BYTES
             self._last = message, size
         self._answers.up[src][hour].queries += size
         self._answers.down[dst][hour].queries += size

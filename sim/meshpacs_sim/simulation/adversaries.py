@@ -15,6 +15,7 @@ from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.simulation import faults
 from meshpacs_sim.simulation.byzantine import Flooder, LyingMember
 from meshpacs_sim.simulation.hosts import MessageFilter
+from meshpacs_sim.simulation.network import OwnMessage
 from meshpacs_sim.simulation.world import World
 
 
@@ -42,10 +43,10 @@ class Dropper:
         """Ignore incoming messages."""
 
     def outgoing(self, dst: int, message: Message) -> Sequence[Message]:  # noqa: ARG002
-        """Drop Asks, Parts and receipts."""
+        """Drop Asks, Parts, receipts and the messages of own protocols."""
         if isinstance(message, Closed):
             return (Closed(message.token, message.unreached),)
-        return () if isinstance(message, Ask | Part | Receipts) else (message,)
+        return () if isinstance(message, Ask | Part | Receipts | OwnMessage) else (message,)
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,17 +20,16 @@ from functools import partial
 
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.limits import MAX_NOISE_RECORD_BYTES, MAX_OUTBOX_BYTES
-from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import Message, Ping, Pong
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.simulation.conditions import Conditions
 from meshpacs_sim.simulation.events import Callback, Delivery, DirectDelivery, Event
 from meshpacs_sim.simulation.network import (
-    FRAME_BYTES,
     Channel,
     Latencies,
     Network,
     Push,
+    frame_size,
     outbox_slots,
 )
 
@@ -272,7 +271,7 @@ class LimitedNetwork(Network):
         """Encrypted size. Cached for the last message, as a flood sends it to many neighbours."""
         known, size = self._encoded
         if known is not message:
-            size = FRAME_BYTES + len(encode(message))
+            size = frame_size(message)
             size += RECORD_HEAD_BYTES * -(-size // (MAX_NOISE_RECORD_BYTES - RECORD_HEAD_BYTES + 2))
             self._encoded = (message, size)
         return size

@@ -11,7 +11,6 @@ from typing import Protocol
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S, MAX_UNREACHED_HINTS
 from meshpacs.common.structs import replace
-from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.messages import Closed, Message, Part
 from meshpacs_sim.graphs.graph import Graph
@@ -29,7 +28,7 @@ from meshpacs_sim.simulation.events import (
     LinkRequested,
 )
 from meshpacs_sim.simulation.hosts import Host
-from meshpacs_sim.simulation.network import FRAME_BYTES, Network
+from meshpacs_sim.simulation.network import Network, frame_size
 
 CONNECT_US: Micros = HANDSHAKE_TIMEOUT_S * SECOND
 """Time limit of a connection attempt, as in a real node."""
@@ -270,7 +269,7 @@ class Connections:
         world.network.transmit_later(channel, delivery, world.now, handshake_us)
 
     def _count_relayed(self, relay: int, message: Message) -> None:
-        self.relayed_bytes[relay] += FRAME_BYTES + len(encode(message))
+        self.relayed_bytes[relay] += frame_size(message)
 
     def _detour_us(self, src: int, relay: int, dst: int) -> Micros:
         """How much longer a message takes through a relay."""

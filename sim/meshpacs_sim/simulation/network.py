@@ -11,6 +11,7 @@ from typing import Protocol
 
 from meshpacs.common.ids import MILLISECOND, Micros
 from meshpacs.common.limits import MAX_OUTBOX_MESSAGES, RESERVED_OUTBOX_MESSAGES
+from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import Message, Part
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.simulation.events import Delivery, DirectDelivery, Event, Fin, ScheduledEvent
@@ -63,6 +64,30 @@ UNIT = Latency(10 * MILLISECOND, 10 * MILLISECOND, 0)
 
 _BASE = word(b"latency base")
 _JITTER = word(b"latency jitter")
+
+
+@dataclass(frozen=True, slots=True)
+class OwnQuery:
+    """A query of a researcher's own search protocol."""
+
+    number: int
+    origin: int
+    content: int
+
+
+class OwnMessage(Message, tag=0):
+    """A message of such a protocol. It is never encoded, and no engine receives it."""
+
+    sender: int
+    kind: str
+    data: object
+    query: OwnQuery | None
+    size: int
+
+
+def frame_size(message: Message) -> int:
+    """Bytes of a message with its frame, without encryption."""
+    return message.size if type(message) is OwnMessage else FRAME_BYTES + len(encode(message))
 
 
 def outbox_slots(message: Message) -> int:

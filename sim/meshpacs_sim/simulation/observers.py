@@ -5,7 +5,6 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from meshpacs.common.ids import Micros, NodeId, QueryId
-from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import (
     Ask,
     Cancel,
@@ -20,7 +19,7 @@ from meshpacs.mesh.protocol.own_queries import ask_body_of, query_id_of
 from meshpacs.query.query import CompletenessReport, Row
 from meshpacs_sim.simulation.events import UNLINKED
 from meshpacs_sim.simulation.hosts import SimulatedQuery
-from meshpacs_sim.simulation.network import FRAME_BYTES
+from meshpacs_sim.simulation.network import frame_size
 from meshpacs_sim.simulation.world import World
 
 
@@ -133,7 +132,7 @@ class MessageCounter(Observer):
         name = type(message).__name__
         self.messages[name] += 1
         if self._sizes:
-            self.bytes[name] += FRAME_BYTES + len(encode(message))
+            self.bytes[name] += frame_size(message)
         match message:
             case Ask(token=token, body=body) | Recall(token=token, body=body):
                 query_id = query_id_of(body)

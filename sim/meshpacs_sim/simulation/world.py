@@ -64,7 +64,7 @@ from meshpacs_sim.simulation.hosts import (
     simulated_mesh_id,
     simulated_node_id,
 )
-from meshpacs_sim.simulation.network import Latencies, Latency, Network, outbox_slots
+from meshpacs_sim.simulation.network import Latencies, Latency, Network, OwnMessage, outbox_slots
 
 EPOCH_US: Micros = 1_700_000_000 * SECOND
 """Unix time at which simulations begin: a day in November 2023."""
@@ -302,6 +302,9 @@ class World:
         self.events += 1
         for arrived in self._on_arrived:
             arrived(self.now, src, host.index, message, serial)
+        if type(message) is OwnMessage:
+            self.notify("own_message", host.index, message)
+            return
         if host.message_filter is not None:
             host.message_filter.incoming(src, message)
         try:

@@ -159,7 +159,9 @@ def test_every_signed_structure_is_decoded_as_it_was_and_has_one_encoding(body: 
 
 
 def test_every_message_has_a_type_of_its_own() -> None:
-    assert len(MESSAGES) == len(Message.__subclasses__())
+    assert len(MESSAGES) == sum(
+        kind.__module__ == Message.__module__ for kind in Message.__subclasses__()
+    )
     assert all(0 < number < 256 for number in MESSAGES)
 
 

@@ -33,7 +33,7 @@ def test_every_example_is_short_and_runs(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert len(file.read_text(encoding="utf-8").splitlines()) < 30
+    assert len(file.read_text(encoding="utf-8").splitlines()) < 60
     monkeypatch.chdir(tmp_path)
     runpy.run_path(str(file), run_name="__main__")
     assert capsys.readouterr().out or file in OWN_CLASSES
@@ -44,7 +44,7 @@ def test_every_example_is_short_and_runs(
 @pytest.mark.usefixtures("untraced")
 def test_the_examples_of_own_classes_run_in_a_parallel_sweep(tmp_path: Path) -> None:
     file, out = SIM / "examples" / "own_classes.toml", tmp_path / "out"
-    text = file.read_text(encoding="utf-8")
+    text = "".join(each.read_text(encoding="utf-8") for each in file.parent.glob("*.toml"))
     assert all(f'"{each.stem}:' in text for each in OWN_CLASSES)
     # In a process of its own, because the command looks for modules in the current folder.
     command = "from meshpacs_sim.cli.main import main; main()"

@@ -1,0 +1,114 @@
+"""Search protocols of researchers: messages, timers and node state on the engine's network.
+
+The real engine of each node keeps the overlay. The protocol's messages share its links, so they
+meet the same latencies, bandwidths, churn and faults. docs/own-protocols.md is the manual.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import dataclass
+from random import Random
+from types import SimpleNamespace
+from typing import Any, Protocol
+
+from meshpacs.common.ids import SECOND
+from meshpacs_sim.simulation.network import OwnMessage, OwnQuery
+from meshpacs_sim.simulation.world import World
+from meshpacs_sim.strategies.catalogue import BUDGET_S, Budget
+from meshpacs_sim.strategies.strategy import SIZES, Kind, Parameters
+
+
+@dataclass(frozen=True, kw_only=True)
+class SearchProtocol(Parameters, ABC):
+    """A search protocol that sends its own messages."""
+
+    budget_s: Budget = BUDGET_S
+    """Time limit of a query."""
+
+    def start(self, node: "Node") -> None:
+        """The node comes online, without state or timers."""
+
+    @abstractmethod
+    def search(self, node: "Node", query: OwnQuery) -> None:
+        """A user of the node begins a query."""
+
+    @abstractmethod
+    def receive(self, node: "Node", message: OwnMessage) -> None:
+        """A message reaches the node."""
+
+
+class Experiment(Protocol):
+    """The run that knows the holders, and measures the queries."""
+
+    def holds(self, node: int, content: int) -> bool: ...
+    def contents_of(self, node: int) -> list[int]: ...
+    def may_send(self, query: OwnQuery) -> bool: ...
+    def note_holder(self, query: OwnQuery, holder: int, hops: int) -> None: ...
+
+
+class Node:
+    """A node as a protocol sees it, until it goes offline."""
+
+    def __init__(self, world: World, number: int, experiment: Experiment) -> None:
+        self._world, self._host, self._experiment = world, world.hosts[number], experiment
+        self._engine = self._host.engine
+        self.number, self.mesh_size = number, len(world.hosts)
+        self.state = SimpleNamespace()
+        self.random = Random(f"{world.seed}/{number}/{self._host.incarnation}")  # noqa: S311
+
+    @property
+    def now_s(self) -> float:
+        """Simulated seconds since the start of the run."""
+        return self._world.now / SECOND
+
+    @property
+    def neighbours(self) -> list[int]:
+        """The nodes to which this one believes to have an overlay link."""
+        return sorted(self._host.links)
+
+    @property
+    def contents(self) -> list[int]:
+        """The contents that the node holds now."""
+        return self._experiment.contents_of(self.number)
+
+    def holds(self, content: int) -> bool:
+        """Whether the node holds this content now."""
+        return self._experiment.holds(self.number, content)
+
+    def send(
+        self,
+        to: int,
+        kind: str,
+        data: Any = None,
+        *,
+        query: OwnQuery | None = None,
+        size: int = SIZES[Kind.ASK],
+    ) -> None:
+        """Send a copy of `data`. The message counts as a cost of `query`, or else as upkeep."""
+        if to == self.number or to not in range(self.mesh_size):
+            raise ValueError(f"`to` is {to!r}; name another node from 0 to {self.mesh_size - 1}")
+        if not (type(kind) is str and size >= 1 and type(query) in (OwnQuery, type(None))):
+            raise ValueError("`kind` must be a text, `size` at least 1, and `query` a query")
+        if query is None or self._experiment.may_send(query):
+            links = self._world.connections
+            send = links.send if to in self._host.links else links.send_direct
+            message = OwnMessage(self.number, kind, deepcopy(data), query, int(size))
+            send(self._host, int(to), message)
+
+    def after(self, seconds: float, function: Callable[..., None], *arguments: Any) -> None:
+        """Call `function(node, *arguments)` later, unless the node goes offline first."""
+        if seconds < 0 or callable(function) is False:
+            raise ValueError("a timer takes seconds from 0, and a function")
+
+        def expire() -> None:
+            if self._host.engine is self._engine:
+                function(self, *arguments)
+
+        self._world.at(self._world.now + round(seconds * SECOND), expire)
+
+    def found(self, query: OwnQuery, holder: int, hops: int = 1) -> None:
+        """Report a holder to the user who has asked."""
+        if query.origin != self.number:
+            raise ValueError("only query.origin can report a holder; send it a message")
+        self._experiment.note_holder(query, int(holder), int(hops))
