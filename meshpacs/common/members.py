@@ -76,6 +76,11 @@ class Member:
         return () < version_number(self.version) < (0, 4)
 
     @property
+    def keeps_own_trees(self) -> bool:
+        """Whether the member's release ignores the `tree_of` of a query (4.8)."""
+        return () < version_number(self.version) < (0, 4)
+
+    @property
     def carries(self) -> bool:
         """Whether this member forwards the queries that it gets."""
         return self.role in FORWARDING_ROLES

@@ -219,10 +219,10 @@ class EngineDriver(Component):
                 self._connections.post(peer, message)
             case SendDirect(peer, message):
                 self._connections.send_direct(peer, message)
-            case SearchLocal(query_id, query, asker):
+            case SearchLocal(_, query, asker):
                 if asker is not None and query.keys == _check_request(self._engine.node).keys:
                     self.on_undialled()
-                searches.start_soon(self._search, query_id, query, asker)
+                searches.start_soon(self._search, effect)
             case DeliverRows(query_id, holder, rows):
                 if rows:
                     self._rows_s[holder] = trio.current_time()
@@ -257,15 +257,15 @@ class EngineDriver(Component):
                 return replace(member, status=Status.UNREACHABLE, since_us=since_us)
         return member
 
-    async def _search(self, query_id: QueryId, query: Query, asker: NodeId | None) -> None:
-        status = Status.FAILED
+    async def _search(self, search: SearchLocal) -> None:
+        query_id, query, asker, status = search.query_id, search.query, search.asker, Status.FAILED
         try:
             withheld = await self.answering.withheld(query, asker)
             unindexed = 0
             if may_be_unindexed(query):
                 unindexed = await self._archive.unindexed(query, withheld)
             rows, truncated = await self._archive.search(query, withheld)
-            lost = await self.answering.answered(query, asker, rows)
+            lost = await self.answering.answered(query, asker, () if search.unanswered else rows)
         except QueryRefused:
             status = Status.REFUSED
         except TextIndexOff:

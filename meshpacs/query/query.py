@@ -183,6 +183,8 @@ class Status(StrEnum):
     """The query has a text, and the member has switched its text index off."""
     DUPLICATED = "duplicated"
     """The member's home runs twice, and only one of the two has answered."""
+    HUNG = "hung"
+    """The member's node runs, but does not finish its searches; `since_us` says since when."""
     UNREACHABLE = "unreachable"
     """No answer came; `since_us` says when the member last sent anything."""
     OUTSIDE = "outside"
@@ -201,7 +203,7 @@ class MemberAnswer(Frozen):
     as_of_us: Micros = 0
     """Time of the search, by the member's clock, in Unix microseconds."""
     since_us: Micros = 0
-    """UNREACHABLE: when it last sent anything, in Unix microseconds; 0 for never."""
+    """UNREACHABLE: when it last sent anything, in Unix microseconds; 0 for never. See also HUNG."""
     skew_us: Micros = 0
     """SKEWED: the member's clock minus that of this node."""
     lost: int = 0
@@ -236,6 +238,8 @@ class CompletenessReport(Frozen):
     doubtful: bool = False
     """Whether members reported as OUTSIDE may have been within the hops, beyond one that failed."""
     limits: ReaderLimits | None = None
+    no_path: bool = False
+    """Whether the flood has ended before its TTL, so that no TTL reaches the members OUTSIDE."""
 
     @property
     def asked(self) -> tuple[MemberAnswer, ...]:
@@ -250,6 +254,6 @@ class CompletenessReport(Frozen):
     @property
     def complete(self) -> bool:
         """Whether every queried member has returned all its rows."""
-        if self.cancelled or self.doubtful or self.withholding:
+        if self.cancelled or self.doubtful or self.no_path or self.withholding:
             return False
         return all(m.status is Status.ANSWERED and not m.unindexed for m in self.asked)

@@ -82,6 +82,7 @@ def _report_json(report: CompletenessReport, names: Mapping[NodeId, str]) -> Jso
         "complete": report.complete,
         "cancelled": report.cancelled,
         "doubtful": report.doubtful,
+        "no_path": report.no_path,
         "took_us": report.took_us,
         **({} if report.limits is None else _limits_json(report.limits, names)),
         "members": [to_json(answer) | member_json(answer.node, names) for answer in report.members],

@@ -21,9 +21,11 @@ from meshpacs_sim.verification.erasure_rules import ERASURE_RULES
 from meshpacs_sim.verification.fault_runs import (
     CLINIC_CONNECTIONS,
     FaultRun,
+    run_night,
     run_seeds,
     run_with_faults,
 )
+from meshpacs_sim.verification.healing import RULE
 from meshpacs_sim.verification.liveness import LIVENESS
 from meshpacs_sim.verification.message_counts import FloodRun, check_message_counts
 from meshpacs_sim.verification.outages import Healing, check_outages
@@ -75,8 +77,8 @@ def main(words: Sequence[str] | None = None) -> int:
 
         held = _run(options, compare, _describe_comparison, _summarize_comparisons)
     else:
-        conditions = CLINIC_CONNECTIONS if options.campaign == "lines" else None
-        run = partial(run_with_faults, conditions=conditions)
+        lines = partial(run_with_faults, conditions=CLINIC_CONNECTIONS)
+        run = lines if options.campaign == "lines" else run_night
         summarize = partial(_summarize_faults, options.table)
         held = _run(options, run, _describe_faults, summarize)
     took = f"{time.monotonic() - began:.0f} s"
@@ -140,7 +142,7 @@ def _summarize_faults(table: Path | None, runs: list[FaultRun]) -> str:
             f"malicious peers disconnected: {sum(run.peer_faults for run in runs)}",
             f"members refused after a rollback: {sum(run.outdated for run in runs)}",
             f"safety rules: {', '.join(checker.__name__ for checker in SAFETY)}",
-            f"liveness rules: {', '.join(LIVENESS)}",
+            f"liveness rules: {', '.join(LIVENESS)}; in nights also {RULE}",
         )
     )
 

@@ -257,8 +257,12 @@ def completeness(report: Json | None) -> list[str]:
     sentences += [_unindexed(m["name"], m["unindexed"]) for m in asked if m.get("unindexed")]
     sentences += _lost(report)
     sentences += _limits(report)
-    if outside := len(report["members"]) - len(asked):
-        sentences.append(f"{plural(outside, 'clinic')} further away: not asked.")
+    outside = sorted(m["name"] for m in report["members"] if m["status"] == "outside")
+    if outside and report.get("no_path"):
+        names = ", ".join(outside)
+        sentences.append(f"No path leads to {names}, whatever the TTL: search without a TTL.")
+    elif outside:
+        sentences.append(f"{plural(len(outside), 'clinic')} further away: not asked.")
     if report["doubtful"]:
         sentences.append("A connection failed, so some of these may be near enough after all.")
     if report["cancelled"]:

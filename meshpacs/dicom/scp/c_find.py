@@ -218,7 +218,7 @@ def with_issuer(match: Match, result: QueryResult, own: NodeId) -> Record:
 def own_archive_failed(result: QueryResult, own: NodeId) -> bool:
     """Whether this node could not search its own archive, or not in time."""
     members = () if result.report is None else result.report.asked
-    return any(member.node == own and member.status is Status.FAILED for member in members)
+    return any(each.node == own and each.status in (Status.FAILED, Status.HUNG) for each in members)
 
 
 def _final_status(

@@ -88,6 +88,8 @@ class AskBody(Frozen):
     """The flood leaves out pruned links, and brings back receipts (PROTOCOL 4.8, 5.8)."""
     compressed: OmittedIfNone[bool] = None
     """Whether the rows of answers may be compressed."""
+    tree_of: OmittedIfNone[NodeId] = None
+    """Another origin, whose tree replaces that of this one (PROTOCOL 4.8)."""
 
 
 class Done(Frozen):
@@ -203,7 +205,7 @@ def read(plain: bytes) -> Piece:
     return piece
 
 
-HOLDER_STATUSES = frozenset(Status) - {Status.UNREACHABLE, Status.OUTSIDE}
+HOLDER_STATUSES = frozenset(Status) - {Status.HUNG, Status.UNREACHABLE, Status.OUTSIDE}
 """Statuses that a holder can report of itself."""
 
 

@@ -30,6 +30,8 @@ class SearchLocal(Frozen):
     query: Query
     asker: NodeId | None = None
     """The member that asks; None for a query of this node."""
+    unanswered: bool = False
+    """Nobody gets the rows: the search only shows whether the archive is still hung."""
 
 
 class DeliverRows(Frozen):

@@ -17,8 +17,9 @@ from meshpacs.common.members import Member, MemberList
 from meshpacs.mesh.protocol.admission_control import AdmissionControl
 from meshpacs.mesh.protocol.answers import MessageCrypto
 from meshpacs.mesh.protocol.deduplication import SeenQueries
-from meshpacs.mesh.protocol.effects import Disconnect, Effect, ReportFault, SearchLocal
+from meshpacs.mesh.protocol.effects import Disconnect, Effect, ReportFault
 from meshpacs.mesh.protocol.flood import Flood, Wave
+from meshpacs.mesh.protocol.local_searches import LocalSearches
 from meshpacs.mesh.protocol.messages import (
     Ask,
     Cancel,
@@ -119,9 +120,11 @@ class Engine:
         self.trails = flood.trails
         self._answer_store = store = AnswerStore()
         admission = AdmissionControl(mesh, member_list, clock, crypto, boots, settings)
+        self.searches = LocalSearches(settings)
         self._received_queries = ReceivedQueries(
-            member_list, clock, neighbours, flood, store, admission, seen, crypto, settings
-        )
+            member_list, clock, neighbours, flood, store, admission, seen, crypto, settings,
+            self.searches,
+        )  # fmt: skip
         self._newest_members = newest = gossip.members if gossip else lambda: member_list.members
         self._own_queries = own_queries = OwnQueries(
             mesh, boot, member_list, clock, neighbours, detector, crypto, flood.new_token, settings,
@@ -139,6 +142,8 @@ class Engine:
             own_queries.deadlines,
             self._overlay.redials,
             self._overlay.slow_dials,
+            self._overlay.shuffles,
+            self.searches.overdue,
         )
 
     def start(self, now: Micros) -> list[Effect]:
@@ -167,11 +172,19 @@ class Engine:
             # An older release would drop the receipts that it is to forward.
             and not any(each.outdated and each.carries for each in self._newest_members().values())
         )
-        own = self._own_queries.begin(query, scope, now, budget_us, pruned=pruned)
+        tree_of = self._flood.pruning.tree_to_take(now) if pruned else None
+        if tree_of and any(
+            m.keeps_own_trees and m.answers for m in self._newest_members().values()
+        ):
+            tree_of = None
+        own = self._own_queries.begin(query, scope, now, budget_us, pruned=pruned, tree_of=tree_of)
         query_id, ttl = own.query_id, own.ttl
         effects: list[Effect] = []
         if self._member_list.answering:
-            effects.append(SearchLocal(query_id, query))
+            effects = self.searches.begin(query_id, query, None, now)
+            if (since := self.searches.hung_since) is not None:
+                failed = Status.FAILED
+                effects += self._own_queries.add_local(own, (), now, failed, hung_us=now - since)
         copy = Ask(0, ttl, 0, budget_us // MILLISECOND, own.body, own.signature)
         return query_id, self._handle_ended(effects + self._flood_own(copy, now), now)
 
@@ -223,7 +236,7 @@ class Engine:
             )
         else:
             effects = self._own_queries.add_local(own, rows, now, status, lost, unindexed)
-        return self._handle_ended(effects, now)
+        return self._handle_ended(effects + self.searches.ended(query_id, now), now)
 
     # ------------------------------------------------------------ messages
 
@@ -327,6 +340,7 @@ class Engine:
         If the link replaces another (one side restarted, or both dialled at once), the driver calls
         `unlinked` first.
         """
+        surplus = self._overlay.surplus(peer, self._flood.is_busy) if outbound else None
         self._overlay.forget(peer)
         if peer not in self._member_list:
             return [Disconnect(peer, "it is not a member", everything=True)]
@@ -335,9 +349,8 @@ class Engine:
             return refused
         self.failure_detector.heard(peer, now)
         effects: list[Effect] = []
-        surplus = self._overlay.surplus(peer)
         if surplus is not None:
-            effects.append(Disconnect(surplus, "a lost neighbour is back in its place"))
+            effects.append(Disconnect(surplus, "another neighbour takes its place"))
             effects += self._remove(surplus, now)
         effects += self._gossip.linked(peer) if self._gossip else []
         effects += self.peers.add(peer, now, outbound=outbound)
@@ -471,8 +484,12 @@ class Engine:
         for peer in slow:
             self._overlay.dial_is_slow(peer)
         redials = list(_due(self._overlay.redials, now))
-        if slow or redials:
-            effects += self._overlay.fill(now) + self._overlay.redial_lost(redials)
+        if shuffle := self._overlay.shuffles.pop(now):
+            effects += self._overlay.replace_one(self._member_list.members, now)
+        if slow or redials or shuffle:
+            effects += self._overlay.fill(now)
+        for query_id in _due(self.searches.overdue, now):
+            effects += self.searches.is_overdue(query_id, now)
         return self._handle_ended(effects, now)
 
     def _extend_timeouts(self, now: Micros) -> None:
@@ -485,11 +502,13 @@ class Engine:
             self._flood.checks.set(peer, now + self.peers.ack_timeout_us(peer))
         for token in list(_due(self._own_queries.recall_timeouts, now)):
             self._own_queries.recall_timeouts.set(token, now + self.settings.recall_ack_us)
+        for query_id in list(_due(self.searches.overdue, now)):
+            self.searches.overdue.set(query_id, now + self.settings.hung_us)
 
     def _keepalive(self, peer: NodeId, now: Micros) -> list[Effect]:
         effects = self.peers.keepalive(peer, now)
         if any(isinstance(effect, Disconnect) for effect in effects):
-            self._overlay.silent(peer, now)
+            self._overlay.failed(peer, now)
             effects += self._remove(peer, now) + self._overlay.fill(now)
         return effects
 
@@ -508,6 +527,9 @@ class Engine:
                     effects += own_queries.flood_closed(own, now, failed=bool(wave.unreached))
             else:
                 flood.forget_query(own_queries.finished.popleft())
+        if own_queries.only_recalled:
+            effects += self._overlay.replace_one({*own_queries.only_recalled}, now)
+            own_queries.only_recalled.clear()
         return effects
 
     def open_work(self) -> dict[str, int]:

@@ -110,6 +110,11 @@ class Flood:
         self._last_token += 1
         return self._last_token
 
+    def is_busy(self, peer: NodeId) -> bool:
+        """Whether a copy to or from this neighbour is open."""
+        has_branches = peer in self._branches and self._branches[peer].open
+        return bool(has_branches) or any(parent == peer for parent, _ in self._by_parent)
+
     def in_use(self, peer: NodeId, token: int) -> bool:
         """Whether a copy that this neighbour sent with this token is still open."""
         return (peer, token) in self._by_parent

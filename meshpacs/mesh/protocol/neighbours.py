@@ -6,6 +6,7 @@ from meshpacs.mesh.protocol.effects import Disconnect, Effect, Send
 from meshpacs.mesh.protocol.messages import Ping, Pong
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.mesh.protocol.timers import Timers
+from meshpacs.query.query import MemberAnswer, Status
 
 WORST_DELAY = 8
 """Highest value of `Neighbours.own_delay`, as in memberlist (Lifeguard, Dadgar et al. 2018)."""
@@ -23,6 +24,15 @@ class FailureDetector:
         self._silent: dict[NodeId, None] = {}
         self._pinged: dict[NodeId, Micros] = {}
         """When each silent member was last pinged."""
+        self.reported: dict[NodeId, MemberAnswer] = {}
+        """The last answer of each member, if that was `hung` or `skewed`."""
+
+    def answered(self, answer: MemberAnswer) -> None:
+        """Note a member's part of a query's report."""
+        if answer.status in (Status.HUNG, Status.SKEWED):
+            self.reported[answer.node] = answer
+        elif answer.status not in (Status.UNREACHABLE, Status.OUTSIDE):
+            self.reported.pop(answer.node, None)
 
     def heard(self, node: NodeId, now: Micros) -> None:
         """A message of this member arrived, or an answer that it signed."""

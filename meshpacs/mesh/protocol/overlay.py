@@ -1,8 +1,12 @@
-"""Chooses the members to connect to: all in a small mesh, else a few at random (PROTOCOL 7)."""
+"""Chooses the members to connect to: all in a small mesh, else a few at random (PROTOCOL 7).
 
-from collections.abc import Callable, Iterable, Mapping
+Random neighbours alone stay in the parts that a partition has left. So one of them is the node's
+*successor*: the next member by id that answers. These links form a ring through all members.
+"""
 
-from meshpacs.common.ids import Micros, NodeId
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+
+from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.members import Member, MemberList
 from meshpacs.mesh.protocol.effects import Dial, Disconnect, Effect
 from meshpacs.mesh.protocol.neighbours import Neighbours
@@ -13,6 +17,9 @@ from meshpacs.mesh.protocol.timers import Timers
 FAILURES = 4
 """Failed dials after which twice as many members are dialled at the same time, then three times as
 many, and so on. Fewer would add needless links when a few members are off, as every night."""
+
+MOST_SKIPPED = 32
+"""Members in a row that may be off before a node gives up its link in the ring."""
 
 
 class Overlay:
@@ -43,8 +50,12 @@ class Overlay:
         """Links that peers have refused since this node last had enough neighbours."""
         self._pauses: dict[NodeId, Micros] = {}
         """The last pause before dialling a member again."""
-        self._lost: dict[NodeId, None] = {}
-        """Neighbours that this node had dialled, until they answer again."""
+        self._extra: dict[NodeId, None] = {}
+        """Members that are dialled although this node has enough neighbours."""
+        self._ring: tuple[object, list[NodeId]] = None, []
+        """The members, and those of them that can be this node's successor, the nearest first."""
+        self._next_extra_us: Micros = 0
+        self.shuffles: Timers[str] = Timers()
         self.slow_dials: Timers[NodeId] = Timers()
         """When another member is dialled too, because a dial takes long or was refused."""
         self.redials: Timers[NodeId] = Timers()
@@ -61,11 +72,50 @@ class Overlay:
         elif self._fully_connected:
             chosen = self._candidates(sorted(self._member_list.members))
         else:
-            chosen = self._choose()
-            for node in chosen:
-                self.slow_dials.set(node, now + self._settings.dial_us)
+            if not self.shuffles:
+                pause_s = self._draws.below("overlay/shuffle", self._settings.shuffle_us // SECOND)
+                self.shuffles.set("next", now + self._settings.shuffle_us // 2 + pause_s * SECOND)
+            ring = self._dial(self._candidates(self._up_to_successor()), now)
+            return ring + self._dial(self._choose(), now)
         self._dialling.update(dict.fromkeys(chosen))
         return [Dial(node) for node in chosen]
+
+    def _dial(self, chosen: list[NodeId], now: Micros) -> list[Effect]:
+        for node in chosen:
+            self._dialling[node] = None
+            self.slow_dials.set(node, now + self._settings.dial_us)
+            if self._missing() <= 0:
+                self._extra[node] = None
+        return [Dial(node) for node in chosen]
+
+    def _in_ring(self) -> list[NodeId]:
+        """The other members that get queries and can be dialled, in the order of the ring."""
+        members, own = self._newest(), self._member_list.node
+        if self._ring[0] is not members:
+            ids = sorted(n for n, each in members.items() if each.answers and not each.relays)
+            self._ring = members, [n for n in ids if n > own] + [n for n in ids if n < own]
+        return self._ring[1]
+
+    def _up_to_successor(self) -> Iterator[NodeId]:
+        """The next members of the ring, up to the first that has not failed or been slow."""
+        own = self._newest().get(self._member_list.node)
+        for node in () if own is None or own.relays else self._in_ring()[:MOST_SKIPPED]:
+            yield node
+            if node in self._dialling:
+                is_skipped = node in self._pauses or node not in self.slow_dials
+            else:  # after a refused link the next dial waits
+                is_skipped = node not in self.slow_dials and (
+                    node in self._pauses or node in self.redials
+                )
+            if node in self._neighbours or not is_skipped:
+                return
+
+    def _missing(self) -> int:
+        neighbours = self._neighbours.all()
+        return max(
+            self._settings.neighbours - len(neighbours),
+            self._settings.self_dialled - sum(each.outbound for each in neighbours),
+        )
 
     def _candidates(self, members: Iterable[NodeId]) -> list[NodeId]:
         return [
@@ -84,14 +134,11 @@ class Overlay:
         After a power cut most members may be off. So every few failures as many more are dialled at
         the same time, until there are enough neighbours.
         """
-        neighbours = self._neighbours.all()
-        missing = max(
-            self._settings.neighbours - len(neighbours),
-            self._settings.self_dialled - sum(each.outbound for each in neighbours),
-        )
+        neighbours, missing = self._neighbours, self._missing()
         if missing <= 0:
             self._failures = self._refusals = 0
-            self._pauses = {node: self._pauses[node] for node in self._lost if node in self._pauses}
+            skipped = (node for node in self._up_to_successor() if node in self._pauses)
+            self._pauses = {node: self._pauses[node] for node in skipped}
             return []
         at_once = missing * (1 + self._failures // FAILURES)
         wanted = min(at_once, self._settings.dials_most) - len(self.slow_dials)
@@ -118,25 +165,22 @@ class Overlay:
     def _pick(self, group: list[NodeId]) -> NodeId:
         return group.pop(self._draws.below("overlay/pick", len(group)))
 
-    def redial_lost(self, due: list[NodeId]) -> list[Effect]:
-        """Dial neighbours that did not answer, also if there are enough others.
+    def replace_one(self, among: Collection[NodeId], now: Micros) -> list[Effect]:
+        """Dial a random one of these members in place of a neighbour, at most once a minute."""
+        if self._settings.frozen_overlay or now < self._next_extra_us:
+            return []
+        self._next_extra_us = now + self._settings.redial_most_us
+        group = self._candidates(node for node in self._in_ring() if node in among)
+        return self._dial([self._pick(group)] if group else [], now)
 
-        Otherwise the two parts of a mesh that was split would never be connected again. These dials
-        take less than the pings of the lost links did.
-        """
-        lost = self._candidates(node for node in due if node in self._lost)
-        self._dialling.update(dict.fromkeys(lost))
-        return [Dial(node) for node in lost]
-
-    def surplus(self, peer: NodeId) -> NodeId | None:
-        """The neighbour to disconnect, if a lost one is linked again and there are too many."""
-        if peer not in self._lost:
+    def surplus(self, peer: NodeId, is_busy: Callable[[NodeId], bool]) -> NodeId | None:
+        """The neighbour that a new link replaces: never one of the ring, nor during a query."""
+        if peer not in self._extra or self._missing() > 0:
             return None
-        del self._lost[peer]
-        dialled = [each.node for each in self._neighbours.all() if each.outbound]
-        if len(dialled) < self._settings.neighbours:
-            return None
-        return dialled[self._draws.below("overlay/surplus", len(dialled))]
+        ring = [node for node in self._in_ring() if node in self._neighbours or node == peer]
+        dialled = (each.node for each in self._neighbours.all() if each.outbound)
+        spare = [node for node in dialled if node not in ring[:1] + ring[-1:] and not is_busy(node)]
+        return self._pick(spare) if spare else None
 
     def dial_is_slow(self, peer: NodeId) -> None:
         """A dial takes long. It goes on, but others are dialled meanwhile."""
@@ -154,13 +198,6 @@ class Overlay:
             return []
         return [Disconnect(peer, f"this node has {most} neighbours already")]
 
-    def silent(self, peer: NodeId, now: Micros) -> None:
-        """A neighbour does not answer its pings, and its link is closed."""
-        neighbour = self._neighbours.get(peer)
-        if neighbour is not None and neighbour.outbound and not self._fully_connected:
-            self._lost[peer] = None
-        self.failed(peer, now)
-
     def unlinked(self, peer: NodeId, now: Micros) -> None:
         """The link with a neighbour has ended.
 
@@ -173,6 +210,9 @@ class Overlay:
             pause = (self._settings.redial_us << self._refusals) // 16
             self._refusals += pause < self._settings.redial_most_us
             self.slow_dials.set(peer, now + min(pause, self._settings.redial_most_us))
+            if not (self._fully_connected or self._settings.frozen_overlay):
+                # Or a successor that refuses links would be dialled every second.
+                self.redials.set(peer, now + self._settings.redial_most_us)
 
     def failed(self, peer: NodeId, now: Micros) -> None:
         """Pause before dialling a member again that could not be reached or whose link ended.
@@ -181,6 +221,7 @@ class Overlay:
         a power cut, do not keep dialling at the same moments.
         """
         self._dialling.pop(peer, None)
+        self._extra.pop(peer, None)
         if peer in self.slow_dials:
             self.slow_dials.clear(peer)
             self._failures += 1
@@ -198,6 +239,7 @@ class Overlay:
     def forget(self, peer: NodeId) -> None:
         """Forget dials and pauses of a member that has a link now, or that has left the mesh."""
         self._dialling.pop(peer, None)
+        self._extra.pop(peer, None)
         self.slow_dials.clear(peer)
         self._pauses.pop(peer, None)
         self.redials.clear(peer)

@@ -106,6 +106,10 @@ class OwnQuery(Mutable):
     """The member by token, for each open recall."""
     holders: dict[NodeId, None] = field(default_factory=dict)
     """Members whose receipts say that they have rows, until these have arrived."""
+    searching: dict[NodeId, None] = field(default_factory=dict)
+    """Members that have acknowledged a recall."""
+    missed: list[NodeId] = field(default_factory=list)
+    """Members that a flood without failures has not reached."""
     again: bool = False
     """Whether the second flood has begun."""
     flooding_again: bool = False
@@ -157,6 +161,8 @@ class OwnQueries:
         """When a recall must be acknowledged, then answered."""
         self.finished: deque[QueryId] = deque()
         """Ended queries whose waves can be forgotten, until the engine takes them out."""
+        self.only_recalled: list[NodeId] = []
+        """Members that have answered though no flood reached them, until the engine takes them."""
         self.second_floods: deque[Ask] = deque()
         """The first Ask of each second flood, until the engine takes it out."""
 
@@ -175,7 +181,14 @@ class OwnQueries:
     # ------------------------------------------------------------ the beginning
 
     def begin(
-        self, query: Query, scope: Scope, now: Micros, budget_us: Micros, *, pruned: bool
+        self,
+        query: Query,
+        scope: Scope,
+        now: Micros,
+        budget_us: Micros,
+        *,
+        pruned: bool,
+        tree_of: NodeId | None,
     ) -> OwnQuery:
         """Sign a query and open it; the engine sends it.
 
@@ -209,6 +222,7 @@ class OwnQueries:
                 keys[0],
                 pruned,
                 compressed=query.level is Level.IMAGE or None,  # these rows repeat each other
+                tree_of=tree_of,
             )
         )
         if len(body) > MAX_QUERY_BYTES:
@@ -260,14 +274,18 @@ class OwnQueries:
         status: Status,
         lost: int = 0,
         unindexed: int = 0,
+        hung_us: Micros = 0,
     ) -> list[Effect]:
-        """Add the answer of this node's own archive."""
+        """Add the answer of this node's own archive, once. `hung_us`: for how long it hangs."""
+        if self._member_list.node in query.answers:
+            return []
         answer = MemberAnswer(
             self._member_list.node,
             status,
             len(rows),
             took_us=now - query.asked_us,
             as_of_us=self._wall_clock.at(now),
+            skew_us=hung_us,
             lost=lost,
             unindexed=unindexed,
         )
@@ -360,6 +378,7 @@ class OwnQueries:
             elif node != self._member_list.node and node not in query.holders:
                 query.waiting.append(node)
                 missed = True
+                query.missed += [] if query.failed else [node]
         unsought = not self._sought.issuperset(silent)
         if (query.failed and missed) or (failed and unsought) or len(query.holders) > MOST_HOLDERS:
             self._flood_again(query, now)
@@ -428,6 +447,7 @@ class OwnQueries:
         """A recall has arrived: the member may search until the query's deadline."""
         query = self.recalled(peer, token)
         if query is not None:
+            query.searching[peer] = None
             self.recall_timeouts.set(token, query.deadline)
 
     def recall_closed(self, peer: NodeId, token: int, now: Micros) -> list[Effect]:
@@ -441,7 +461,7 @@ class OwnQueries:
     def recall_timed_out(self, token: int, now: Micros) -> list[Effect]:
         """A recall was not acknowledged in time."""
         query = self._open[self._by_token[token]]
-        self._failure_detector.missed(query.recalls[token])
+        self._note_late(query, query.recalls[token], now)
         return self._end_recall(query, token, now)
 
     def unlinked(self, peer: NodeId, now: Micros) -> list[Effect]:
@@ -481,8 +501,18 @@ class OwnQueries:
         query = self._open[query_id]
         if query.deadline - query.asked_us >= self._settings.recall_ack_us:
             for peer in query.recalls.values():
-                self._failure_detector.missed(peer)
+                self._note_late(query, peer, now)
         return self._finish(query, now)
+
+    def _note_late(self, query: OwnQuery, peer: NodeId, now: Micros) -> None:
+        """A member is hung if it has acknowledged its recall and had time; else it is silent."""
+        took_us = now - query.asked_us
+        is_searching = peer in query.searching and peer not in query.holders
+        if is_searching and took_us >= self._settings.hung_us:
+            hung = MemberAnswer(peer, Status.FAILED, took_us=took_us, skew_us=took_us)
+            query.answers.setdefault(peer, hung)
+        else:
+            self._failure_detector.missed(peer)
 
     def cancel(self, query_id: QueryId, now: Micros) -> list[Effect]:
         """End a query whose answer nobody needs any more."""
@@ -515,14 +545,30 @@ class OwnQueries:
             self._sought = set(self._without_answer(query))
         self._sought.difference_update(query.answers)
         members = tuple(
-            query.answers.get(node) or self._absent(query, node)
+            self._result(query, node)
             for node in sorted(self._member_list.members)
             if self._member_list.members[node].answers
         )
         # After a failure, members that the flood missed look like those that are too far away.
-        doubtful = query.failed and any(m.status is Status.OUTSIDE for m in members)
-        report = CompletenessReport(query_id, members, now - query.asked_us, cancelled, doubtful)
+        has_outside = any(m.status is Status.OUTSIDE for m in members)
+        doubtful = query.failed and has_outside
+        is_exhausted = query.recalling and all(m.hops < query.ttl for m in members)
+        no_path = has_outside and is_exhausted and not query.failed
+        for member in members:
+            self._failure_detector.answered(member)
+        self.only_recalled += (node for node in query.missed if node in query.answers)
+        took_us = now - query.asked_us
+        report = CompletenessReport(
+            query_id, members, took_us, cancelled, doubtful, no_path=no_path
+        )
         return [DeliverFinal(query_id, report)]
+
+    def _result(self, query: OwnQuery, node: NodeId) -> MemberAnswer:
+        answer = query.answers.get(node) or self._absent(query, node)
+        if answer.status is not Status.FAILED or answer.skew_us <= 0:
+            return answer
+        since_us = self._wall_clock.at(query.asked_us + answer.took_us - answer.skew_us)
+        return replace(answer, status=Status.HUNG, skew_us=0, since_us=max(0, since_us))
 
     def _absent(self, query: OwnQuery, node: NodeId) -> MemberAnswer:
         if node == self._member_list.node:

@@ -13,7 +13,7 @@ sender skips the link for this origin's later queries. Invariants:
 
 from collections.abc import Collection
 
-from meshpacs.common.ids import NodeId
+from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.structs import Mutable, field
 from meshpacs.mesh.protocol.answers import AskBody
 from meshpacs.mesh.protocol.effects import Effect, Send
@@ -22,6 +22,9 @@ from meshpacs.mesh.protocol.neighbours import Neighbours
 
 FULL_EVERY = 32
 """Every 32nd query of an origin takes all links, which makes the tree's paths short again."""
+
+STALE_US: Micros = 600 * SECOND
+"""An origin that has not asked for so long takes over the tree of the newest query."""
 
 PREFIX_BYTES = 4
 """Length of an origin's id prefix in `Graft`. A collision only costs some duplicates."""
@@ -45,6 +48,18 @@ class Pruning:
     def __init__(self, neighbours: Neighbours) -> None:
         self._neighbours = neighbours
         self._trees: dict[NodeId, _Tree] = {}
+        self._newest: NodeId | None = None
+        """The origin of the last pruned query, unless that was this node."""
+        self._asked_us: Micros | None = None
+
+    def tree_to_take(self, now: Micros) -> NodeId | None:
+        """The origin whose tree the query that this node begins now is to start with.
+
+        Else each origin would find each new link by duplicates, and most links are new each day.
+        """
+        is_stale = self._asked_us is None or now - self._asked_us > STALE_US
+        newest, self._newest, self._asked_us = self._newest, None, now
+        return newest if is_stale else None
 
     def _tree(self, origin: NodeId) -> _Tree:
         return self._trees.get(origin) or self._trees.setdefault(origin, _Tree())
@@ -59,6 +74,11 @@ class Pruning:
             origin = None if tree.missed else self._neighbours.get(body.origin)
             tree.parent = body.origin if origin is not None and origin.carries else peer
             tree.boot, tree.counter = body.boot, body.counter
+            self._newest = body.origin
+            if body.tree_of is not None:
+                # Queries now also travel towards the other origin. Without a parent, all links do.
+                other = self._trees.get(body.tree_of, _Tree())
+                tree.pruned = [each for each in other.pruned if other.parent not in (each, None)]
 
     def is_parent(self, origin: NodeId, peer: NodeId) -> bool:
         """Whether a neighbour must go on sending an origin's queries."""

@@ -29,8 +29,9 @@ from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.mesh.protocol.admission_control import AdmissionControl, Decision
 from meshpacs.mesh.protocol.answers import AGAIN_CONTEXT, AskBody, MessageCrypto, seal_answer
 from meshpacs.mesh.protocol.deduplication import SeenQueries
-from meshpacs.mesh.protocol.effects import Effect, KeepBoot, SearchLocal, Send, SendDirect
+from meshpacs.mesh.protocol.effects import Effect, KeepBoot, Send, SendDirect
 from meshpacs.mesh.protocol.flood import Flood
+from meshpacs.mesh.protocol.local_searches import LocalSearches
 from meshpacs.mesh.protocol.messages import Ask, Closed, Got, Message, Part, Recall
 from meshpacs.mesh.protocol.neighbours import Neighbours
 from meshpacs.mesh.protocol.own_queries import ask_body_of, query_id_of
@@ -155,6 +156,7 @@ class ReceivedQueries:
         seen: SeenQueries,
         crypto: MessageCrypto,
         settings: Settings,
+        searches: LocalSearches,
     ) -> None:
         """All arguments are shared with the engine."""
         self._member_list = member_list
@@ -166,6 +168,7 @@ class ReceivedQueries:
         self._seen = seen
         self._crypto = crypto
         self._settings = settings
+        self._searches = searches
 
     # ------------------------------------------------------------ Ask
 
@@ -327,11 +330,15 @@ class ReceivedQueries:
     def _evaluate(
         self, query_id: QueryId, evaluation: Evaluation, decision: Decision, now: Micros
     ) -> list[Effect]:
+        effects: list[Effect] = []
         if decision.status is Status.ANSWERED:
-            self._answer_store.begin(query_id, evaluation)
             body = evaluation.body
-            return [SearchLocal(query_id, unguarded(body.query), body.origin)]
-        return self._answer(query_id, evaluation, decision, (), now)
+            effects = self._searches.begin(query_id, unguarded(body.query), body.origin, now)
+            if (since := self._searches.hung_since) is None:
+                self._answer_store.begin(query_id, evaluation)
+                return effects
+            decision = Decision(Status.FAILED, skew_us=now - since)  # all releases can read that
+        return effects + self._answer(query_id, evaluation, decision, (), now)
 
     def search_ended(
         self,

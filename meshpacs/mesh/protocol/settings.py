@@ -40,6 +40,10 @@ class Settings(Frozen):
     misses: int = 3
     """A link ends after this number of unanswered pings, times (own delay + 1). PROTOCOL 2.5."""
 
+    hung_us: Micros = 6 * SECOND
+    """A search of this node's archive is overdue after this time. It may wait 5 s for signed notes.
+    PROTOCOL 5.13."""
+
     skew_us: Micros = 300 * SECOND
     """If the clocks differ by more, a query is answered with `skewed`. PROTOCOL 4.5."""
 
@@ -75,6 +79,10 @@ class Settings(Frozen):
 
     redial_most_us: Micros = 60 * SECOND
     """Maximum pause before dialling a member again; halved for a node without neighbours."""
+
+    shuffle_us: Micros = 4 * 3600 * SECOND
+    """Mean time until a node replaces a random neighbour. Each new link costs duplicates until it
+    is pruned. PROTOCOL 7.3."""
 
     frozen_overlay: bool = False
     """Keep the links that the driver makes, and dial nobody: for simulations and counts."""

@@ -197,11 +197,11 @@ class EngineRun(Observer):
         except Unavailable:
             row.ended = "refused"
             return
-        # The final report waits at least for the origin's own archive.
-        assert sent.report is None
         self._unanswered[sent.query_id] = self._unsettled[sent.query_id] = query
         until = self._world.now + self._budget_us + SETTLE_US
         self._world.at(until, lambda: self._settle(sent.query_id))
+        if sent.report is not None:  # a hung node without neighbours waits for nothing
+            self.finished(self._world.now, row.origin, sent.query_id, sent.report)
 
     def finished(
         self,

@@ -16,6 +16,8 @@ from typing import Protocol, assert_never
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId, QueryId
 from meshpacs.common.members import Member, Role
+from meshpacs.mesh.membership.gossip import RosterGossip
+from meshpacs.mesh.membership.roster import Roster
 from meshpacs.mesh.protocol.answers import MessageCrypto
 from meshpacs.mesh.protocol.effects import (
     DeliverFinal,
@@ -119,6 +121,7 @@ class World:
         dial_only: Collection[int] = (),
         observers: Sequence[Attachable] = (),
         relink_us: Micros | None = None,
+        rosters: Sequence[Roster] = (),
     ) -> None:
         """Start every node and, if the overlay is frozen, open every link of the graph.
 
@@ -135,7 +138,9 @@ class World:
             dial_only: hosts that others cannot dial, but call through relays.
             observers: their hooks are called for everything that happens.
             relink_us: how often missing links of a frozen overlay are opened again; None: never.
+            rosters: a real roster for each host, which gossip changes; by default none does.
         """
+        self._rosters = rosters
         self.seed = seed
         self.graph = graph
         self.now: Micros = 0
@@ -414,14 +419,16 @@ class World:
         host.powered_off = host.frozen = False
         # PROTOCOL 4.5: boot = max(stored + 1, Unix seconds), stored before use.
         host.stored_boot = boot = max(host.stored_boot + 1, wall_us // SECOND)
+        gossip = RosterGossip(self._rosters[host.index]) if self._rosters else None
         host.engine = Engine(
             node=host.node,
             mesh=self.mesh,
             boot=boot,
             seed=draw(self.seed, host.index, _ENGINE, host.incarnation),
             crypto=self.node_crypto[host.index],
-            members=self.members,
-            roster_head=self.roster_head,
+            members=gossip.members() if gossip else self.members,
+            roster_head=gossip.head() if gossip else self.roster_head,
+            gossip=gossip,
             boots=dict(host.saved_boots),
             settings=self.settings,
         )

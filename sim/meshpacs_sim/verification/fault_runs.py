@@ -23,7 +23,7 @@ from meshpacs_sim.simulation.fake_archive import clinic
 from meshpacs_sim.simulation.network import Latency
 from meshpacs_sim.simulation.observers import Observer
 from meshpacs_sim.simulation.world import World
-from meshpacs_sim.verification import liveness
+from meshpacs_sim.verification import healing, liveness
 from meshpacs_sim.verification.byzantine_safety import safety
 from meshpacs_sim.verification.random_faults import RandomFaults
 from meshpacs_sim.verification.safety import Checker, Violation
@@ -122,6 +122,12 @@ def run_with_faults(
         members = query.report.members if query.report else ()
         result.statuses.update(member.status.value for member in members)
     return result
+
+
+def run_night(seed: int) -> FaultRun:
+    """One seed of the campaign `nights`."""
+    healing.check_healing(seed)
+    return run_with_faults(seed)
 
 
 def _check_liveness(world: World, random_faults: RandomFaults, result: FaultRun) -> None:

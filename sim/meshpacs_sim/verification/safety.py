@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from meshpacs.common.ids import MILLISECOND, SECOND, Micros, NodeId, QueryId
 from meshpacs.common.limits import MAX_MEMBERS
+from meshpacs.mesh.protocol.local_searches import PROBE
 from meshpacs.mesh.protocol.messages import (
     Ask,
     Cancel,
@@ -144,7 +145,7 @@ class EvaluatedOnce(Checker):
 
     def searching(self, now: Micros, host: int, query_id: QueryId) -> None:
         key = (host, self.world.hosts[host].incarnation, query_id)
-        if key in self._searched:
+        if key in self._searched and query_id != PROBE:
             self.violated(f"{host} evaluates a query again")
         self._searched[key] = None
 

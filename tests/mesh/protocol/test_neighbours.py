@@ -16,6 +16,7 @@ from meshpacs.mesh.protocol.messages import (
     Got,
     Heads,
     Message,
+    Part,
     Ping,
     Pong,
     Recall,
@@ -150,7 +151,8 @@ def test_a_lost_neighbour_is_replaced() -> None:
 
 
 def test_after_refused_links_the_next_member_is_dialled_after_growing_pauses() -> None:
-    harness = Harness((), dict(MANY), replace(LIVE, neighbours=1, self_dialled=1))
+    members = MANY | {ME: Member(ME, "m", Role.MEMBER, relays=(ANNA,))}  # it has no successor
+    harness = Harness((), members, replace(LIVE, neighbours=1, self_dialled=1))
     now, pauses = NOW, []
     (peer,) = dialled(harness.engine.start(now))
     for _ in range(12):
@@ -221,32 +223,46 @@ def test_a_link_beyond_the_most_neighbours_is_refused() -> None:
     assert OTHERS[33] in harness.engine.peers
 
 
-def test_a_neighbour_that_fell_silent_is_dialled_until_it_is_back_in_place_of_another() -> None:
-    # Otherwise the parts of a mesh that was split would stay apart.
-    harness = Harness((), dict(MANY), replace(LIVE, neighbours=2))
-    first, second = dialled(harness.engine.start(NOW))
-    for peer in (first, second):
-        harness.engine.linked(peer, NOW, outbound=True)
-    now, effects = NOW, list[Effect]()
-    while first in harness.engine.peers:
-        harness.engine.receive(second, Unsupported(9), now + 1)
-        now = harness.engine.next_deadline() or 0
-        effects = harness.engine.wake(now)
-    (third,) = dialled(effects)
-    harness.engine.linked(third, now, outbound=True)
+RING = sorted(OTHERS, key=lambda each: (each < ME, each))
+QUIET = replace(LIVE, pong_us=10**6 * SECOND)
+
+
+def next_dials(engine):
+    while not (again := dialled(engine.wake(now := engine.next_deadline()))):
+        pass
+    return again, now
+
+
+def test_the_successor_is_dialled_until_it_is_back_in_place_of_another() -> None:
+    engine = Harness(tuple(RING[10:16]), dict(MANY), QUIET).engine
+    assert dialled(engine.start(NOW)) == RING[:1]
+    assert dialled(engine.unreachable(RING[0], NOW)) == RING[1:2]
+    engine.linked(RING[1], NOW, outbound=True)
     for _ in range(3):
-        again: list[NodeId] = []
-        while not again:
-            for peer in (second, third):
-                harness.engine.receive(peer, Unsupported(9), now + 1)
-            now = harness.engine.next_deadline() or 0
-            again = dialled(harness.engine.wake(now))
-        assert again == [first]
-        assert dialled(harness.engine.unreachable(first, now)) == []
-    left = only(Disconnect, harness.engine.linked(first, now, outbound=True)).peer
-    assert {neighbour.node for neighbour in harness.engine.peers.all()} == {
-        first, *({second, third} - {left})
-    }  # fmt: skip
+        again, now = next_dials(engine)
+        assert again == RING[:1]
+        assert dialled(engine.unreachable(RING[0], now)) == []
+    _, now = next_dials(engine)
+    assert only(Disconnect, engine.linked(RING[0], now, outbound=True)).peer in RING[1:15]
+    assert len(engine.peers) == 6
+
+
+def test_now_and_then_a_neighbour_is_replaced_but_none_of_the_ring() -> None:
+    engine = Harness((*RING[:5], RING[-1]), dict(MANY), QUIET).engine
+    assert engine.start(NOW) == []
+    for count in range(1, 20):
+        (peer,), now = next_dials(engine)
+        assert now >= NOW + count * LIVE.shuffle_us // 2
+        assert only(Disconnect, engine.linked(peer, now, outbound=True)).peer in RING[1:-1]
+
+
+def test_a_member_that_only_a_recall_has_reached_is_dialled() -> None:
+    asked = Asked(Harness((ANNA, BERT, CARL), settings=replace(LIVE, full_mesh=2)), Everyone())
+    asked.engine.local_found(asked.query_id, (), NOW)
+    recall = only(Recall, sent([e for who in (ANNA, BERT, CARL) for e in asked.answer(who)]))
+    (sealed,) = asked.harness.answer(DORA, recall)
+    effects = asked.engine.receive(DORA, Part(recall.token, sealed), NOW, direct=True)
+    assert dialled(effects) == [DORA]
 
 
 # ---------------------------------------------------------------- the roster

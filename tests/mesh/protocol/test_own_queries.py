@@ -442,7 +442,7 @@ def test_recalls_begin_before_the_deadline_though_the_flood_is_open() -> None:
         asked.engine.receive(CARL, Got(0), now)
         ends = asked.engine.wake(now)
     assert now == NOW + 10 * SECOND
-    assert statuses(final(ends))[DORA] is Status.UNREACHABLE
+    assert statuses(final(ends))[DORA] is Status.HUNG
 
 
 def test_a_flood_that_closes_after_recalls_began_changes_nothing() -> None:
@@ -499,14 +499,15 @@ def test_a_member_that_has_answered_meanwhile_is_not_recalled() -> None:
 # ---------------------------------------------------------------- balls
 
 
-def test_members_without_an_answer_are_outside_a_ttl_flood_without_failures() -> None:
-    asked = Asked(Harness((ANNA, BERT)), Ball(2))
-    assert {(a.ttl, a.hops) for a in asked.copies.values()} == {(1, 1)}
+@pytest.mark.parametrize("ttl", [1, 2])
+def test_members_are_outside_a_flood_which_says_if_it_has_ended_before_its_ttl(ttl) -> None:
+    asked = Asked(Harness((ANNA, BERT)), Ball(ttl))
+    assert {(a.ttl, a.hops) for a in asked.copies.values()} == {(ttl - 1, 1)}
     asked.engine.local_found(asked.query_id, (), NOW)
     asked.answer(ANNA)
     report = final(asked.answer(BERT))
     assert statuses(report)[CARL] is statuses(report)[DORA] is Status.OUTSIDE
-    assert report.complete
+    assert (report.complete, report.no_path) == (ttl == 1, ttl == 2)
     assert {m.node for m in report.asked} == {ME, ANNA, BERT}
 
 

@@ -13,11 +13,12 @@ from meshpacs.mesh.protocol.messages import Ask, Closed, Got, Graft, Part, Recal
 from meshpacs.mesh.protocol.own_queries import ask_body_of
 from meshpacs.mesh.protocol.pruning import FULL_EVERY
 from meshpacs.mesh.protocol.receipts import RECEIPT_BYTES, Receipt, read_receipt, seal_receipt
-from meshpacs.query.query import Ball, Status
+from meshpacs.query.query import Ball, Everyone, Status
 from tests.mesh.protocol.engine_harness import (
     ANNA,
     BERT,
     CARL,
+    CT,
     DORA,
     EVERYBODY,
     LARGE_ROW,
@@ -304,3 +305,20 @@ def test_only_the_origin_begins_a_second_flood_and_only_without_a_ttl():
             harness.engine.receive(ANNA, wrong, NOW)
     unknown = harness.engine.receive(ANNA, second(harness, 3, STRANGER, STRANGER), NOW)
     assert sent(unknown) == [Got(3), Closed(3, (ME,))]
+
+
+@pytest.mark.parametrize(("version", "tree_of"), [("0.4.0", DORA), ("0.3.0", None)])
+def test_only_a_first_query_takes_over_a_tree_and_only_if_all_can(version, tree_of) -> None:
+    harness = Harness((ANNA,), EVERYBODY | {CARL: Member(CARL, "c", Role.MEMBER, version=version)})
+    for counter, expected in ((1, tree_of), (2, None)):
+        harness.engine.receive(ANNA, harness.ask(DORA, counter, counter=counter, pruned=True), NOW)
+        ask = only(Ask, sent(harness.engine.ask(CT, Everyone(), NOW)[1]))
+        assert ask_body_of(ask.body).tree_of == expected
+
+
+def test_a_tree_that_is_taken_over_also_leads_to_its_origin() -> None:
+    harness = Harness((ANNA, BERT, CARL))
+    effects = harness.engine.receive(ANNA, harness.ask(DORA, 1, pruned=True), NOW)
+    harness.engine.receive(CARL, Got(only(Ask, sent(effects, CARL)).token, prune=True), NOW)
+    effects = harness.engine.receive(BERT, harness.ask(BERT, 1, pruned=True, tree_of=DORA), NOW)
+    assert only(Ask, sent(effects)) == only(Ask, sent(effects, ANNA))

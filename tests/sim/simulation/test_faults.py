@@ -291,7 +291,7 @@ def test_a_query_waits_for_a_slow_disk_but_not_beyond_its_deadline() -> None:
     assert 5 * SECOND < query.took_us < query.deadline - query.asked_at
     faults.stick_disk(world, 4)
     query = answered(world)
-    assert missing(world, query) == {4: Status.UNREACHABLE}
+    assert missing(world, query) == {4: Status.HUNG}
     assert query.finished_at <= query.deadline
     faults.slow_disk(world, 4, MILLISECOND)
     faults.repair_disk(world, 4)

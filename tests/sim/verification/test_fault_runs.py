@@ -62,11 +62,11 @@ RUNS: dict[str, tuple[Callable[[], str], str]] = {
     ),
     "faults in a frozen overlay": (
         partial(_faults, 65),
-        "e3afede023df9b084750bf075b460e7b10c9b146608652c46ac7a385d2fce934",
+        "ad30b64b6e9657896945cd22506e0054a0a462185966cb05c797f46c09d62863",
     ),
     "faults in an overlay of its own": (
         partial(_faults, 8),
-        "a9e36c4bdc70978518cee4aeadae8ac59a32edcf594cb75b7f6ab4311d98dcf3",
+        "ab05b4fc3833aa2132e30c7f4616db646bf46b84203111a144ac98ab7ca4b838",
     ),
 }
 """By name: a run of the real protocol and the digest of its trace, with every byte sent."""
