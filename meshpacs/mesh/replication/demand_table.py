@@ -15,7 +15,7 @@ from meshpacs.mesh.replication import copy_count
 from meshpacs.mesh.replication.copy_count import demand
 from meshpacs.mesh.replication.lease_schema import EXCLUDED
 from meshpacs.mesh.replication.lease_table import LeaseTable
-from meshpacs.mesh.replication.placement import choose_surplus
+from meshpacs.mesh.replication.policy import POLICY, Policy, Study
 
 Use = tuple[str, NodeId, int]
 """Study Instance UID, the clinic that has used the study, and the day since 1970."""
@@ -37,11 +37,14 @@ class StudyDemand(Frozen):
 class DemandTable:
     """The uses that one node knows of."""
 
-    def __init__(self, con: sqlite3.Connection, node: NodeId, table: LeaseTable) -> None:
+    def __init__(
+        self, con: sqlite3.Connection, node: NodeId, table: LeaseTable, policy: Policy = POLICY
+    ) -> None:
         """`table` uses the same connection."""
         self._con = con
         self._node = node
         self._table = table
+        self._policy = policy
         self._reported = copy_count.DailyLimit()
 
     def note_uses(
@@ -76,14 +79,14 @@ class DemandTable:
             "INSERT OR REPLACE INTO cached_at VALUES (?, ?, ?)",
             [(uid, reporter, instances) for uid, instances in cached if uid in noted],
         )
-        return any([self._decide(study_uid, most, today) for study_uid in noted])  # noqa: C419
+        return any([self.decide(study_uid, most, today) for study_uid in noted])  # noqa: C419
 
     def resume(self, study_uid: str, most: int, today: int) -> None:
         """Recompute the wanted number of copies after a restriction or erasure has ended.
 
         Each clinic that had hidden its copy gives it a lease, also if it was only cached.
         """
-        self._decide(study_uid, most, today)
+        self.decide(study_uid, most, today)
         self._con.execute("INSERT OR IGNORE INTO lowered VALUES (?)", (study_uid,))
 
     def forget_cached(self, member: NodeId, study_uids: Iterable[str]) -> None:
@@ -113,7 +116,7 @@ class DemandTable:
             "SELECT study_uid FROM studies WHERE wanted > 0"
             " UNION SELECT study_uid FROM retrievals GROUP BY 1 HAVING count(*) > 1"
         ).fetchall():
-            self._decide(study_uid, most, today)
+            self.decide(study_uid, most, today)
 
     def _wanted(self, study_uid: str) -> tuple[int, NodeId] | None:
         """A study's `wanted` and its coordinator; None if it is unknown or restricted."""
@@ -122,15 +125,15 @@ class DemandTable:
         ).fetchone()
         return None if found is None else (found[0], NodeId(found[1]))
 
-    def _decide(self, study_uid: str, most: int, today: int) -> bool:
+    def decide(self, study_uid: str, most: int, today: int) -> bool:
         """Set how many clinics shall hold a study; returns whether the number has risen."""
         found, least = self._wanted(study_uid), self._table.least
         if found is None or found[1] != self._node:
             return False
         before = max(found[0], least)
         uses = self._con.execute(_LATEST.format("study_uid = ?"), (study_uid,))
-        now = demand(today - day for _, day in uses)
-        wanted = copy_count.wanted_copies(copy_count.CopyPolicy(least, most), now, before)
+        study = Study(study_uid, demand(today - day for _, day in uses), before, least, most)
+        wanted = study.limited(self._policy.wanted_copies(study))
         stored = wanted if wanted > least else 0  # so that it follows a lower `least`
         if stored != found[0]:
             self._table.set_wanted(study_uid, stored)
@@ -159,7 +162,9 @@ class DemandTable:
             ).fetchall()
             holders = {one: hours[one] for one, _ in counted if one in hours}
             users = [one for one, is_user in counted if is_user]
-            if holder in choose_surplus(holders, hours.get(self._node, 0), users, count):
+            if holder in self._policy.choose_surplus(
+                holders, hours.get(self._node, 0), users, count
+            ):
                 found.append(study_uid)
         return tuple(found)
 

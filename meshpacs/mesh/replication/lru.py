@@ -1,4 +1,4 @@
-"""Chooses the cached copies to drop when the cache is full: the least recently used.
+"""Chooses the cached copies to drop when the cache is full, in the order of the `Policy`.
 
 A *cached copy* is another clinic's study that a user here has fetched, and that has no lease. It is
 dropped only after its coordinator has confirmed enough leased copies at other members. Cached
@@ -22,7 +22,7 @@ class CachedCopy(Frozen, order=True):
 
 
 def choose_dropped(
-    oldest_first: Iterable[CachedCopy],
+    in_order: Iterable[CachedCopy],
     excess_bytes: int,
     now_s: int,
     must_stay: Callable[[str], bool] = lambda _: False,
@@ -32,7 +32,7 @@ def choose_dropped(
     `must_stay` says whether a study has a legal hold, or could not be confirmed lately.
     """
     chosen = []
-    for copy in oldest_first:
+    for copy in in_order:
         if excess_bytes <= 0:
             break
         if abs(now_s - copy.used_s) >= IN_USE_S and not must_stay(copy.study_uid):

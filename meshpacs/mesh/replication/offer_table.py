@@ -16,7 +16,8 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.protocol.messages import LeasedStudy, OfferAnswer
 from meshpacs.mesh.replication.lease_schema import owned_by
 from meshpacs.mesh.replication.lease_table import LeaseTable, OwedStudy, StudyHolders
-from meshpacs.mesh.replication.placement import Candidate, choose_holder, place_copy
+from meshpacs.mesh.replication.placement import Candidate, choose_holder
+from meshpacs.mesh.replication.policy import POLICY, Policy
 
 ROUND_STUDIES = 256
 """Maximum studies for which holders are chosen in one round."""
@@ -105,12 +106,15 @@ class AcceptedStudy(Frozen):
 class OfferTable:
     """The offers between one node and the others."""
 
-    def __init__(self, con: sqlite3.Connection, node: NodeId, table: LeaseTable) -> None:
+    def __init__(
+        self, con: sqlite3.Connection, node: NodeId, table: LeaseTable, policy: Policy = POLICY
+    ) -> None:
         """`table` uses the same connection."""
         con.executescript(SCHEMA + _KEPT.format(node=f"x'{node.hex()}'", owned=owned_by(node)))
         self._con = con
         self._node = node
         self._table = table
+        self._policy = policy
         self.count_kept()
 
     def count_kept(self) -> None:
@@ -199,7 +203,7 @@ class OfferTable:
         covered = [hours.get(holder, 0) for holder in owed.settled]
         first = [one for one in able if one.node == self._node or one.node in owed.holders]
         users = [one for one in able if one.node in owed.users]
-        return choose_holder(first, covered, 0) or place_copy(
+        return choose_holder(first, covered, 0) or self._policy.place_copy(
             able, users, owed.cached, covered, owed.study.bytes
         )
 

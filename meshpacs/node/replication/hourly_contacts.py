@@ -21,7 +21,8 @@ from meshpacs.common.workers import UNTIL_WOKEN, Worker, logged
 from meshpacs.mesh.protocol.messages import AskSpace, Space
 from meshpacs.mesh.replication import presence
 from meshpacs.mesh.replication.exchange import renew_leases
-from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate, choose_partners
+from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate
+from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.membership.membership import Membership
@@ -136,7 +137,7 @@ class CopyContacts:
         for allowed in self._allowed_lists():
             some = {node: its for node, its in able.items() if not allowed or node in allowed}
             roomy = {node: h for node, h in some.items() if not _is_nearly_full(self.spaces[node])}
-            chosen |= dict.fromkeys(choose_partners(context.node, own_hours, roomy or some))
+            chosen |= dict.fromkeys(POLICY.choose_partners(context.node, own_hours, roomy or some))
         return [Candidate(context.node, own_hours, ANY_BYTES, 0), *map(online.__getitem__, chosen)]
 
     def with_space(self) -> dict[NodeId, Candidate]:
@@ -306,7 +307,7 @@ class CopyContacts:
         own_hours = hours.get(self._context.node, 0)
         for allowed in self._allowed_lists():
             some = {node: its for node, its in able.items() if not allowed or node in allowed}
-            chosen += choose_partners(self._context.node, own_hours, some)
+            chosen += POLICY.choose_partners(self._context.node, own_hours, some)
         return list(dict.fromkeys(chosen))
 
     async def _publish(self) -> None:

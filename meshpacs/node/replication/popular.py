@@ -4,10 +4,10 @@ import sqlite3
 from collections.abc import Callable, Iterable
 
 from meshpacs.common.ids import NodeId
-from meshpacs.common.limits import MAX_MEMBERS
 from meshpacs.mesh.protocol.messages import AskPopular, CopyReason, Popular, PopularStudy
-from meshpacs.mesh.replication.copy_count import DAY_S, CopyPolicy, wanted_copies
+from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.mesh.replication.demand_table import StudyDemand
+from meshpacs.mesh.replication.policy import POLICY, Study
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.readers.access import ReadAccess
@@ -106,17 +106,16 @@ class PopularStudies:
         if store is None:
             return ()
         today = self._context.clock.wall_s() // DAY_S
-        policy = CopyPolicy(config.copies_least, config.copies_most)
         return await store.do(
             lambda con: tuple(
-                _with_copies(con, each, policy, today)
+                _with_copies(con, each, config.copies_least, config.copies_most, today)
                 for each in store.demand.most_used(LISTED, today, only)
             )
         )
 
 
 def _with_copies(
-    con: sqlite3.Connection, used: StudyDemand, policy: CopyPolicy, today: int
+    con: sqlite3.Connection, used: StudyDemand, least: int, most: int, today: int
 ) -> PopularStudy:
     wanted, good, is_offered, cached = con.execute(
         "SELECT max(wanted, ?2), good,"
@@ -124,16 +123,16 @@ def _with_copies(
         " (SELECT count(*) FROM cached_at WHERE study_uid = ?1 AND clinic NOT IN"
         "  (SELECT holder FROM copies WHERE copies.study = studies.study AND NOT leaving))"
         " FROM studies WHERE study_uid = ?1",
-        (used.study_uid, policy.least),
+        (used.study_uid, least),
     ).fetchone()
     if good < wanted:
         reason = CopyReason.COPYING if is_offered else CopyReason.NO_PLACE
     elif good > wanted:
         reason = CopyReason.SURPLUS
-    elif wanted_copies(CopyPolicy(policy.least, MAX_MEMBERS), used.demand, 0) > policy.most:
+    elif POLICY.wanted_copies(Study(used.study_uid, used.demand, 0, least, most)) > most:
         reason = CopyReason.MOST
     else:
-        reason = CopyReason.DEMAND if wanted > policy.least else CopyReason.LEAST
+        reason = CopyReason.DEMAND if wanted > least else CopyReason.LEAST
     days_ago = max(0, today - used.last_day)
     return PopularStudy(
         used.study_uid,

@@ -105,17 +105,17 @@ def _content(content: Content) -> str:
 
 
 def _copies(scenario: Scenario) -> str:
-    table = scenario.copies
+    table, strategy = scenario.copies, brief(scenario.tree["copies"]["strategy"])
     if not isinstance(scenario.workload, Workload):
         return (
-            f"Copies: the studies of the workload are kept by the strategy {table.strategy}, from "
+            f"Copies: the studies of the workload are kept by the strategy {strategy}, from "
             f"{table.days:,} days before the searches on. Between {table.least} and {table.most} "
             "clinics shall hold a study. A clinic fetches the latest study that it has found."
         )
     return (
         f"Copies: for {table.days:,} days, and then during the searches, each clinic stores "
         f"{table.studies_a_day:,} studies "
-        f"of {table.study_mb:g} MB a day; copies are kept by the strategy {table.strategy}. "
+        f"of {table.study_mb:g} MB a day; copies are kept by the strategy {strategy}. "
         f"Between {table.least} and {table.most} clinics shall hold a study. "
         f"{table.lost_disks_percent} % of the disks are lost in a year. The searches are for "
         f"{scenario.content.contents:,} of these studies, rare and popular ones in turn."
@@ -252,15 +252,15 @@ def _default(each: "Field[Any]", hint: Any) -> str:
             return ""
         value = each.default_factory()
     choice = toml_tables.one_of(hint)
-    if choice is not None:
+    if choice is not None and not choice.words:
         return f'{{ {choice.key} = "{PLAIN if value is None else choice.name_of(value)}" }}'
     return toml_tables.value_to_toml(msgspec.to_builtins(value))
 
 
 def _kind(hint: Any) -> str:
     """Type and bounds of a field."""
-    if toml_tables.one_of(hint) is not None:
-        return "table"
+    if choice := toml_tables.one_of(hint):
+        return "text or table" if choice.words else "table"
     if get_origin(hint) is Annotated:
         inner, *marks = get_args(hint)
         return _kind(inner) + "".join(map(_bounds, marks))

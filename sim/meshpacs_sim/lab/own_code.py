@@ -24,9 +24,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from meshpacs.common.errors import LocalFault
-
-SCRIPT = ("__main__", "__mp_main__")
-"""Module names of the running script; processes of a sweep import it under the second."""
+from meshpacs_sim.choices import SCRIPT
 
 OUR_PACKAGES = ("meshpacs", "meshpacs_sim")
 

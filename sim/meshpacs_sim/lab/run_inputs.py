@@ -24,7 +24,7 @@ from meshpacs_sim.graphs.csr import Csr
 from meshpacs_sim.lab.scenario import ENGINE_NODES, Content, Scenario
 from meshpacs_sim.lab.timed_faults import PlannedFault, plan_faults, with_crashes
 from meshpacs_sim.lab.topology import Meshpacs, Snap
-from meshpacs_sim.replication.baselines import BASELINES, Baseline
+from meshpacs_sim.replication.baselines import simulation_of
 from meshpacs_sim.replication.calendar import Calendar
 from meshpacs_sim.replication.clinic_mesh import ClinicMesh
 from meshpacs_sim.replication.studies import Progress
@@ -139,14 +139,13 @@ class RunInputs:
         contents = scenario.content.contents
         simulation: CopySimulation | ClinicMesh
         if scenario.fidelity == "kernel":
-            kind = Baseline if table.strategy in BASELINES else CopySimulation
-            simulation = kind(table, calendar, seed, contents)
+            simulation = simulation_of(table, calendar, seed, contents)
         else:
             patients = self._patient_queries
             assert not isinstance(patients, PatientQueries)
             workload = patients or StudyWorkload(table, calendar, seed, contents)
             bandwidths = scenario.links.host_bandwidths(seed, self.size)
-            simulation = ClinicMesh(table, calendar, workload, bandwidths)
+            simulation = ClinicMesh(table, calendar, workload, bandwidths, seed)
         simulation.run(lambda day, days: self._progress(day, days + self._search_hours // 24))
         return simulation
 

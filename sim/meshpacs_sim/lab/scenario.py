@@ -9,6 +9,7 @@ import hashlib
 import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
@@ -17,13 +18,14 @@ from msgspec import Meta
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.text_files import parse_toml, read_text
+from meshpacs_sim.choices import OneOf
 from meshpacs_sim.churn.models import CHURN, ChurnTable, NoChurn
 from meshpacs_sim.lab import toml_tables
 from meshpacs_sim.lab.own_code import code_digests
 from meshpacs_sim.lab.timed_faults import Fault
-from meshpacs_sim.lab.toml_tables import InvalidValue, OneOf
+from meshpacs_sim.lab.toml_tables import InvalidValue
 from meshpacs_sim.lab.topology import TOPOLOGIES, Meshpacs, Regular, Snap, Topology, check
-from meshpacs_sim.replication.copies_table import ENGINE_STRATEGIES, CopiesTable
+from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.simulation.adversaries import ADVERSARY_TABLES, Adversaries, Liars, NoAdversaries
 from meshpacs_sim.simulation.conditions import Conditions
 from meshpacs_sim.simulation.latency import MODELS as LATENCIES
@@ -277,10 +279,8 @@ class Scenario:
 
     def _check_copies(self) -> None:
         self.copies.check(self.mesh.size)
-        if self.fidelity == "engine" and self.copies.strategy not in ENGINE_STRATEGIES:
-            raise ValueError(
-                f'has copies.strategy {self.copies.strategy}, which takes fidelity = "kernel"'
-            )
+        if self.fidelity == "engine" and self.copies.strategy == "oracle":
+            raise ValueError('has copies.strategy oracle, which takes fidelity = "kernel"')
         if self.fidelity == "kernel" and not isinstance(self.workload, Workload):
             raise ValueError(
                 "has copies.days and a workload that sets who holds what, which takes "
@@ -439,7 +439,7 @@ def _set(tree: dict[str, Any], path: str, value: Any) -> None:
         if not isinstance(inner, dict):
             raise LocalFault(f"{path}: {table} is not a table.", "Name a key of a scenario.")
         tree = inner
-    tree[key] = value
+    tree[key] = deepcopy(value)  # a later key may change a table
 
 
 def read_toml(file: Path) -> tuple[dict[str, Any], str]:

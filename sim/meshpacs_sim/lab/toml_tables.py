@@ -9,51 +9,16 @@ import difflib
 import json
 import math
 import re
-import sys
 from collections.abc import Mapping
-from dataclasses import MISSING, dataclass, field, fields, is_dataclass
-from pathlib import Path
+from dataclasses import MISSING, fields, is_dataclass
 from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.text_files import in_toml_terms
-from meshpacs_sim.lab.own_code import SCRIPT, import_current, with_own_line
-
-
-@dataclass(frozen=True, slots=True)
-class OneOf:
-    """Marks a field whose table selects its class by one of its keys."""
-
-    key: str
-    """The key that selects the class."""
-    classes: Mapping[str, type]
-    """The classes by the value of that key."""
-    depends_on: str = ""
-    """The key at the top of the file that decides which classes there are."""
-    other_classes: Mapping[str, Mapping[str, type]] = field(default_factory=dict)
-    """The classes by other values of `depends_on`; `classes` belongs to its default."""
-    default: str = ""
-    """The value of the key where a table lacks it; empty: the key is required."""
-    members: tuple[str, ...] = ()
-    """Members that a class needs to be selected as `package.module:Class`; empty: none can be."""
-
-    def name_of(self, value: object) -> str:
-        """The value of the key that selects the class of `value`.
-
-        Raises:
-            ValueError: no value does.
-        """
-        kind = type(value)
-        for classes in (self.classes, *self.other_classes.values()):
-            for name, known in classes.items():
-                if kind is known:
-                    return name
-        if self.members:
-            in_script = kind.__module__ in SCRIPT
-            return f"{_script_module() if in_script else kind.__module__}:{kind.__qualname__}"
-        raise ValueError(f"{kind.__name__} is none of {', '.join(self.classes)}")
+from meshpacs_sim.choices import OneOf, script_module
+from meshpacs_sim.lab.own_code import import_current, with_own_line
 
 
 class InvalidValue(Exception):
@@ -145,6 +110,16 @@ def _parse_value(hint: Any, value: object, path: str, top: Mapping[str, Any]) ->
 
 
 def _parse_choice(choice: OneOf, value: object, path: str, top: Mapping[str, Any]) -> Any:
+    if choice.words and isinstance(value, str):
+        if value in choice.words:
+            return value
+        if ":" not in value and value not in choice.classes:
+            known = dict.fromkeys((*choice.words, *choice.classes))
+            remedy = (
+                f"{_suggestion(value, known)} It is one of {', '.join(known)}, or module:Class."
+            )
+            raise InvalidValue(path, f"cannot be {value!r}", remedy.lstrip())
+        value = {choice.key: value}
     if not isinstance(value, dict):
         raise InvalidValue(path, "is not a table", f'Write [{path}] and {choice.key} = "…" below.')
     classes = choice.other_classes.get(str(top.get(choice.depends_on)), choice.classes)
@@ -176,7 +151,7 @@ def _import_class(name: str, members: tuple[str, ...], path: str) -> type:
     """
     module, _, qualified_name = name.partition(":")
     try:
-        kind: Any = import_current("__main__" if module == _script_module() else module)
+        kind: Any = import_current("__main__" if module == script_module() else module)
         for part in qualified_name.split("."):
             kind = getattr(kind, part)
     except Exception as error:  # the module's own code runs here, and can raise anything
@@ -192,14 +167,6 @@ def _import_class(name: str, members: tuple[str, ...], path: str) -> type:
     if missing:
         raise InvalidValue(path, f"names {name}, which lacks {', '.join(missing)}", "Define it.")
     return kind
-
-
-def _script_module() -> str:
-    """The name by which other programs can import the script that is running."""
-    script = sys.modules["__main__"]
-    if spec := getattr(script, "__spec__", None):
-        return str(spec.name)
-    return Path(getattr(script, "__file__", None) or "__main__").stem
 
 
 def _suggestion(word: object, known: Any) -> str:

@@ -1,47 +1,38 @@
-"""Replication strategies from the literature, to compare those of real nodes with.
-
-They run in the model of years, with its calendar, studies and requests.
-"""
+"""The model of years for a `Placement` or a `Replication`, whose copies take no time."""
 
 from collections.abc import Sequence
 
 import numpy as np
 
+from meshpacs_sim.replication.calendar import Calendar
+from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.replication.holders import pack
 from meshpacs_sim.replication.studies import Requests
 from meshpacs_sim.replication.years import CopySimulation
-from meshpacs_sim.strategies.placement import PLACEMENTS, divide_budget
+from meshpacs_sim.strategies.placement import Placement
+from meshpacs_sim.strategies.replication import Replication
 from meshpacs_sim.strategies.strategy import Int64s
 
-WALKERS = 32
-"""Random walkers of a search that leaves copies on its path, as in Lv et al. (2002)."""
 
-BASELINES = frozenset({"none", "owner", "path", *PLACEMENTS})
+def simulation_of(
+    table: CopiesTable, calendar: Calendar, seed: int, contents: int = 0
+) -> CopySimulation:
+    """The model of years that suits the table's policy."""
+    kind = Baseline if isinstance(table.policy, Placement | Replication) else CopySimulation
+    return kind(table, calendar, seed, contents)
 
 
 class Baseline(CopySimulation):
     """Copies at random clinics, or only where studies are retrieved, or none."""
 
-    def _first_wanted(self) -> Int64s:
-        table = self._table
-        if table.strategy not in PLACEMENTS:
-            return super()._first_wanted()
-        share, every = table.popular_percent / 100, table.popular_one_in
-        rates = np.full(every, (1 - share) / (every - 1))
-        rates[0] = share
-        weights = PLACEMENTS[table.strategy]().weights(rates)
-        wanted = divide_budget(weights, table.least * every, self._size)
-        self._random.shuffle(wanted[1:])
-        return np.resize(wanted, len(self.studies))
-
     def _make_copies(self, hour: int) -> None:
         new = np.arange(*self.studies.starts[hour : hour + 2])
         self.held.add(new, self.studies.origins[new].astype(np.int64))
-        if self._table.strategy in PLACEMENTS:
+        if not self._policy.rule:
             self._copy_at_random(new, np.flatnonzero(self._online).tolist())
 
     def _remove_copies(self, hour: int) -> None:
-        if self._table.strategy in PLACEMENTS:
+        if not self._policy.rule:
             super()._remove_copies(hour)
 
     def _copy_at_random(self, new: Int64s, online: Sequence[int]) -> None:
@@ -61,34 +52,31 @@ class Baseline(CopySimulation):
         studies = studies[self._wanted[studies] > 1]
         if not len(studies) or not len(able):
             return
-        targets = able[self._random.integers(0, len(able), len(studies))]
+        targets = able[self._policy.random.integers(0, len(able), len(studies))]
         free = ~self.held.has(studies, targets)
         now, targets = studies[free], targets[free]
         enough = self.held.count(now, self._everybody) >= self._wanted[now]
         self._totals["copies_made"] += len(now)
         self._totals["copies_needless"] += int(enough.sum())
-        self.held.add(now, targets)
-        self._copied[now] = True
-        self.used += np.bincount(targets, minlength=self._size)
+        self._add(now, targets)
         lacking = new[self.held.count(new, self._everybody) < self._wanted[new]]
         for clinic in np.unique(self.studies.origins[lacking]).tolist():
             self._queues[clinic].append(lacking[self.studies.origins[lacking] == clinic])
 
     def _use(self, served: Requests, hour: int) -> None:
-        """Keep studies where they were retrieved, and with `path` on the way there."""
-        if self._table.strategy not in {"owner", "path"}:
+        """Keep fetched studies where the rule says so, as long as there is space."""
+        if not self._policy.rule or self._table.strategy == "none":
             return
-        retrieved = ~self.held.has(served.studies, served.clinics)
-        clinics, studies = served.clinics[retrieved], served.studies[retrieved]
-        if self._table.strategy == "path":
-            online = np.flatnonzero(self.calendar.online[hour])
-            found = self.held.count(studies, pack(self.calendar.online[hour]))
-            between = -(-len(online) // (WALKERS * found)) - 1
-            self._totals["copies_made"] += int(between.sum())
-            studies = np.concatenate((studies, np.repeat(studies, between)))
-            clinics = np.concatenate((clinics, self._random.choice(online, between.sum())))
-        studies, clinics = np.divmod(np.unique(studies * self._size + clinics), self._size)
+        fetched, online = ~self.held.has(served.studies, served.clinics), self.calendar.online[hour]
+        fetches = Requests(served.clinics[fetched], served.studies[fetched])
+        owners = self.studies.origins[fetches.studies].astype(np.int64)
+        found = self.held.count(fetches.studies, pack(online))
+        clinics, studies = self._policy.kept(fetches, owners, found, online)
+        self._totals["copies_made"] = self._policy.pushed
         new = (self.used[clinics] < self._offered) & ~self.held.has(studies, clinics)
-        self.held.add(studies[new], clinics[new])
-        self._copied[studies[new]] = True
-        self.used += np.bincount(clinics[new], minlength=self._size)
+        self._add(studies[new], clinics[new])
+
+    def _add(self, studies: Int64s, clinics: Int64s) -> None:
+        self.held.add(studies, clinics)
+        self._copied[studies] = True
+        self.used += np.bincount(clinics, minlength=self._size)

@@ -8,17 +8,13 @@ from collections.abc import Iterable, Mapping
 from typing import Protocol
 
 from meshpacs.common.ids import NodeId
-from meshpacs.mesh.protocol.messages import (
-    AskSpace,
-    Message,
-    Promises,
-    Space,
-)
+from meshpacs.mesh.protocol.messages import AskSpace, Message, Promises, Space
 from meshpacs.mesh.replication import exchange
+from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.mesh.replication.lease_table import StudyHolders
 from meshpacs.mesh.replication.lru import IN_USE_S
 from meshpacs.mesh.replication.offer_table import AcceptedStudy
-from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate, choose_partners
+from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate
 from meshpacs.mesh.replication.presence import Attendance, OwnHours, count_hour
 from meshpacs_sim.replication.copy_hosts import (
     ANY_BYTES,
@@ -90,6 +86,7 @@ class Clinic(UsingHost):
         self.disk.owned.add(uid)
         if self.running:
             self.table.hold_own(leased_study(uid, self.node, instances), self.now_s)
+            self.demand.decide(uid, self.most, self.now_s // DAY_S)
             self._mesh.wake(self)
 
     def use(self, uid: str, instances: int = 0) -> None:
@@ -190,7 +187,7 @@ class Clinic(UsingHost):
         )
         present = self._present(each.node for each in others)
         able = {node: its for node, its in present.items() if not self._is_nearly_full(node)}
-        partners = choose_partners(self.node, self._mesh.hours[self.node], able)
+        partners = self.world.policy.choose_partners(self.node, self._mesh.hours[self.node], able)
         nodes = dict.fromkeys([*(node for (node,) in sharing), *partners])
         return [self.world.by_node[node] for node in nodes if node != self.node]
 
@@ -218,7 +215,7 @@ class Clinic(UsingHost):
             node: Candidate(node, its, spaces[node].offered_bytes, spaces[node].used_bytes)
             for node, its in able.items()
         }
-        partners = choose_partners(self.node, hours[self.node], roomy or able)
+        partners = self.world.policy.choose_partners(self.node, hours[self.node], roomy or able)
         members = [Candidate(self.node, hours[self.node], ANY_BYTES, 0)]
         members += [online[node] for node in partners]
         return self.offers.plan_offers(members, hours, self.now_s, online.values())

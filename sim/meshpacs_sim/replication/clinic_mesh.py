@@ -11,6 +11,8 @@ for searches.
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
+import numpy as np
+
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.mesh.protocol.messages import Message, Promises
 from meshpacs.mesh.replication.offer_table import AcceptedStudy
@@ -26,7 +28,8 @@ from meshpacs_sim.replication.copy_hosts import (
     Disk,
     Task,
 )
-from meshpacs_sim.replication.studies import DAY, TOTALS, Progress
+from meshpacs_sim.replication.policy_runner import PolicyRunner
+from meshpacs_sim.replication.studies import DAY, TOTALS, Progress, Requests, count_lost_disk
 from meshpacs_sim.replication.workloads import PatientWorkload, Requested, Stored, StudyWorkload
 from meshpacs_sim.simulation.conditions import Bandwidth
 from meshpacs_sim.simulation.transfers import COPY, FETCH, Transfer, TransferModel
@@ -53,17 +56,19 @@ class ClinicMesh(CopyMesh):
         calendar: Calendar,
         workload: StudyWorkload | PatientWorkload,
         bandwidths: Sequence[Bandwidth],
+        seed: int,
     ) -> None:
         """Begin without studies. A connection without a limit has `line_mbit`."""
         super().__init__(0)
         self._table, self._calendar, self._workload = table, calendar, workload
-        replicates = table.strategy != "none"
-        self.least = table.least if replicates else 1
+        self.policy: PolicyRunner = PolicyRunner(table, len(bandwidths), workload.study_count, seed)
+        self.least = self.policy.least
+        decides_unused = bool((self.policy.first_copies() > self.least).any())
         self.clinics = [Clinic(self, index, self, self) for index in range(len(bandwidths))]
         for clinic in self.clinics:
             clinic.space_bytes = round(table.space_gb * 1000 * MEGA)
             clinic.cache_bytes = round(table.cache_gb * 1000 * MEGA)
-            clinic.most = table.most if replicates else 1
+            clinic.most, clinic.decides_unused = self.policy.most, decides_unused
             self.hosts.append(clinic)
             self.by_node[clinic.node] = clinic
         self.hours: dict[NodeId, int] = dict.fromkeys(self.by_node, 0)
@@ -229,7 +234,8 @@ class ClinicMesh(CopyMesh):
     def _open(self, clinic: Clinic, study: int, holders: Collection[int]) -> bool:
         """Use a study that is here, or fetch it; returns whether that is possible."""
         if clinic.index in holders:
-            clinic.use(str(study))
+            if self.policy.notes_uses:
+                clinic.use(str(study))
             return True
         return str(study) in clinic.fetching or self._transfer(clinic, study, holders, None)
 
@@ -270,13 +276,28 @@ class ClinicMesh(CopyMesh):
                 self._transfer(clinic, study, self.holders[study] - {clinic.index}, accepted)
             elif accepted is None:
                 self._totals["bytes_fetched"] += transfer.size_bytes
-                if self._table.strategy != "none":
+                if self.policy.notes_uses:
                     clinic.use(str(study), self._instances(study))
+                elif self.policy.rule:
+                    self._keep(clinic, study)
             else:
                 self._totals["bytes_copied"] += transfer.size_bytes
                 self._totals["copies_made"] += 1
                 self._totals["copies_needless"] += self._is_needless(study, accepted.offerer)
                 self.spawn(clinic, clinic.copied(accepted))
+
+    def _keep(self, fetcher: Clinic, study: int) -> None:
+        """Keep a fetched study where the policy's rule says so, as long as there is space."""
+        online = np.array([self.linked(fetcher, each) for each in self.clinics])
+        found = max(1, online[list(self.holders[study])].sum())
+        row = np.array([[fetcher.index], [study], [self._studies[study].clinic], [found]])
+        for index in self.policy.kept(Requests(row[0], row[1]), row[2], row[3], online).clinics:
+            clinic = self.clinics[index]
+            others = clinic.disk.archive.keys() - clinic.disk.owned
+            if sum(map(clinic.size_of, others)) < clinic.space_bytes:
+                self.add(clinic, str(study), self._instances(study))
+                self._copied.add(study)
+        self._totals["copies_made"] = self.policy.pushed
 
     def _is_needless(self, study: int, coordinator: NodeId) -> bool:
         """Whether a holder still has the study, although its copy counts as lost."""
@@ -342,11 +363,7 @@ class ClinicMesh(CopyMesh):
         for uid in host.disk.archive:
             self._forget(host, uid)
         host.disk, host.running = Disk(), False
-        copied = len(self._copied.intersection(last))
-        self._totals["studies_lost"] += copied
-        self._totals["studies_lost_before_copy"] += len(last) - copied
-        self._totals["disks_lost"] += 1
-        self._totals["disks_with_losses"] += copied > 0
+        count_lost_disk(self._totals, len(last), len(self._copied.intersection(last)))
 
     # ------------------------------------------------------------ results
 

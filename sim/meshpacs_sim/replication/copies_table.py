@@ -1,9 +1,15 @@
 """The table `[copies]` of a scenario: how clinics keep copies of studies, for how long, and why."""
 
 from dataclasses import dataclass
-from typing import Annotated, Literal
+from typing import Annotated
 
 from msgspec import Meta
+
+from meshpacs.mesh.replication.policy import Policy
+from meshpacs_sim.choices import OneOf
+from meshpacs_sim.replication.policies import POLICIES, Even, NoCopies
+from meshpacs_sim.strategies.placement import PLACEMENTS
+from meshpacs_sim.strategies.replication import REPLICATIONS
 
 MAX_STUDIES = 100_000_000
 """Studies of one run. Each needs 20 bytes, and 8 for every 64 clinics."""
@@ -16,12 +22,12 @@ Count = Annotated[int, Meta(ge=0, le=100_000)]
 Percent = Annotated[int, Meta(ge=0, le=100)]
 Amount = Annotated[float, Meta(gt=0, le=1_000_000)]
 
-Strategy = Literal[
-    "meshpacs", "none", "even", "owner", "path", "uniform", "proportional", "square_root", "oracle"
-]
+NAMED: dict[str, type[Policy]] = {"meshpacs": Policy, "none": NoCopies, "oracle": Policy}
+NAMED |= {**REPLICATIONS, **PLACEMENTS}
 
-ENGINE_STRATEGIES = ("meshpacs", "none")
-"""The strategies that real nodes can have."""
+Strategy = OneOf(
+    "policy", POLICIES, members=("wanted_copies", "drop_order"), words=(*NAMED, "even")
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,13 +38,10 @@ class CopiesTable:
 
     days: Annotated[int, Meta(ge=0, le=MAX_DAYS)] = 0
     """Simulated days before the searches; 0: none, and the table `content` says who holds what."""
-    strategy: Strategy = "meshpacs"
-    """`meshpacs`: the decisions of real nodes. `none`: a study is only at its owner. The others
-    take the kernel. `even`: `even_copies`, placed as by real nodes, without demand or cache.
-    `owner`: a clinic that has retrieved a study keeps it. `path`: so do as many others as the
-    search had hops. `uniform`, `proportional`, `square_root`: copies at random clinics, `least` on
-    average, divided by how often a study will be retrieved. `oracle`: `meshpacs`, but it knows who
-    comes back."""
+    strategy: Annotated[str | Policy, Strategy] = "meshpacs"
+    """The replication policy: `meshpacs` (that of real nodes), `none`, `even`, `logarithmic`,
+    `owner`, `path`, `random`, `uniform`, `proportional`, `square_root`, `oracle`, your own
+    `module:Class`, or a table with parameters. docs/own-policies.md explains them."""
     least: Annotated[int, Meta(ge=1, le=16)] = 2
     """Number of clinics that shall hold each study."""
     most: Annotated[int, Meta(ge=1, le=16)] = 4
@@ -64,6 +67,9 @@ class CopiesTable:
     """Share of those from elsewhere that are popular."""
     popular_one_in: Annotated[int, Meta(ge=2, le=100_000)] = 1_000
     """One of so many studies is popular."""
+    zipf: Annotated[float, Meta(ge=0, le=2)] = 0.0
+    """Above 0, this exponent s replaces `popular_percent`: each study has a random rank i, and is
+    requested from elsewhere in proportion to 1 / i^s at any age. The first ranks are popular."""
     holidays: Annotated[int, Meta(ge=0, le=100)] = 10
     """Public holidays a year, others in each time zone. Nodes that are always on stay on."""
     vacation_days: Annotated[int, Meta(ge=0, le=100)] = 14
@@ -78,6 +84,19 @@ class CopiesTable:
     """Share of the clinics whose disk is lost, a year."""
     replaced_days: Annotated[int, Meta(ge=0, le=100)] = 3
     """Days until the node is back, with an empty disk."""
+
+    @property
+    def policy(self) -> Policy:
+        """The policy that `strategy` names."""
+        if not isinstance(self.strategy, str):
+            return self.strategy
+        return Even(self.even_copies) if self.strategy == "even" else NAMED[self.strategy]()
+
+    @property
+    def policy_name(self) -> str:
+        """The name of the policy, without its module and parameters."""
+        name = self.strategy if isinstance(self.strategy, str) else Strategy.name_of(self.strategy)
+        return name.rpartition(":")[2].replace("_", " ")
 
     def search_hours(self, clinics: int, hours: int) -> int:
         """For how many of these hours of searches the clinics can go on, within `MAX_STUDIES`."""

@@ -31,6 +31,7 @@ from meshpacs.mesh.replication import exchange
 from meshpacs.mesh.replication.lease_table import LeaseTable, StudyHolders
 from meshpacs.mesh.replication.offer_table import AcceptedStudy, OfferTable
 from meshpacs.mesh.replication.placement import Candidate
+from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.mesh.replication.presence import ALWAYS, Attendance, count_hour
 
 BEGIN_S = 1_800_000_000
@@ -152,7 +153,7 @@ class CopyHost:
         self.started_s = self.world.now_s
         self.spaces = {}
         self.table = LeaseTable(self.disk.con, self.node, self.world.least, self.now_s)
-        self.offers = OfferTable(self.disk.con, self.node, self.table)
+        self.offers = OfferTable(self.disk.con, self.node, self.table, self.world.policy)
         self.compare_archive()
         self.offers.repeat_offers()
 
@@ -402,6 +403,7 @@ class CopyMesh:
         self.draws = Draws(seed, b"copies")
         self.now_s = BEGIN_S
         self.least = 2 + (self.draws.below("least", 4) == 0)
+        self.policy = POLICY
         self.hosts: list[CopyHost] = []
         self.by_node: dict[NodeId, CopyHost] = {}
         self.origins: dict[str, NodeId] = {}

@@ -12,6 +12,7 @@ import numpy.typing as npt
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.replication.calendar import Calendar
 from meshpacs_sim.replication.copies_table import CopiesTable
+from meshpacs_sim.simulation.distributions import popularity
 from meshpacs_sim.strategies.strategy import Bools, Int64s
 
 Int16s = npt.NDArray[np.int16]
@@ -41,6 +42,14 @@ TOTALS = (
 
 Progress = Callable[[int, int], None]
 """Is called with the number of simulated days and of all days."""
+
+
+def count_lost_disk(totals: dict[str, int], lost: int, copied: int) -> None:
+    """Count a disk with the last copy of `lost` studies, of which `copied` once had another."""
+    totals["studies_lost"] += copied
+    totals["studies_lost_before_copy"] += lost - copied
+    totals["disks_lost"] += 1
+    totals["disks_with_losses"] += copied > 0
 
 
 class Requests(NamedTuple):
@@ -78,6 +87,7 @@ class Studies:
         """The owner of each study."""
         self._by_clinic = np.argsort(self.origins, kind="stable").astype(np.int32)
         self._first = np.concatenate(([0], np.cumsum(self._made[-1])))
+        self._rate_sums = np.cumsum(request_rates(table, len(self), seed))
 
     def __len__(self) -> int:
         return len(self.origins)
@@ -103,6 +113,10 @@ class Studies:
         latest_popular = _latest(self._random, np.full(count, popular_made))
         studies = np.where(popular, latest_popular * table.popular_one_in, studies)
         exists = np.where(popular, latest_popular, latest) >= 0
+        if table.zipf and (made := self.starts[hour]):
+            drawn = self._random.random(count) * self._rate_sums[made - 1]
+            studies = np.where(elsewhere, np.searchsorted(self._rate_sums, drawn), studies)
+            exists |= elsewhere
         return Requests(clinics[exists], studies[exists].astype(np.int64))
 
     def kinds(self, requests: Requests, hour: int) -> dict[str, Bools]:
@@ -128,6 +142,16 @@ class Studies:
         drawn = random.integers(low, np.maximum(low + 1, high - 1))
         studies[::2] = np.minimum(drawn + (drawn >= rare), made - 1)
         return studies
+
+
+def request_rates(table: CopiesTable, count: int, seed: int) -> npt.NDArray[np.float64]:
+    """How often other clinics request each of `count` studies. A shorter array repeats."""
+    share, every = table.popular_percent / 100, table.popular_one_in
+    if not table.zipf:
+        return np.array([share] + [(1 - share) / (every - 1)] * (every - 1))
+    lots = np.random.Generator(np.random.PCG64((seed, 1))).random(count)
+    ranks = np.argsort(np.lexsort((lots, np.arange(count) % every > 0)))
+    return np.diff(np.array((0, *popularity(count, round(100 * table.zipf))), np.float64))[ranks]
 
 
 def _latest(random: np.random.Generator, made: Int64s) -> Int64s:

@@ -1,12 +1,14 @@
 """Which clinics have used which studies, and their caches, for the model of years."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from itertools import islice
 
 import numpy as np
 
 from meshpacs.mesh.replication.copy_count import KEPT_DAYS, demand
+from meshpacs.mesh.replication.lru import CachedCopy
 from meshpacs_sim.replication.holders import Holders
+from meshpacs_sim.replication.policy_runner import PolicyRunner
 from meshpacs_sim.replication.studies import Int16s, Requests
 from meshpacs_sim.strategies.strategy import Bools, Int64s
 
@@ -64,8 +66,8 @@ class Caches:
         """Begin with empty caches for `capacity` studies each."""
         self.held = Holders(studies, clinics)
         self._capacity = capacity
-        self._orders: list[dict[int, None]] = [{} for _ in range(clinics)]
-        """The studies of each clinic, the least recently used first."""
+        self._orders: list[dict[int, int]] = [{} for _ in range(clinics)]
+        """The studies of each clinic with the time of their latest use, the oldest first."""
 
     def has(self, study: int, clinic: int) -> bool:
         """Whether a clinic has a study in its cache."""
@@ -75,12 +77,12 @@ class Caches:
         """The number of studies in each cache."""
         return [len(order) for order in self._orders]
 
-    def add(self, studies: Int64s, clinics: Int64s) -> None:
+    def add(self, studies: Int64s, clinics: Int64s, now_s: int) -> None:
         """Note that each of these clinics has fetched a study, or has used it again."""
         self.held.add(studies, clinics)
         for study, clinic in zip(studies.tolist(), clinics.tolist(), strict=True):
             self._orders[clinic].pop(study, None)
-            self._orders[clinic][study] = None
+            self._orders[clinic][study] = now_s
 
     def remove(self, studies: Int64s, clinics: Int64s) -> None:
         """Remove a study from the cache of each of these clinics."""
@@ -93,12 +95,19 @@ class Caches:
         self.held.remove(np.array(list(self._orders[clinic]), np.int64), clinic)
         self._orders[clinic].clear()
 
-    def excess(self, online: Bools) -> Requests:
-        """The least recently used studies that do not fit into the caches of online clinics."""
+    def excess(self, online: Bools, policy: PolicyRunner, size: int) -> Requests:
+        """The studies, of `size` bytes each, that do not fit into the caches of online clinics."""
+
+        def ordered(used_s: dict[int, int]) -> Iterable[int]:
+            if not policy.overrides("drop_order"):
+                return used_s
+            copies = (CachedCopy(when, str(study), size) for study, when in used_s.items())
+            return (int(each.study_uid) for each in policy.drop_order(copies))
+
         pairs = [
             (clinic, study)
             for clinic, order in enumerate(self._orders)
             if len(order) > self._capacity and online[clinic]
-            for study in islice(order, len(order) - self._capacity)
+            for study in islice(ordered(order), len(order) - self._capacity)
         ]
         return Requests(*np.array(pairs, np.int64).reshape(-1, 2).T)

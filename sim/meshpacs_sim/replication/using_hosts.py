@@ -12,7 +12,7 @@ from meshpacs.mesh.protocol.messages import (
     Released,
     ReportRetrievals,
 )
-from meshpacs.mesh.replication.copy_count import DAY_S, CopyPolicy
+from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.mesh.replication.demand_table import DemandTable
 from meshpacs.mesh.replication.lru import CachedCopy, choose_dropped
 from meshpacs.mesh.replication.presence import ALWAYS
@@ -29,14 +29,16 @@ from meshpacs_sim.replication.copy_hosts import (
 class UsingHost(CopyHost):
     """One node, with the `DemandTable` and a cache."""
 
-    most = CopyPolicy().most
+    most = 4
     cache_bytes = ANY_BYTES
+    decides_unused = False
+    """Whether the policy may want more than `least` copies of a study that nobody has used."""
     demand: DemandTable
     _decided_day = 0
 
     def start(self) -> None:
         super().start()
-        self.demand = DemandTable(self.disk.con, self.node, self.table)
+        self.demand = DemandTable(self.disk.con, self.node, self.table, self.world.policy)
         self._decided_day = 0
         self.update_wanted()
 
@@ -83,6 +85,8 @@ class UsingHost(CopyHost):
         if self._decided_day != (today := self.now_s // DAY_S):
             self._decided_day = today
             self.demand.update_wanted(self.most, today)
+            for uid in self.disk.archive if self.decides_unused else ():
+                self.demand.decide(uid, self.most, today)
 
     def report_uses(self) -> Task:
         """Tell the coordinators which studies were used here."""
@@ -138,7 +142,8 @@ class UsingHost(CopyHost):
         while self.cache_bytes < ANY_BYTES:
             cached = self.cached()
             excess = sum(copy.bytes for copy in cached) - self.cache_bytes
-            if not (chosen := choose_dropped(cached, excess, self.now_s, tried.__contains__)):
+            order = self.world.policy.drop_order(cached)
+            if not (chosen := choose_dropped(order, excess, self.now_s, tried.__contains__)):
                 return
             for copy in chosen:
                 tried.add(copy.study_uid)

@@ -48,6 +48,7 @@ class StudyWorkload:
         """Searches are for `contents` of the studies."""
         self._calendar, self._contents = calendar, contents
         self._studies = Studies(table, calendar, seed + 1)
+        self.study_count = len(self._studies)
         self._size_bytes = round(table.study_mb * 1_000_000)
         self._random = np.random.Generator(np.random.PCG64(seed + 2))
 
@@ -107,6 +108,7 @@ class PatientWorkload:
                     self._queries.append(PatientQuery(when, clinic, indexes[patient]))
                     if len(self._queries) == searches:
                         break
+        self.study_count = max(1, studies)
         self.patients = list(indexes)
         """The workload's own number of each patient."""
 

@@ -15,15 +15,8 @@ from hashlib import sha256
 import numpy as np
 
 from meshpacs.common.ids import Micros, NodeId
-from meshpacs.mesh.replication.copy_count import CopyPolicy, wanted_copies
-from meshpacs.mesh.replication.placement import (
-    NEARLY_FULL,
-    Candidate,
-    choose_partners,
-    choose_surplus,
-    coordinator_of,
-    place_copy,
-)
+from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate, coordinator_of
+from meshpacs.mesh.replication.policy import Study
 from meshpacs.mesh.replication.presence import (
     GONE_HOURS,
     WEEK,
@@ -35,8 +28,16 @@ from meshpacs_sim.churn.models import HOUR
 from meshpacs_sim.replication.calendar import LEARNING_DAYS, Calendar
 from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.replication.holders import Holders, Words, pack, unpack
+from meshpacs_sim.replication.policy_runner import PolicyRunner
 from meshpacs_sim.replication.removal import REMOVED, Removal
-from meshpacs_sim.replication.studies import DAY, TOTALS, Progress, Requests, Studies
+from meshpacs_sim.replication.studies import (
+    DAY,
+    TOTALS,
+    Progress,
+    Requests,
+    Studies,
+    count_lost_disk,
+)
 from meshpacs_sim.replication.uses import Caches, Uses
 from meshpacs_sim.strategies.strategy import Copies, Int64s
 
@@ -58,9 +59,9 @@ class CopySimulation:
         self.studies = Studies(table, self.calendar, seed + 1)
         count = len(self.studies)
         self.held = Holders(count, size)
-        self._policy = CopyPolicy(table.least, table.most)
-        self._random = np.random.Generator(np.random.PCG64(seed + 2))
-        self._wanted = self._first_wanted()
+        self._policy = PolicyRunner(table, size, count, seed)
+        self._study_bytes = max(1, round(table.study_mb * 1_000_000))
+        self._wanted = self._policy.first_copies()
         self._needs_several = bool((self._wanted > 2).any())
         """Whether new studies need more than one copy."""
         self._uses = Uses(self.studies.origins)
@@ -89,20 +90,13 @@ class CopySimulation:
         self._online: list[bool] = []
         """The clinics that are online in this hour."""
         self._candidates: list[Candidate] = []
-        """All clinics with their space in studies, as they tell it once an hour."""
+        """All clinics with their space, as they tell it once an hour."""
         self._offered = round(table.space_gb * 1000 / table.study_mb)
         self.used = np.zeros(size, np.int64)
         """Studies that each clinic holds for others."""
         self._hourly = max(1, round(table.line_mbit * 3600 / 8 / table.study_mb))
         self._removal = Removal(self.held, self.studies.origins, size, table.least)
         self._totals = dict.fromkeys(TOTALS, 0)
-
-    def _first_wanted(self) -> Int64s:
-        """How many clinics shall hold each study when it is received."""
-        table, count = self._table, len(self.studies)
-        if table.strategy == "even":
-            return (table.even_copies + self._random.random(count)).astype(np.int64)
-        return np.full(count, table.least)
 
     def run(self, progress: Progress = lambda *_: None) -> None:
         """Simulate the days before the searches."""
@@ -116,6 +110,10 @@ class CopySimulation:
         """Simulate the hours that have ended at this time of the searches."""
         while self._hour < min(self.calendar.start + when // HOUR, self.calendar.hours):
             self._run_hour()
+
+    @property
+    def _now_s(self) -> int:
+        return (self.calendar.first_hour + self._hour - 1) * 3600
 
     def _run_hour(self) -> None:
         hour = self._hour
@@ -165,11 +163,7 @@ class CopySimulation:
                 self.used[loss.clinic] = 0
                 self._caches.clear(loss.clinic)
                 lost = had[~self._holders(had, self._everybody).any(axis=0)]
-                copied = int(self._copied[lost].sum())
-                self._totals["studies_lost"] += copied
-                self._totals["studies_lost_before_copy"] += len(lost) - copied
-                self._totals["disks_lost"] += 1
-                self._totals["disks_with_losses"] += copied > 0
+                count_lost_disk(self._totals, len(lost), int(self._copied[lost].sum()))
             if loss.end == hour and loss.clinic in self._missing:
                 self._examine(self._missing.pop(loss.clinic))
 
@@ -229,8 +223,10 @@ class CopySimulation:
     def _make_copies(self, hour: int) -> None:
         sends, receives = ([self._hourly] * self._size for _ in range(2))
         self._candidates = [
-            Candidate(node, self._members[node].hours, self._offered, used)
-            for node, used in zip(self._nodes, self.used.tolist(), strict=True)
+            Candidate(node, self._members[node].hours, self._offered * self._study_bytes, used)
+            for node, used in zip(
+                self._nodes, (self.used * self._study_bytes).tolist(), strict=True
+            )
         ]
         first, last = self.studies.starts[hour : hour + 2]
         new = np.arange(first, last)
@@ -341,7 +337,7 @@ class CopySimulation:
             else:
                 able = [self._candidates[each] for each in possible]
                 using = [self._candidates[each] for each in users if each in possible]
-                chosen = place_copy(able, using, cached, hours, 1)
+                chosen = self._policy.place_copy(able, using, cached, hours, self._study_bytes)
                 if chosen is None:
                     break
                 target = self._number[chosen.node]
@@ -403,7 +399,7 @@ class CopySimulation:
                 member = self._members[self._nodes[other]]
                 if now >= member.away_until_hour:
                     present[self._nodes[other]] = member.hours
-            chosen = choose_partners(own, self._members[own].hours, present)
+            chosen = self._policy.choose_partners(own, self._members[own].hours, present)
             partners = self._partners[clinic] = [self._number[node] for node in chosen]
         return partners
 
@@ -419,13 +415,15 @@ class CopySimulation:
 
     def _use(self, served: Requests, hour: int) -> None:
         """Cache the studies that clinics have fetched, and decide anew how many shall hold them."""
-        if self._table.strategy == "even":
+        if not self._policy.notes_uses:
             return
         clinics, studies = served
         fetched = ~self.held.has(studies, clinics)
-        self._caches.add(studies[fetched], clinics[fetched])
+        self._caches.add(studies[fetched], clinics[fetched], self._now_s)
         day = (self.calendar.first_hour + hour) // DAY
         deciding = self._uses.note(served, day)
+        if self._policy.overrides("wanted_copies"):  # then one user may matter
+            deciding = studies.tolist()
         if hour % DAY == 0:
             self._uses.forget_old(day)
             deciding += np.flatnonzero(self._wanted > self._policy.least).tolist()
@@ -433,7 +431,7 @@ class CopySimulation:
         if more:
             self._examine(np.array(more))
         online = self.calendar.online[hour]
-        oldest = self._caches.excess(online)
+        oldest = self._caches.excess(online, self._policy, self._study_bytes)
         confirmed = online[self.studies.origins[oldest.studies]] & (
             self.held.count(oldest.studies, self._everybody) >= self._policy.least
         )
@@ -442,9 +440,9 @@ class CopySimulation:
 
     def _decide(self, study: int, day: int) -> bool:
         """Set how many clinics shall hold a study; returns whether they are more than before."""
-        before = int(self._wanted[study])
-        wanted = wanted_copies(self._policy, self._uses.demand(study, day), before)
-        self._wanted[study] = wanted
+        before, policy = int(self._wanted[study]), self._policy
+        facts = Study(str(study), self._uses.demand(study, day), before, policy.least, policy.most)
+        wanted = self._wanted[study] = policy.wanted_copies(facts)
         if wanted < before:
             self._end_leases(study, wanted)
         return wanted > before
@@ -456,8 +454,8 @@ class CopySimulation:
         hours = {self._nodes[each]: self._members[self._nodes[each]].hours for each in holders}
         users = [self._nodes[each] for each in self._uses.clinics(study)]
         staying = hours.pop(self._nodes[owner], 0)
-        for node in choose_surplus(hours, staying, users, len(holders) - wanted):
+        for node in self._policy.choose_surplus(hours, staying, users, len(holders) - wanted):
             self.held.remove(studies, self._number[node])
             self.used[self._number[node]] -= 1
             if node in users:
-                self._caches.add(studies, np.array([self._number[node]]))
+                self._caches.add(studies, np.array([self._number[node]]), self._now_s)

@@ -52,7 +52,7 @@ def _replication(line: Sequence[Summary]) -> str:
     table = line[0].group.scenario.copies
     holders = [found.value for each in line if (found := each.estimate("holders"))]
     words = {"meshpacs": "by popularity", "even": "spread evenly", "none": "no replication"}
-    name = words.get(table.strategy, table.strategy.replace("_", " "))
+    name = words.get(table.policy_name, table.policy_name)
     if table.strategy == "meshpacs" and table.least == table.most and not table.cache_gb:
         return f"{table.least} copies of each study"
     if table.strategy == "none":
@@ -101,6 +101,6 @@ def copies_kept(summaries: Sequence[Summary]) -> Iterator[Plot]:
         ),
     ]
     if all(len(each.values) == len(kept) for column in columns for each in column.marks):
-        strategies = [each.group.scenario.copies.strategy.replace("_", " ") for each in kept]
+        strategies = [each.group.scenario.copies.policy_name for each in kept]
         names = strategies if len(set(strategies)) == len(kept) else [e.group.name for e in kept]
         yield dot_plot("copies-kept", "Copies kept by clinics", names, columns)

@@ -16,8 +16,11 @@ import numpy as np
 import numpy.typing as npt
 from msgspec import Meta
 
+from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.prng import draw as draw_int
 from meshpacs.mesh.protocol.prng import word
+from meshpacs.mesh.replication.policy import Policy
+from meshpacs_sim.choices import wrong_result
 from meshpacs_sim.graphs.csr import Csr
 from meshpacs_sim.kernel.compiler import Word, below, compiled, draw
 from meshpacs_sim.strategies.replication import REPLICATIONS, Replication
@@ -37,8 +40,11 @@ _CONTENT, _ASKER = word(b"lab/earlier content"), word(b"lab/earlier asker")
 
 
 @dataclass(frozen=True)
-class Placement(Parameters, ABC):
-    """A budget of copies and a rule how to divide it."""
+class Placement(Parameters, Policy, ABC):
+    """A budget of copies and a rule how to divide it.
+
+    As `copies.strategy`, its budget is `copies.least` for each study.
+    """
 
     name: ClassVar[str]
 
@@ -49,6 +55,12 @@ class Placement(Parameters, ABC):
     def weights(self, rates: Floats) -> Floats:
         """The proportions of copies, for contents requested at these rates."""
 
+    def choose_partners(
+        self, node: NodeId, _hours: int, members: Mapping[NodeId, int]
+    ) -> list[NodeId]:
+        """Any member can get a copy."""
+        return [each for each in members if each != node]
+
     def place(self, rates: npt.ArrayLike, nodes: int, seed: int) -> Copies:
         """Place copies of contents that are requested at these rates, in any unit.
 
@@ -56,14 +68,20 @@ class Placement(Parameters, ABC):
             ValueError: the rates or the budget are impossible.
         """
         numbers = np.asarray(rates, np.float64)
-        if (
-            not len(numbers)
-            or not np.isfinite(numbers).all()
-            or numbers.min() < 0
-            or not numbers.max()
-        ):
+        if not _are_weights(numbers):
             raise ValueError("rates of queries must be finite, none negative, and one above 0")
-        return random_holders(divide_budget(self.weights(numbers), self.budget, nodes), nodes, seed)
+        return random_holders(self.divide(numbers, self.budget, nodes), nodes, seed)
+
+    def divide(self, rates: Floats, budget: int, nodes: int) -> Int64s:
+        """The number of copies of each content. Raises `ValueError` for impossible weights."""
+        weights = np.asarray(self.weights(rates), np.float64)
+        if weights.shape != rates.shape or not _are_weights(weights):
+            raise wrong_result(self.weights, weights.tolist(), "a weight for each rate, from 0")
+        return divide_budget(weights, budget, nodes)
+
+
+def _are_weights(numbers: Floats) -> bool:
+    return bool(numbers.any() and np.isfinite(numbers).all() and numbers.min() >= 0)
 
 
 @dataclass(frozen=True)

@@ -13,13 +13,17 @@ copying takes, and the size of a copy.
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
+from operator import index
 from typing import Annotated, ClassVar
 
 import numpy as np
 from msgspec import Meta
 
 from meshpacs.mesh.protocol.prng import draw, word
+from meshpacs.mesh.replication.policy import Policy, Study
+from meshpacs_sim.choices import wrong_result
 from meshpacs_sim.strategies.random_search import RandomWalks
 from meshpacs_sim.strategies.scene_arrays import new_counts, scene_arrays
 from meshpacs_sim.strategies.strategy import (
@@ -39,7 +43,7 @@ _CHOICE, _EVICTION = word(b"replication/choice"), word(b"replication/eviction")
 
 
 @dataclass(frozen=True)
-class Replication(Parameters, ABC):
+class Replication(Parameters, Policy, ABC):
     """A rule which nodes keep a copy after a search, and the random walkers that search."""
 
     name: ClassVar[str]
@@ -74,6 +78,19 @@ class Replication(Parameters, ABC):
         last search whose walkers visited it.
         """
 
+    def wanted_copies(self, study: Study) -> float:  # noqa: ARG002
+        """As `copies.strategy`, a rule gives no leases: only fetches leave copies."""
+        return 1
+
+    def checked_holders(self, search: int, seed: int, path: Int32s, visited: Int32s) -> list[int]:
+        """The result of `new_holders`. Raises `ValueError` unless these are nodes."""
+        nodes = self.new_holders(search, seed, path, visited)
+        with suppress(TypeError):
+            nodes = [*map(index, nodes)]
+            if all(0 <= each < len(visited) for each in nodes):
+                return nodes
+        raise wrong_result(self.new_holders, nodes, f"a list of nodes, 0 to {len(visited) - 1}")
+
     def replicate(self, scene: Scene, searches: Searches) -> Copies:
         """Do all searches one after another; returns the copies that there are then."""
         arrays = scene_arrays(scene, searches)
@@ -92,7 +109,7 @@ class Replication(Parameters, ABC):
             holds[storage.held[content]] = search
             path = walks.walk(search, holds)
             if len(path):
-                for node in self.new_holders(search, scene.seed, path, walks.visited):
+                for node in self.checked_holders(search, scene.seed, path, walks.visited):
                     storage.add(node, content)
         return storage.copies()
 
@@ -116,7 +133,7 @@ class Path(Replication):
 
     def new_holders(self, search: int, seed: int, path: Int32s, visited: Int32s) -> list[int]:  # noqa: ARG002
         """All nodes of the path keep a copy."""
-        return list(dict.fromkeys(path[:-1].tolist()))
+        return list(path[:-1].tolist())
 
 
 @dataclass(frozen=True)

@@ -4,14 +4,11 @@ import pytest
 
 from meshpacs.common.ids import NodeId
 from meshpacs.mesh.replication.placement import (
-    PARTNERS,
     Candidate,
     choose_holder,
-    choose_partners,
-    choose_surplus,
     coordinator_of,
-    place_copy,
 )
+from meshpacs.mesh.replication.policy import PARTNERS, POLICY
 from meshpacs.mesh.replication.presence import ALWAYS
 
 A, B, C, D = (NodeId(bytes([number]) * 32) for number in range(4))
@@ -44,28 +41,28 @@ def test_nobody_is_chosen_without_space():
 def test_partners_are_few_and_complement_the_nodes_hours():
     nodes = [NodeId(number.to_bytes(32, "big")) for number in range(100)]
     members = {node: NIGHT if at % 2 else DAY for at, node in enumerate(nodes)}
-    partners = choose_partners(nodes[0], DAY, members)
+    partners = POLICY.choose_partners(nodes[0], DAY, members)
     assert len(partners) == PARTNERS == len(set(partners))
     assert all(members[partner] == NIGHT for partner in partners)
-    assert partners != choose_partners(nodes[2], DAY, members)
+    assert partners != POLICY.choose_partners(nodes[2], DAY, members)
 
 
 def test_one_member_with_better_hours_is_not_everybodys_only_partner():
     members = {NodeId(number.to_bytes(32, "big")): DAY for number in range(50)}
     members[B] = ALWAYS
-    assert len(choose_partners(A, DAY, members)) == PARTNERS
+    assert len(POLICY.choose_partners(A, DAY, members)) == PARTNERS
 
 
 def test_a_partner_that_is_left_out_is_replaced_and_the_others_stay():
     members = {NodeId(number.to_bytes(32, "big")): ALWAYS for number in range(50)}
-    partners = choose_partners(A, ALWAYS, members)
+    partners = POLICY.choose_partners(A, ALWAYS, members)
     del members[partners[0]]
-    assert choose_partners(A, ALWAYS, members)[:-1] == partners[1:]
+    assert POLICY.choose_partners(A, ALWAYS, members)[:-1] == partners[1:]
 
 
 def test_a_node_is_not_its_own_partner():
-    assert choose_partners(A, DAY, {A: NIGHT}) == []
-    assert choose_partners(A, DAY, {A: NIGHT, B: DAY}) == [B]
+    assert POLICY.choose_partners(A, DAY, {A: NIGHT}) == []
+    assert POLICY.choose_partners(A, DAY, {A: NIGHT, B: DAY}) == [B]
 
 
 def test_the_member_where_a_study_was_received_decides():
@@ -90,21 +87,21 @@ def _member(name, hours, free=100):
 
 def test_a_cached_copy_gets_the_lease_even_if_it_adds_no_hours():
     partner, user, cached = _member(b"p", ALWAYS), _member(b"u", ALWAYS), _member(b"c", 0b01)
-    assert place_copy([partner], [user, cached], [cached.node], [0b01], 1) == cached
+    assert POLICY.place_copy([partner], [user, cached], [cached.node], [0b01], 1) == cached
     full = _member(b"c", 0b01, free=0)
-    assert place_copy([partner], [user, full], [full.node], [0b01], 1) == user
+    assert POLICY.place_copy([partner], [user, full], [full.node], [0b01], 1) == user
 
 
 def test_a_user_gets_the_copy_unless_only_a_partner_adds_hours():
     partner, user = _member(b"p", 0b111), _member(b"u", 0b011, free=50)
-    assert place_copy([partner], [user], [], [0b001], 1) == user
-    assert place_copy([partner], [user], [], [0b011], 1) == partner
-    assert place_copy([partner], [user], [], [0b111], 1) == user
-    assert place_copy([partner], [], [], [0b111], 1) == partner
+    assert POLICY.place_copy([partner], [user], [], [0b001], 1) == user
+    assert POLICY.place_copy([partner], [user], [], [0b011], 1) == partner
+    assert POLICY.place_copy([partner], [user], [], [0b111], 1) == user
+    assert POLICY.place_copy([partner], [], [], [0b111], 1) == partner
 
 
 def test_the_leases_end_that_cover_the_fewest_hours_and_first_those_of_users():
     day, night, other_day = (NodeId(name * 32) for name in (b"a", b"b", b"c"))
     holders = {day: 0b01, night: 0b10, other_day: 0b01}
-    assert choose_surplus(holders, 0b01, [day, night], 2) == [day, other_day]
-    assert choose_surplus(holders, 0b01, [], 0) == []
+    assert POLICY.choose_surplus(holders, 0b01, [day, night], 2) == [day, other_day]
+    assert POLICY.choose_surplus(holders, 0b01, [], 0) == []

@@ -85,9 +85,9 @@ def test_a_copy_waits_until_another_node_can_be_reached(diary, kind):
     assert diary(*arrivals, faults=[fault])[1]["copies_made"] == 1
 
 
-def test_only_the_strategies_of_real_nodes_run_with_the_engine():
-    with pytest.raises(LocalFault, match='strategy path, which takes fidelity = "kernel"'):
-        Scenario.of({"copies": {"days": 1, "strategy": "path"}})
+def test_the_engine_has_no_oracle():
+    with pytest.raises(LocalFault, match='strategy oracle, which takes fidelity = "kernel"'):
+        Scenario.of({"copies": {"days": 1, "strategy": "oracle"}})
 
 
 @cache

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from meshpacs_sim.churn.models import DAY, OfficeHoursTable
-from meshpacs_sim.replication.baselines import BASELINES, Baseline
+from meshpacs_sim.replication.baselines import simulation_of
 from meshpacs_sim.replication.calendar import Calendar
 from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.replication.holders import pack
@@ -23,8 +23,7 @@ SMALL = {"days": 19, "studies_a_day": 20, "requests_a_day": 20, "cache_gb": 0}
 def simulate(seed=1, size=SIZE, **values):
     churn = OfficeHoursTable(stay_on_percent=40, left_on_percent=0, zones=(-1, 0, 1)).model(size)
     table = CopiesTable(**{**SMALL, **values})
-    kind = Baseline if table.strategy in BASELINES else CopySimulation
-    simulation = kind(table, Calendar(table, churn, size, seed), seed)
+    simulation = simulation_of(table, Calendar(table, churn, size, seed), seed)
     simulation.run()
     return simulation
 

@@ -1,0 +1,131 @@
+"""`Policy`: how many copies a study has, where they go, and which are dropped.
+
+Its methods are the decisions of real nodes. The simulator runs subclasses in their place
+(docs/own-policies.md). A policy has no state and does no I/O. It only chooses: whatever it
+says, the `LeaseTable` lets no copy go unless `least` others stay.
+"""
+
+import hashlib
+import math
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from heapq import nlargest
+
+from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Frozen
+from meshpacs.mesh.replication.lru import CachedCopy
+from meshpacs.mesh.replication.placement import NEARLY_BEST, Candidate, choose_holder, union
+
+PER_ROOT = 1.4
+"""Copies per square root of the demand, rounded up. Two clinics never give a third copy (1.98),
+three within a week always do (at least 2.17), and five within a day or two give a fourth."""
+
+LOWER_BELOW = 0.7
+"""Hysteresis: the number of copies falls only when this share of the lower number would do. Three
+clinics keep the third copy for two to three weeks."""
+
+
+PARTNERS = 8
+"""Members that a node asks for space. With few of them, it is rare that two lost disks have had the
+only two copies of a study (copysets: Cidon et al. 2013)."""
+
+
+class Study(Frozen):
+    """What a coordinator knows of a study. Numbers of copies include the owner's."""
+
+    uid: str
+    demand: float
+    """The clinics that have used the study, each weighted by the age of its latest use."""
+    wanted: int
+    """The number of copies that was wanted until now."""
+    least: int
+    most: int
+
+    def limited(self, copies: float) -> int:
+        """A number of copies, rounded down and kept between `least` and `most`."""
+        return int(max(self.least, min(copies, self.most)))
+
+
+class Policy:
+    """The replication policy of real nodes, and the base class of all others."""
+
+    per_root = PER_ROOT
+
+    def wanted_copies(self, study: Study) -> float:
+        """How many clinics shall hold a study; the caller applies `study.limited`.
+
+        The square root of the demand minimises the expected size of a blind search (Cohen and
+        Shenker, "Replication strategies in unstructured peer-to-peer networks", 2002).
+        """
+        exact = self.per_root * math.sqrt(study.demand)
+        wanted = math.ceil(min(exact, study.demand))  # one user needs no second copy
+        return max(wanted, study.wanted) if exact > LOWER_BELOW * (study.wanted - 1) else wanted
+
+    def choose_partners(
+        self, node: NodeId, hours: int, members: Mapping[NodeId, int]
+    ) -> list[NodeId]:
+        """Choose the members that this node asks for space, by its and their usual hours.
+
+        Leave out members that are gone, away or nearly full: others take their places.
+        """
+        coverage = {one: (hours | its).bit_count() for one, its in members.items() if one != node}
+        best = sorted(coverage.values(), reverse=True)[:PARTNERS]
+        good = [one for one, covered in coverage.items() if covered >= NEARLY_BEST * best[-1]]
+        return nlargest(PARTNERS, good, key=lambda one: hashlib.sha256(node + one).digest())
+
+    def place_copy(
+        self,
+        candidates: Collection[Candidate],
+        users: Collection[Candidate],
+        cached: Collection[NodeId],
+        holders_hours: Sequence[int],
+        size_bytes: int,
+    ) -> Candidate | None:
+        """Choose who shall hold the next copy of a study; None if nobody can.
+
+        `users` have used the study, and those in `cached` have all of it. These come first, as
+        their leases cost no transfer. A user that would need one and adds no online hours is passed
+        over for a partner that does.
+        """
+        with_copy = [one for one in users if one.node in cached]
+        if (chosen := choose_holder(with_copy, holders_hours, size_bytes)) is not None:
+            return chosen
+        covered = union(holders_hours)
+        adding = [one for one in users if one.hours & ~covered]
+        for some in (
+            adding,
+            [one for one in candidates if one.hours & ~covered] if users else (),
+            users,
+        ):
+            if (chosen := choose_holder(some, holders_hours, size_bytes)) is not None:
+                return chosen
+        return choose_holder(candidates, holders_hours, size_bytes)
+
+    def choose_surplus(
+        self,
+        holders: Mapping[NodeId, int],
+        staying_hours: int,
+        users: Collection[NodeId],
+        count: int,
+    ) -> list[NodeId]:
+        """Choose the holders whose leases end, because a study needs `count` fewer copies.
+
+        `holders` has their usual hours, `staying_hours` are those of the owner. The fewest online
+        hours are lost. Of equal holders a user goes first, as it keeps a cached copy.
+        """
+        left, chosen = dict(holders), list[NodeId]()
+
+        def rank(node: NodeId) -> tuple[int, bool, NodeId]:
+            others = union(hours for one, hours in left.items() if one != node)
+            return (staying_hours | others).bit_count(), node in users, node
+
+        while left and len(chosen) < count:
+            chosen.append(max(left, key=rank))
+            del left[chosen[-1]]
+        return chosen
+
+    def drop_order(self, cached: Iterable[CachedCopy]) -> Iterable[CachedCopy]:
+        """The order in which a full cache drops copies. They come least recently used first."""
+        return cached
+
+
+POLICY = Policy()

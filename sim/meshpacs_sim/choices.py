@@ -1,0 +1,58 @@
+"""Keys of a scenario that select a class, which can be the user's own."""
+
+import sys
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+SCRIPT = ("__main__", "__mp_main__")
+"""Module names of the running script; processes of a sweep import it under the second."""
+
+
+@dataclass(frozen=True, slots=True)
+class OneOf:
+    """Marks a field whose table selects its class by one of its keys."""
+
+    key: str
+    """The key that selects the class."""
+    classes: Mapping[str, type]
+    """The classes by the value of that key."""
+    depends_on: str = ""
+    """The key at the top of the file that decides which classes there are."""
+    other_classes: Mapping[str, Mapping[str, type]] = field(default_factory=dict)
+    """The classes by other values of `depends_on`; `classes` belongs to its default."""
+    default: str = ""
+    """The value of the key where a table lacks it; empty: the key is required."""
+    members: tuple[str, ...] = ()
+    """Members that a class needs to be selected as `package.module:Class`; empty: none can be."""
+    words: tuple[str, ...] = ()
+    """Texts that the field takes in place of a table. If there are any, so it does class names."""
+
+    def name_of(self, value: object) -> str:
+        """The value of the key that selects the class of `value`.
+
+        Raises:
+            ValueError: no value does.
+        """
+        kind = type(value)
+        for classes in (self.classes, *self.other_classes.values()):
+            for name, known in classes.items():
+                if kind is known:
+                    return name
+        if self.members:
+            in_script = kind.__module__ in SCRIPT
+            return f"{script_module() if in_script else kind.__module__}:{kind.__qualname__}"
+        raise ValueError(f"{kind.__name__} is none of {', '.join(self.classes)}")
+
+
+def script_module() -> str:
+    """The name by which other programs can import the script that is running."""
+    script = sys.modules["__main__"]
+    if spec := getattr(script, "__spec__", None):
+        return str(spec.name)
+    return Path(getattr(script, "__file__", None) or "__main__").stem
+
+
+def wrong_result(method: Callable[..., object], result: object, expected: str) -> ValueError:
+    """The error for an impossible result of an own class. `lab.own_code` adds the method's line."""
+    return ValueError(f"{method.__qualname__}() must return {expected}, not {result!r:.80}")
