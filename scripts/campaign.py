@@ -37,6 +37,7 @@ from tests.campaigns.routers import ROUTERS
 from tests.campaigns.s3_kills import S3_KILLS
 from tests.campaigns.simulated_workload import WORKLOAD
 from tests.campaigns.soak import SOAK
+from tests.campaigns.split_overlay import SPLIT
 from tests.campaigns.updates import UPDATES
 from tests.campaigns.windows import WINDOWS
 from tests.fuzz.fuzzer import FUZZ, GARBAGE
@@ -44,7 +45,7 @@ from tests.fuzz.fuzzer import FUZZ, GARBAGE
 CAMPAIGNS: tuple[Campaign, ...] = (
     ACCESS, BACKUPS, BROWSERS, COPIES, COPY_SPEED, DISKS, FUZZ, GARBAGE, KILLS, LARGE_STUDY,
     LIFECYCLE, LOCAL_NETWORK, MIGRATION, MIXED, OPENAPI, POWER_CUTS, QUESTIONS, ROUTERS, S3_KILLS,
-    SOAK, STRANGERS, UPDATES, WINDOWS, WORKLOAD,
+    SOAK, SPLIT, STRANGERS, UPDATES, WINDOWS, WORKLOAD,
 )  # fmt: skip
 
 

@@ -106,6 +106,7 @@ class FetchManager:
         self._node = node
         self._archive = archive
         self._services = services
+        self.locate = services.locate
         self.manifests = services.manifest_store
         """The signed manifests of all studies."""
         self._fetches: dict[Selection, Fetch] = {}

@@ -6,8 +6,8 @@ durable way to follow new studies.
 """
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from typing import Generic, TypeVar
 
 from meshpacs.common.ids import NodeId
@@ -61,14 +61,24 @@ class StudyEvents(Frozen):
     """The studies of running retrievals and exports."""
     being_prefetched: set[str] = field(default_factory=set)
     """The studies of running prefetches, also after a user has taken them over."""
+    being_deleted: Counter[str] = field(default_factory=Counter)
 
-    @contextmanager
-    def reading(self, study_uid: str) -> Iterator[None]:
+    def reading(self, study_uid: str) -> AbstractContextManager[None]:
         """Keep the cache from dropping a study while it is read."""
-        self.being_read[study_uid] += 1
-        try:
-            yield
-        finally:
-            self.being_read[study_uid] -= 1
-            if not self.being_read[study_uid]:
-                del self.being_read[study_uid]
+        return _counted(self.being_read, [study_uid])
+
+    def deleting(self, *study_uids: str) -> AbstractContextManager[None]:
+        """Confirm these copies to no member. Enter it before others are asked to confirm theirs.
+
+        Of two clinics that count on each other's copy, at least one is then refused.
+        """
+        return _counted(self.being_deleted, study_uids)
+
+
+@contextmanager
+def _counted(counter: Counter[str], study_uids: Sequence[str]) -> Iterator[None]:
+    counter.update(study_uids)
+    try:
+        yield
+    finally:
+        counter -= Counter(study_uids)

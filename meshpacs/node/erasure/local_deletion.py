@@ -1,7 +1,6 @@
 """`StudyDeletion` deletes a study from this node's archive, the last known copy only on request.
 
-No other member is told to delete anything (PROTOCOL 11). Two clinics that delete at the same moment
-may each count on the other's copy.
+No other member is told to delete anything (PROTOCOL 11).
 """
 
 from collections.abc import Sequence
@@ -84,19 +83,20 @@ class StudyDeletion(Component):
         await self.retention.check(study_uid)
         await self._fetcher.wait_for_copy(study_uid)
         self._fetcher.check_not_fetched(study_uid)
-        if confirmed and not even_if_last:
-            holdings = await self._verified(study_uid, entries, holdings)
-        view, last_copies = await self._look(study_uid, entries, holdings)
         if not confirmed:
-            return view
-        if view.last and not even_if_last:
-            raise _last_copy(view)
-        if not entries and not view.copies and not even_if_last:
-            raise LocalFault(
-                "The study {uid} is lost.",
-                "Restore it from a backup, or use --even-if-last to give it up.",
-            ).format(uid=study_uid)
-        view = await self._remove(view, entries, last_copies)
+            return (await self._look(study_uid, entries, holdings))[0]
+        with self._context.events.deleting(study_uid):
+            if not even_if_last:
+                holdings = await self._verified(study_uid, entries, holdings)
+            view, last_copies = await self._look(study_uid, entries, holdings)
+            if view.last and not even_if_last:
+                raise _last_copy(view)
+            if not entries and not view.copies and not even_if_last:
+                raise LocalFault(
+                    "The study {uid} is lost.",
+                    "Restore it from a backup, or use --even-if-last to give it up.",
+                ).format(uid=study_uid)
+            view = await self._remove(view, entries, last_copies)
         return replace(view, wanted=await self._states.wanted(study_uid))
 
     async def holdings_at(self, study_uid: str, members: Sequence[NodeId]) -> Holdings:

@@ -145,6 +145,8 @@ class RestrictedCopies(Component):
     async def _confirm(self, peer: NodeId, message: ConfirmHeld) -> Held:
         if len(message.roots) > ROOTS:
             raise PeerFault("It asks to confirm too many contents.")
+        if message.study_uid in self._context.events.being_deleted:
+            return Held(())
         archive, study = self._context.archive, self._store.digest(message.study_uid)
         restrictions = self._store.table.notes.restrictions(study)
         is_withheld = message.study_uid in await self._gate.withheld(CopyHolder(peer))

@@ -188,8 +188,10 @@ class CopyCache(Component):
                 self._retries[copy.study_uid] = trio.current_time() + pause_s, pause_s
                 tried.add(copy.study_uid)
             studies = await context.executor.read(self._read, chosen)
-            for study in await self._confirmed(studies):
-                await self._drop(study)
+            for study, coordinators in await self._confirmed(studies):
+                with context.events.deleting(study.copy.study_uid):
+                    if await self._is_undamaged(study, coordinators):
+                        await self._drop(study)
         return True
 
     def _read(self, copies: Sequence[CachedCopy]) -> list[_Study]:
@@ -206,8 +208,8 @@ class CopyCache(Component):
                 found.append(_Study(copy, entries, contents_of(entries) | aside, origin, owners))
         return found
 
-    async def _confirmed(self, studies: Sequence[_Study]) -> list[_Study]:
-        """The given studies of which enough other members keep every instance.
+    async def _confirmed(self, studies: Sequence[_Study]) -> list[tuple[_Study, Sequence[NodeId]]]:
+        """The given studies of which enough members keep every instance, with their coordinators.
 
         Each coordinator is asked about the state that it has itself: this node may have only a
         series, or also the instances of a second owner.
@@ -232,11 +234,7 @@ class CopyCache(Component):
                 continue
             for uid in some.keys() & answer.studies:
                 unconfirmed[uid] -= contents_of(some[uid])
-        return [
-            by_uid[uid]
-            for uid, members in asked
-            if not unconfirmed[uid] and await self._is_undamaged(by_uid[uid], members)
-        ]
+        return [(by_uid[uid], members) for uid, members in asked if not unconfirmed[uid]]
 
     async def _is_undamaged(self, study: _Study, coordinators: Sequence[NodeId]) -> bool:
         """Whether other members can read every instance: a lease says nothing of their disks."""

@@ -40,6 +40,7 @@ from meshpacs.node.replication.excluded_studies import ExcludedStudies
 from meshpacs.node.replication.fetched_cache import CopyCache
 from meshpacs.node.replication.hourly_contacts import CopyContacts
 from meshpacs.node.replication.intervals import CopyTimes
+from meshpacs.node.replication.last_copies import LastCopies
 from meshpacs.node.replication.leased_copy_eviction import CopySpace
 from meshpacs.node.replication.link_pool import CopyLinks
 from meshpacs.node.replication.offer_check import OfferCheck
@@ -202,9 +203,9 @@ class CopyService:
             parts = self._create_parts(store, links)
             await parts.demand.update_wanted()  # before the holders renew their leases
             await parts.contacts.load()
+            self._parts = parts  # first: the members that the workers contact call back at once
             async with trio.open_nursery() as nursery:
                 await nursery.start(context.workers.run, links.worker, *self._workers_of(parts))
-                self._parts = parts
                 while self._least == least:
                     self.started.set()
                     await trio.sleep(self._times.look_s)
@@ -220,6 +221,14 @@ class CopyService:
         async def note_lost() -> None:
             self.lost = await store.call(store.table.lost)
 
+        async def to_fetch() -> list[str]:
+            shared = [uid for uid, is_restricted in self.lost.items() if not is_restricted]
+            if not (uids := [*await self._still_lost(shared), *await _incomplete(parts)]):
+                return []
+            inside = await self._context.executor.read(self._rules.restricted)
+            return await self._context.executor.read(lambda: [u for u in uids if u not in inside])
+
+        last_copies = LastCopies(self._fetcher, times, to_fetch, self._note_used)
         report_uses = partial(parts.demand.keep_up, parts.contacts, times)
         return (
             *parts.contacts.workers,
@@ -231,6 +240,7 @@ class CopyService:
             Worker("usage_reports", report_uses, times.uses_s, prepare=ready),
             Worker("cache", partial(parts.cache.keep_up, times), times.uses_s, prepare=ready),
             Worker("lost_studies", note_lost, times.look_s),
+            Worker("last_copies", last_copies.fetch_next, times.quiet_s, prepare=ready),
         )
 
     def _create_parts(self, store: CopyStore, links: CopyLinks) -> _Parts:

@@ -1,0 +1,52 @@
+"""`LastCopies`: fetches own studies of which no member has a lease, but one may have a cached copy.
+
+Caches report to nobody, so only a query finds such a copy, and only while its holder is online.
+"""
+
+from collections.abc import Awaitable, Callable, Collection
+from math import inf
+
+import trio
+
+from meshpacs.common.errors import MeshError
+from meshpacs.common.logger import log
+from meshpacs.common.structs import Component
+from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.selection import Selection
+from meshpacs.node.replication.intervals import CopyTimes
+
+LONGEST_PAUSE_HOURS = 5
+"""Less than a working day, and no divisor of 24, so that each clinic is asked while it is open."""
+
+
+class LastCopies(Component):
+    _fetcher: FetchManager
+    _times: CopyTimes
+    _lost: Callable[[], Awaitable[Collection[str]]]
+    """Returns the lost studies that other members may be asked for."""
+    _on_fetched: Callable[[str], Awaitable[None]]
+
+    def __post_init__(self) -> None:
+        self._retries: dict[str, tuple[float, float]] = {}
+        """By study: when to ask again, and the pause before that."""
+
+    async def fetch_next(self) -> None:
+        """Ask for one study, as each takes a query to everyone."""
+        first = -inf, self._times.offer_s / 2
+        retries = self._retries = {uid: self._retries.get(uid, first) for uid in await self._lost()}
+        uid = min(retries, key=retries.__getitem__, default="")
+        if not uid or retries[uid][0] > trio.current_time():
+            return
+        pause_s = min(2 * retries[uid][1], LONGEST_PAUSE_HOURS * self._times.hour_s)
+        retries[uid] = trio.current_time() + pause_s, pause_s
+        try:
+            if not (holders := (await self._fetcher.locate(uid)).holders):
+                return  # no fetch has begun, which would keep a user from giving the study up
+            async with self._fetcher.fetch(Selection(uid), holders=holders) as fetch:
+                async for _ in fetch:
+                    pass
+                await fetch.end()
+        except MeshError as fault:  # `health` names the study
+            log.debug("last_copy_not_fetched", study=uid, cause=fault.what)
+        else:
+            await self._on_fetched(uid)
