@@ -1,4 +1,4 @@
-"""Reads tables from text files, as researchers, editors and spreadsheets save them.
+"""Reads tables as researchers, editors and spreadsheets save them; writes results.
 
 Columns are separated by commas, semicolons, tabs or spaces, and cells can be quoted. `#` begins a
 comment, and so does `%` at the beginning of a line. Titles above the table, empty rows, and columns
@@ -10,8 +10,9 @@ import csv
 import gzip
 import re
 import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from io import BufferedReader
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from io import BufferedReader, StringIO
 from pathlib import Path
 from typing import cast
 
@@ -177,3 +178,19 @@ def _split(text: str, separator: str | None) -> list[str]:
 def _name(cell: str) -> str:
     """The name of a column as the program has it, from one in other words."""
     return "_".join(cell.lower().replace("_", " ").split())
+
+
+def to_csv(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> bytes:
+    """The content of a CSV file."""
+    buffer = StringIO()
+    csv.writer(buffer, lineterminator="\n").writerows([columns, *rows])
+    return buffer.getvalue().encode()
+
+
+@contextmanager
+def writing(path: Path | str, remedy: str = "Name another --out.") -> Iterator[None]:
+    """Report a failure to write a file or folder as a `LocalFault`."""
+    try:
+        yield
+    except OSError as error:
+        raise LocalFault(f"{path} cannot be written: {error}.", remedy) from error

@@ -16,6 +16,7 @@ from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.churn.schedule import FOREVER, Churn, Span, read_record
 from meshpacs_sim.simulation.distributions import Durations, Kind
 from meshpacs_sim.simulation.world import EPOCH_US
+from meshpacs_sim.units import Percent
 
 MINUTE: Micros = 60 * SECOND
 HOUR: Micros = 60 * MINUTE
@@ -172,7 +173,6 @@ class OfficeHours:
 
 # ---------------------------------------------------------------- tables of a scenario
 
-Percent = Annotated[int, Meta(ge=0, le=100)]
 HourCount = Annotated[float, Meta(gt=0, le=87_600)]
 HourOfDay = Annotated[float, Meta(ge=0, le=24)]
 

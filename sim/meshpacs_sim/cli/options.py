@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from meshpacs.common.errors import LocalFault
+from meshpacs_sim.table_files import writing
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
@@ -44,11 +44,8 @@ def copy_example(example: Path, file: Path, next_command: str) -> None:
         LocalFault: the file exists, or cannot be written.
     """
     text = example.read_text(encoding="utf-8")
-    try:
-        with file.open("x", encoding="utf-8") as opened:
-            opened.write(text)
-    except OSError as error:
-        raise LocalFault(f"{file} cannot be written: {error}.", "Name another file.") from error
+    with writing(file, "Name another file."), file.open("x", encoding="utf-8") as opened:
+        opened.write(text)
     click.echo(f"{file}: edit it, then run `meshpacs-sim {next_command} {file}`")
 
 

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import click
 
-from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli import options
 from meshpacs_sim.cli.options import duration
 from meshpacs_sim.reports import report as result_reports
 from meshpacs_sim.reports import result_plots
 from meshpacs_sim.reproductions import reproduction as reproductions
 from meshpacs_sim.reproductions.reproduction import NAMES, reproduced
+from meshpacs_sim.table_files import writing
 
 
 @click.command()
@@ -94,14 +94,12 @@ def reproduce(names: tuple[str, ...], out: Path) -> int:
         )
         for finding in missed:
             click.echo(f"  {finding.what}: {finding.ours.value:g}, not {finding.expected:g}")
-    try:
+    with writing(out):
         out.mkdir(parents=True, exist_ok=True)
         (out / "reproductions.html").write_bytes(reproductions.html_of(finished))
         (out / "reproductions.csv").write_text(reproductions.csv_of(finished), encoding="utf-8")
         for _, result in finished:
             for picture in result.pictures:
                 (out / f"{picture.name}.svg").write_bytes(picture.svg())
-    except OSError as error:
-        raise LocalFault(f"{out} cannot be written: {error}.", "Name another --out.") from error
     click.echo(out / "reproductions.html")
     return 0 if all(result.passed for _, result in finished) else 1

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -14,7 +15,7 @@ from meshpacs_sim.lab.grid import Grid
 from meshpacs_sim.lab.results import Format
 from meshpacs_sim.lab.run_folders import write_files
 from meshpacs_sim.lab.scenario import Scenario
-from meshpacs_sim.lab.sweeps import Progress, Sweep
+from meshpacs_sim.lab.sweeps import Sweep
 from meshpacs_sim.reports.result_groups import GROUPS, ResultFolder
 from meshpacs_sim.reports.summaries import summary_of
 from meshpacs_sim.statistics.intervals import Estimate
@@ -98,13 +99,11 @@ def run(scenario: Path, out: Path | None, form: Format, seed: int | None, *, ane
 def sweep(
     scenario: Path,
     out: Path | None,
-    form: Format,
-    jobs: int | None,
-    dask: str,
     until: float | None,
     within: float | None,
     of: str,
     most: int,
+    **how: Any,
 ) -> int:
     """Run a scenario with all values and seeds of its table [sweep].
 
@@ -116,27 +115,16 @@ def sweep(
     time, up to --most. The seeds of the file are ignored.
     """
     folder = out or Path("results") / f"{scenario.stem}-sweep"
+    grid = Grid.load(scenario)
     try:
         with progress_of("runs") as progress:
             if until is None and within is None:
-                finished = sweeps.sweep(
-                    scenario, out=folder, form=form, jobs=jobs, dask=dask, progress=progress
-                )
+                finished = sweeps.sweep(scenario, out=folder, progress=progress, **how)
                 summary = f"{len(finished.runs)} runs"
             else:
-                grid = Grid.load(scenario)
                 confidence = grid.base.measure.confidence
                 precision = Precision(until or 0.0, within or 0.0, most=most, confidence=confidence)
-                result = sweep_until(
-                    grid,
-                    of,
-                    precision,
-                    out=folder,
-                    form=form,
-                    jobs=jobs,
-                    dask=dask,
-                    progress=progress,
-                )
+                result = sweep_until(grid, of, precision, out=folder, progress=progress, **how)
                 summary = f"{result.seeds} seeds of each point, {result.verdict.value}"
     except KeyboardInterrupt:
         count = len(list(Sweep.load(folder).done()))
@@ -145,7 +133,6 @@ def sweep(
     for warning in Sweep.load(folder).warnings:
         click.echo(f"warning: {warning}")
     click.echo(f"{folder}: {summary}")
-    grid = Grid.load(scenario)
     if grid.base.copies.days and len({repr(each.values) for each in grid.points}) <= GROUPS:
         from meshpacs_sim.reports.result_plots import plot_hit_rates
 
@@ -167,20 +154,12 @@ class PrecisionResult:
 
 
 def sweep_until(
-    grid: Grid,
-    measure: str,
-    precision: Precision,
-    *,
-    out: Path,
-    jobs: int | None = None,
-    dask: str = "",
-    form: Format = "parquet",
-    progress: Progress = lambda *_: None,
+    grid: Grid, measure: str, precision: Precision, *, out: Path, **how: Any
 ) -> PrecisionResult:
     """Run all points with more and more seeds, until the measure is precise enough at each.
 
     All points get the same seeds, counted from the scenario's own, so that they can be compared in
-    pairs.
+    pairs. `how` are further arguments of `sweeps.sweep`.
 
     Raises:
         LocalFault: as `sweeps.sweep`.
@@ -189,16 +168,7 @@ def sweep_until(
     seeds = 0
     while True:
         seeds = precision.next_look(seeds)
-        sweeps.sweep(
-            grid.base,
-            out=out,
-            points=points,
-            seeds=seeds,
-            jobs=jobs,
-            dask=dask,
-            form=form,
-            progress=progress,
-        )
+        sweeps.sweep(grid.base, out=out, points=points, seeds=seeds, **how)
         summaries = [summary_of(group) for group in ResultFolder.load(out).groups]
         estimates = {each.group.name: each.estimate(measure) for each in summaries}
         verdicts = {precision.after(seeds, estimate) for estimate in estimates.values()}

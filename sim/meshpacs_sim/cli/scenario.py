@@ -15,6 +15,7 @@ from meshpacs_sim.lab.description import WIDTH, described, tables
 from meshpacs_sim.lab.grid import Grid
 from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.lab.scenario import Scenario
+from meshpacs_sim.table_files import writing
 
 _PACKAGE = Path(__file__).parents[1]
 
@@ -155,10 +156,8 @@ def churn(scenario: Path, *, hours: int, record: Path | None) -> None:
     for name, value in _churn_rows(schedules):
         click.echo(f"  {name:<14}{value}" if value else name)
     if record is not None:
-        try:
+        with writing(record, "Name another file."):
             write_record(record, schedules)
-        except OSError as error:
-            raise LocalFault(f"{record} cannot be written: {error.strerror}.") from error
 
 
 def _churn_rows(schedules: Sequence[Schedule]) -> Iterator[tuple[str, str]]:

@@ -15,6 +15,7 @@ from meshpacs_sim.lab.run_folders import read_manifest
 from meshpacs_sim.lab.sweeps import FinishedRun, Sweep, joined
 from meshpacs_sim.reports.result_groups import ResultFolder
 from meshpacs_sim.reports.summaries import summary_of
+from meshpacs_sim.table_files import writing
 
 SUMMARY = pa.schema(
     [
@@ -57,10 +58,8 @@ def table(results: Path, name: str, out: Path | None) -> None:
     if out is None:
         click.echo(encoded(rows, "csv"), nl=False)
         return
-    try:
+    with writing(out):
         out.write_bytes(encoded(rows, "parquet" if out.suffix == ".parquet" else "csv"))
-    except OSError as error:
-        raise LocalFault(f"{out} cannot be written: {error}.", "Name another --out.") from error
     click.echo(f"{out}: {len(rows):,} rows")
 
 

@@ -1,11 +1,13 @@
 """Graphs with power-law degrees as arrays, up to a million nodes."""
 
 from fractions import Fraction
+from itertools import count
 
 import numpy as np
 
 from meshpacs_sim.graphs.csr import Csr, from_edges
-from meshpacs_sim.graphs.prng import Int64s, Prng, Words, scaled
+from meshpacs_sim.graphs.prng import Int64s, Prng
+from meshpacs_sim.graphs.topologies import preferential_attachment
 
 RANK_EXPONENT = Fraction(4, 5)
 """Exponent of the degrees by rank. The exponent of the degree distribution is 1 + 1/this, 2.25.
@@ -13,9 +15,6 @@ From memory the value of Lv et al. (ICS 2002) for their PLRG; the text was not r
 
 DENOMINATOR_MOST = 100
 """Largest denominator of the exponent, so that powers are computed quickly."""
-
-LEAST = 16
-"""Minimum number of new nodes that are added at once; smaller arrays are not worth it."""
 
 
 def plrg(
@@ -71,78 +70,11 @@ def plrg_degrees(
 
 
 def barabasi_albert(size: int, links: int, seed: int) -> Csr:
-    """Preferential attachment (Barabási and Albert, Science 286, 1999).
-
-    Each new node links to `links` different nodes, with probabilities proportional to their
-    degrees, which then have a power law with exponent 3. It begins with a complete graph of links +
-    1 nodes. With the same seed it equals `topologies.power_law`.
-
-    Raises:
-        ValueError: there are more links than nodes to link to.
-    """
-    if not 0 < links < size:
-        raise ValueError(f"a new node cannot have {links} links in a graph of {size} nodes")
-    chance, counter, few = Prng(seed, b"power_law"), 0, LEAST
-    # Both ends of all edges: a random element is a node with a probability by its degree.
-    first = [node for a in range(links + 1) for b in range(a) for node in (a, b)]
-    ends = np.zeros(len(first) + 2 * links * (size - links - 1), np.int64)
-    ends[: len(first)] = first
-    filled, new_node = len(first), links + 1
-    while new_node < size:
-        # Add many nodes at once, up to the first that draws a node twice; add that one alone.
-        words = chance.bits_at("end", counter, min(few, size - new_node) * links)
-        chosen = _chosen(ends, filled, new_node, words.reshape(-1, links))
-        good = _all_different(chosen)
-        few = 2 * few if good == len(chosen) else max(LEAST, few // 2)
-        counter += good * links
-        if not good:
-            chosen, counter = _one_by_one(ends[:filled], links, chance, counter)
-            good = 1
-        more = 2 * links * good
-        ends[filled : filled + more : 2] = np.repeat(np.arange(new_node, new_node + good), links)
-        ends[filled + 1 : filled + more : 2] = chosen[:good].ravel()
-        filled, new_node = filled + more, new_node + good
-    name = f"barabasi_albert({size},{links},seed={seed})"
-    return from_edges(name, size, ends[0::2], ends[1::2])
-
-
-def _chosen(ends: Int64s, filled: int, new_node: int, words: Words) -> Int64s:
-    """The nodes that each row of new nodes draws, from existing nodes and earlier rows."""
-    few, links = words.shape
-    popular = filled + 2 * links * np.repeat(np.arange(few), links)
-    place = scaled(words.ravel(), popular)
-    chosen = ends[np.minimum(place, filled - 1)]
-    edge, end = np.divmod(place - filled, 2)
-    newer = place >= filled
-    chosen[newer] = new_node + edge[newer] // links
-    # If the other end of a new edge was drawn, it is the node drawn there, which may again be one.
-    waiting = newer & (end == 1)
-    left = np.flatnonzero(waiting)
-    while len(left):
-        known = ~waiting[edge[left]]
-        ready = left[known]
-        chosen[ready] = chosen[edge[ready]]
-        waiting[ready] = False
-        left = left[~known]
-    return chosen.reshape(few, links)
-
-
-def _all_different(chosen: Int64s) -> int:
-    """Number of rows before the first with a repeated node."""
-    line = np.sort(chosen, axis=1)
-    twice = np.flatnonzero((line[:, 1:] == line[:, :-1]).any(axis=1))
-    return int(twice[0]) if len(twice) else len(chosen)
-
-
-def _one_by_one(ends: Int64s, links: int, chance: Prng, counter: int) -> tuple[Int64s, int]:
-    """The row of one new node, drawn until all nodes differ; and the next counter."""
-    chosen: dict[int, None] = {}
-    while True:
-        for place in scaled(chance.bits_at("end", counter, 4 * links), len(ends)).tolist():
-            counter += 1
-            chosen[int(ends[place])] = None
-            if len(chosen) == links:
-                return np.array([list(chosen)], np.int64), counter
+    """The graph of `topologies.power_law` as arrays, with random numbers drawn in blocks."""
+    chance = Prng(seed, b"power_law")
+    bits = (each for _ in count() for each in chance.bits("end", 4096).tolist())
+    ends = np.array(preferential_attachment(size, links, bits.__next__))
+    return from_edges(f"barabasi_albert({size},{links},seed={seed})", size, ends[0::2], ends[1::2])
 
 
 def _root(number: int, degree: int) -> int:

@@ -28,10 +28,6 @@ class Prng:
         """The next `count` words of 64 bits for this purpose."""
         counter = self._counters.get(purpose, 0)
         self._counters[purpose] = counter + count
-        return self.bits_at(purpose, counter, count)
-
-    def bits_at(self, purpose: str, counter: int, count: int) -> Words:
-        """The words from this counter on; does not change the stream."""
         state = np.uint64(mix(mix(self._state) ^ word(purpose.encode())))
         return _mixed(state ^ np.arange(counter, counter + count, dtype=np.uint64))
 

@@ -4,6 +4,8 @@ Each is a function of its parameters and a seed, the same on every host (PROTOCO
 `lattices`, `random_graphs` and `power_laws` build arrays of up to a million nodes.
 """
 
+from collections.abc import Callable
+
 from meshpacs.mesh.protocol.prng import Draws
 from meshpacs_sim.graphs.graph import Edge, Graph, graph
 
@@ -80,7 +82,15 @@ def random(size: int, mean_degree: float, seed: int) -> Graph:
 
 
 def power_law(size: int, links: int, seed: int) -> Graph:
-    """Preferential attachment (Barabási and Albert, Science 286, 1999).
+    """A graph by `preferential_attachment`, which raises ValueError for too many links."""
+    draws = Draws(seed, b"power_law")
+    ends = preferential_attachment(size, links, lambda: draws.bits("end"))
+    edges = zip(ends[::2], ends[1::2], strict=True)
+    return graph(f"power_law({size},{links},seed={seed})", size, edges)
+
+
+def preferential_attachment(size: int, links: int, bits: Callable[[], int]) -> list[int]:
+    """Both ends of each edge in turn (Barabási and Albert, Science 286, 1999).
 
     Each new node links to `links` nodes with probabilities proportional to their degrees, which
     then have a power law with exponent 3. It begins with a complete graph of links + 1 nodes.
@@ -90,17 +100,14 @@ def power_law(size: int, links: int, seed: int) -> Graph:
     """
     if not 0 < links < size:
         raise ValueError(f"a new node cannot have {links} links in a graph of {size} nodes")
-    draws = Draws(seed, b"power_law")
-    edges = [(a, b) for a in range(links + 1) for b in range(a)]
-    ends = [node for edge in edges for node in edge]
+    ends = [node for a in range(links + 1) for b in range(a) for node in (a, b)]
     for new_node in range(links + 1, size):
         chosen: dict[int, None] = {}
         while len(chosen) < links:
-            chosen[ends[draws.below("end", len(ends))]] = None
+            chosen[ends[bits() * len(ends) >> 64]] = None
         for node in chosen:
-            edges.append((new_node, node))
             ends += (new_node, node)
-    return graph(f"power_law({size},{links},seed={seed})", size, edges)
+    return ends
 
 
 def _shuffle(items: list[int], draws: Draws) -> None:

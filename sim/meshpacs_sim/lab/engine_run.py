@@ -14,7 +14,7 @@ from meshpacs.query.query import Ball, CompletenessReport, Everyone, Query, Row
 from meshpacs_sim.churn.schedule import follow
 from meshpacs_sim.graphs.graph import Graph
 from meshpacs_sim.lab.engine_metrics import EngineMetrics, QueryKey, QueryMetrics
-from meshpacs_sim.lab.results import Progress, QueryRow, Recording, is_precise
+from meshpacs_sim.lab.results import QueryRow, Recording, is_precise
 from meshpacs_sim.lab.run_inputs import PlannedQuery, RunInputs, to_micros
 from meshpacs_sim.lab.timed_faults import schedule_faults
 from meshpacs_sim.replication.clinic_mesh import ClinicMesh
@@ -34,6 +34,7 @@ from meshpacs_sim.simulation.network import OwnMessage, OwnQuery
 from meshpacs_sim.simulation.observers import Observer
 from meshpacs_sim.simulation.world import World
 from meshpacs_sim.strategies.protocol import Node, SearchProtocol
+from meshpacs_sim.units import Progress
 
 RELINK_US: Micros = 2 * SECOND
 """How often failed links of the frozen overlay are dialled again: the engine's first pause."""
@@ -167,17 +168,7 @@ class EngineRun(Observer):
             self._clinics.advance(self._world.now)
             key = self._clinics.keys()[key]
         origin = self._inputs.origin_of(query, online & self._honest)
-        holders = self._inputs.other_holders(query.content, origin)
-        row = QueryRow(
-            query=query.number,
-            asked_us=self._world.now,
-            origin=origin,
-            content=query.content,
-            ended="" if origin >= 0 else "nobody",
-            warm_up=query.number < self._inputs.scenario.measure.warm_up_queries,
-            copies=len(holders),
-            copies_up=int(online[holders].sum()),
-        )
+        row = self._inputs.new_row(query, origin, online)
         self._recording.rows.append(row)
         if origin >= 0:
             self._send(RunningQuery(row, key))

@@ -11,7 +11,6 @@ from msgspec import Meta
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import toml_tables
 from meshpacs_sim.lab.scenario import Scenario, flat_values, read_toml
-from meshpacs_sim.lab.toml_tables import InvalidValue
 
 MAX_RUNS = 100_000
 """Maximum runs of one sweep. Each has a folder of its own."""
@@ -59,10 +58,7 @@ class Grid:
         tree, text = read_toml(Path(file))
         sweep = tree.pop("sweep", {})
         base = Scenario.of(tree, str(file), text)
-        try:
-            table = toml_tables.parse(SweepTable, sweep, "sweep")
-        except InvalidValue as error:
-            raise toml_tables.to_fault(error, str(file), text) from error
+        table = toml_tables.read(SweepTable, sweep, str(file), text, "sweep")
         return cls.of(base, table, str(file))
 
     @classmethod

@@ -13,7 +13,7 @@ import numpy as np
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs_sim.churn.schedule import Presence
 from meshpacs_sim.kernel.overlay import OwnOverlay
-from meshpacs_sim.lab.results import Progress, QueryRow, Recording, is_precise
+from meshpacs_sim.lab.results import QueryRow, Recording, is_precise
 from meshpacs_sim.lab.run_inputs import PlannedQuery, RunInputs, to_micros
 from meshpacs_sim.lab.timed_faults import PlannedFault
 from meshpacs_sim.simulation.latency import Constant
@@ -27,6 +27,7 @@ from meshpacs_sim.strategies.strategy import (
     Scene,
     Searches,
 )
+from meshpacs_sim.units import Progress
 
 REPAIR_US: Micros = 600 * SECOND
 """Time between two repairs of the nodes' own overlay. It is also repaired before each batch."""
@@ -109,7 +110,8 @@ class KernelRun:
             self._online = np.array(self._presence.at(when), np.bool_)
 
     def _search(self, batch: Sequence[PlannedQuery]) -> None:
-        rows = [self._row(query) for query in batch]
+        inputs, online = self._inputs, self._online
+        rows = [inputs.new_row(each, inputs.origin_of(each, online), online) for each in batch]
         sent = [row for row in rows if row.origin >= 0]
         searches = Searches(
             np.array([row.origin for row in sent], np.int32),
@@ -135,33 +137,22 @@ class KernelRun:
         overlay = self._overlay.graph() if self._overlay else inputs.overlay
         return Scene(inputs.seed("world"), overlay, self._online, inputs.copies, latencies)
 
-    def _row(self, query: PlannedQuery) -> QueryRow:
-        origin = self._inputs.origin_of(query, self._online)
-        holders = self._inputs.other_holders(query.content, origin)
-        return QueryRow(
-            query=query.number,
-            asked_us=query.when,
-            origin=origin,
-            content=query.content,
-            ended="answered" if origin >= 0 else "nobody",
-            warm_up=query.number < self._inputs.scenario.measure.warm_up_queries,
-            copies=len(holders),
-            copies_up=int(self._online[holders].sum()),
-            complete=None,
-        )
-
 
 def _fill(row: QueryRow, outcomes: Outcomes, index: int, other_nodes: int) -> None:
     """Copy the outcome of one search into its row."""
+    row.ended = "answered"
     row.discovered = bool(outcomes.discovered[index])
     row.retrievable = bool(outcomes.retrievable[index])
-    row.copies_found = int(outcomes.copies_found[index])
-    row.messages = int(outcomes.messages[index])
-    row.bytes = int(outcomes.bytes[index])
-    row.duplicates = int(outcomes.duplicates[index])
-    row.hops = int(outcomes.hops[index])
-    row.latency_us = int(outcomes.latency_us[index])
-    row.reached = int(outcomes.reached[index])
+    for name in (
+        "copies_found",
+        "messages",
+        "bytes",
+        "duplicates",
+        "hops",
+        "latency_us",
+        "reached",
+    ):
+        setattr(row, name, int(getattr(outcomes, name)[index]))
     row.coverage = min(1.0, row.reached / other_nodes)
 
 

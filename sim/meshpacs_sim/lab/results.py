@@ -7,11 +7,11 @@ pyarrow. docs/simulator.md explains each column.
 
 import io
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import numpy as np
 import pyarrow as pa
@@ -26,37 +26,44 @@ from meshpacs_sim.strategies.strategy import Bools, Copies
 
 Format = Literal["parquet", "csv"]
 
-Progress = Callable[[int, int], None]
-"""Is called with the number of queries sent and the number of all queries."""
 
 ByType = Mapping[tuple[str, str], int]
 """Counts by the purpose and the type of messages."""
 
-QUERIES = pa.schema(
-    [
-        ("query", pa.int32()),
-        ("asked_us", pa.int64()),
-        ("origin", pa.int32()),
-        ("content", pa.int64()),
-        ("ended", pa.string()),
-        ("warm_up", pa.bool_()),
-        ("copies", pa.int32()),
-        ("copies_up", pa.int32()),
-        ("discovered", pa.bool_()),
-        ("retrievable", pa.bool_()),
-        ("copies_found", pa.int32()),
-        ("messages", pa.int64()),
-        ("bytes", pa.int64()),
-        ("duplicates", pa.int64()),
-        ("hops", pa.int32()),
-        ("latency_us", pa.int64()),
-        ("took_us", pa.int64()),
-        ("reached", pa.int32()),
-        ("coverage", pa.float64()),
-        ("complete", pa.bool_()),
-    ]
-)
-"""One row for each query, in the order of sending."""
+Int32 = Annotated[int, 32]
+
+
+@dataclass(slots=True)
+class QueryRow:
+    """One row of `queries`, which has the queries in the order of sending."""
+
+    query: Int32
+    asked_us: Micros
+    origin: Int32
+    content: int
+    ended: str
+    """`answered`; `refused` by the origin's rate limit; `lost`: the origin went offline; `nobody`
+    was online."""
+    warm_up: bool
+    copies: Int32
+    copies_up: Int32
+    discovered: bool = False
+    retrievable: bool = False
+    copies_found: Int32 = 0
+    messages: int = 0
+    bytes: int = 0
+    duplicates: int = 0
+    hops: Int32 = -1
+    latency_us: int = -1
+    took_us: int = -1
+    reached: Int32 = 0
+    coverage: float = 0.0
+    complete: bool | None = False
+    """Whether all members answered; None with the kernel, which does not know."""
+
+
+_TYPES: dict[Any, str] = {Int32: "int32", int: "int64", float: "float64", str: "string"}
+QUERIES = pa.schema((each.name, _TYPES.get(each.type, "bool")) for each in fields(QueryRow))
 
 LOADS = pa.schema(
     [
@@ -177,35 +184,6 @@ def encoded(rows: Any, form: Format) -> bytes:
     return buffer.getvalue()
 
 
-@dataclass(slots=True)
-class QueryRow:
-    """One row of `queries`."""
-
-    query: int
-    asked_us: Micros
-    origin: int
-    content: int
-    ended: str
-    """`answered`; `refused` by the origin's rate limit; `lost`: the origin went offline; `nobody`
-    was online."""
-    warm_up: bool
-    copies: int
-    copies_up: int
-    discovered: bool = False
-    retrievable: bool = False
-    copies_found: int = 0
-    messages: int = 0
-    bytes: int = 0
-    duplicates: int = 0
-    hops: int = -1
-    latency_us: int = -1
-    took_us: int = -1
-    reached: int = 0
-    coverage: float = 0.0
-    complete: bool | None = False
-    """Whether all members answered; None with the kernel, which does not know."""
-
-
 class Recording:
     """Collects the rows, counts and samples of a run."""
 
@@ -266,27 +244,27 @@ class Recording:
             for (since, messages_before, before), (until, messages, size) in pairwise(self._traffic)
             for each in sorted(self._traffic[-1][1])
         ]
-        columns = list(zip(*rows, strict=True)) or [()] * 5
-        return table("traffic", dict(zip(TRAFFIC.names, columns, strict=True)))
+        return _of_rows("traffic", rows)
 
     def results(self) -> Results:
         """Everything recorded so far, as tables."""
         rows = [asdict(row) for row in self.rows]
         for row in rows if self._content_numbers else ():
             row["content"] = self._content_numbers[row["content"]]
-        names = [each.name for each in fields(QueryRow)]
-        messages = list(zip(*sorted(self.messages), strict=True)) or [()] * 4
-        samples = list(zip(*self.samples, strict=True)) or [()] * 5
         return Results(
-            queries=table("queries", {name: [row[name] for row in rows] for name in names}),
+            queries=table("queries", {name: [row[name] for row in rows] for name in QUERIES.names}),
             loads=table("loads", self.loads or {"node": []}),
-            messages=table("messages", dict(zip(MESSAGES.names, messages, strict=True))),
-            availability=table("availability", dict(zip(AVAILABILITY.names, samples, strict=True))),
-            totals=table(
-                "totals", {"what": list(self.totals), "value": list(self.totals.values())}
-            ),
+            messages=_of_rows("messages", sorted(self.messages)),
+            availability=_of_rows("availability", self.samples),
+            totals=_of_rows("totals", self.totals.items()),
             traffic=self._traffic_table(),
         )
+
+
+def _of_rows(name: str, rows: Collection[Sequence[Any]]) -> Any:
+    return table(
+        name, {key: [row[at] for row in rows] for at, key in enumerate(SCHEMAS[name].names)}
+    )
 
 
 def _by_purpose(counts: ByType) -> Counter[str]:

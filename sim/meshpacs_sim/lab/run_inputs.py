@@ -21,6 +21,7 @@ from meshpacs.mesh.protocol.prng import Draws, draw, word
 from meshpacs_sim.churn.models import DAY, HOUR
 from meshpacs_sim.churn.schedule import Churn, Recorded
 from meshpacs_sim.graphs.csr import Csr
+from meshpacs_sim.lab.results import QueryRow
 from meshpacs_sim.lab.scenario import ENGINE_NODES, Content, Scenario
 from meshpacs_sim.lab.timed_faults import PlannedFault, plan_faults, with_crashes
 from meshpacs_sim.lab.topology import Meshpacs, Snap
@@ -32,7 +33,7 @@ from meshpacs_sim.replication.workloads import PatientWorkload, StudyWorkload
 from meshpacs_sim.replication.years import CopySimulation
 from meshpacs_sim.simulation.latency import King, read_round_trips
 from meshpacs_sim.strategies.placement import GivenCounts, NoReplication, after_searches
-from meshpacs_sim.strategies.strategy import Bools, Copies, Int32s
+from meshpacs_sim.strategies.strategy import Bools, Copies
 from meshpacs_sim.workload.clinics import Clinics
 from meshpacs_sim.workload.models import HORIZON_US, PatientQueries, Workload
 
@@ -284,11 +285,21 @@ class RunInputs:
                 )
         return found
 
-    def other_holders(self, content: int, origin: int) -> Int32s:
-        """The holders of a study except `origin`."""
-        holders = self.copies.of(content)
-        other_holders: Int32s = holders[holders != origin]
-        return other_holders
+    def new_row(self, query: PlannedQuery, origin: int, online: Bools) -> QueryRow:
+        """The row of a query that is about to be sent."""
+        holders = self.copies.of(query.content)
+        holders = holders[holders != origin]
+        return QueryRow(
+            query=query.number,
+            asked_us=query.when,
+            origin=origin,
+            content=query.content,
+            ended="" if origin >= 0 else "nobody",
+            warm_up=query.number < self.scenario.measure.warm_up_queries,
+            copies=len(holders),
+            copies_up=int(online[holders].sum()),
+            complete=False if self.scenario.fidelity == "engine" else None,
+        )
 
     def origin_of(self, query: PlannedQuery, online: Bools) -> int:
         """The node that sends a query: online, and without a copy if possible; -1 if none is."""

@@ -25,7 +25,7 @@ from meshpacs_sim.lab import results
 from meshpacs_sim.lab.engine_run import EngineRun, ProtocolRun
 from meshpacs_sim.lab.kernel_run import KernelRun
 from meshpacs_sim.lab.own_code import naming_own_lines
-from meshpacs_sim.lab.results import Format, Progress, Recording, Results
+from meshpacs_sim.lab.results import Format, Recording, Results
 from meshpacs_sim.lab.run_folders import (
     MANIFEST_FILE,
     SCENARIO_FILE,
@@ -37,6 +37,7 @@ from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.lab.scenario import Scenario, differences, read_toml
 from meshpacs_sim.lab.viewers_run import ViewersRun, viewers_summary
 from meshpacs_sim.strategies.protocol import SearchProtocol
+from meshpacs_sim.units import Progress
 
 PACKAGES = ("numpy", "numba", "scipy", "pyarrow", "msgpack", "msgspec")
 """Packages whose version can affect results."""

@@ -23,7 +23,6 @@ from meshpacs_sim.churn.models import CHURN, ChurnTable, NoChurn
 from meshpacs_sim.lab import toml_tables
 from meshpacs_sim.lab.own_code import code_digests
 from meshpacs_sim.lab.timed_faults import Fault
-from meshpacs_sim.lab.toml_tables import InvalidValue
 from meshpacs_sim.lab.topology import TOPOLOGIES, Meshpacs, Regular, Snap, Topology, check
 from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.simulation.adversaries import ADVERSARY_TABLES, Adversaries, Liars, NoAdversaries
@@ -321,11 +320,7 @@ class Scenario:
         Raises:
             LocalFault: a key or a value is wrong.
         """
-        try:
-            scenario: Self = toml_tables.parse(cls, dict(tree))
-        except InvalidValue as error:
-            raise toml_tables.to_fault(error, file, text) from error
-        return scenario
+        return toml_tables.read(cls, dict(tree), file, text)
 
     @property
     def tree(self) -> dict[str, Any]:

@@ -26,6 +26,7 @@ from meshpacs_sim.lab.results import read as read_tables
 from meshpacs_sim.lab.run_folders import MANIFEST_FILE, files_of_run, read_manifest, write_files
 from meshpacs_sim.lab.runner import Run, load, run
 from meshpacs_sim.lab.scenario import Scenario, differences, flat_values
+from meshpacs_sim.table_files import writing
 
 FILE = "sweep.json"
 """Lists the runs of the folder."""
@@ -353,13 +354,11 @@ def _write_index(runs: Grid, run_folders: Sequence[Path], folder: Path) -> None:
             for point, run_folder in zip(runs.points, run_folders, strict=True)
         ],
     }
-    try:
+    with writing(folder):
         (folder / RUNS).mkdir(parents=True, exist_ok=True)
         part = folder / (FILE + ".part")
         part.write_text(json.dumps(index, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
         part.replace(folder / FILE)
-    except OSError as error:
-        raise LocalFault(f"{folder} cannot be written: {error}.", "Name another --out.") from error
 
 
 def _read_index(folder: Path) -> dict[str, Any] | None:

@@ -11,7 +11,7 @@ import math
 import re
 from collections.abc import Mapping
 from dataclasses import MISSING, fields, is_dataclass
-from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, TypeVar, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -33,6 +33,8 @@ class InvalidValue(Exception):
 
 
 # ---- from tables to dataclasses
+
+T = TypeVar("T")
 
 
 def parse(kind: type, table: object, path: str = "", top: Mapping[str, Any] | None = None) -> Any:
@@ -65,6 +67,19 @@ def parse(kind: type, table: object, path: str = "", top: Mapping[str, Any] | No
             raise InvalidValue(path, str(error)) from error
         what = reason if reason.startswith("is ") else f"is wrong: {reason}"
         raise InvalidValue(join(path, key), what) from error
+
+
+def read(kind: type[T], table: Any, file: str, text: str, path: str = "") -> T:
+    """As `parse`, but errors are a `LocalFault` with the `file` and the line of its `text`."""
+    try:
+        return cast("T", parse(kind, table, path))
+    except InvalidValue as error:
+        # Values that exclude each other are an error of the whole file; it names the first.
+        named = _KEY_IN_MESSAGE.search(error.what)
+        line = line_of(error.path or (named[1] or named[2] if named else ""), text)
+        place = f"{file}, line {line}" if line else file
+        subject = error.path or f"the {kind.__name__.lower()}"
+        raise LocalFault(f"{place}: {subject} {error.what}.", error.mend) from error
 
 
 def one_of(hint: Any) -> OneOf | None:
@@ -224,18 +239,6 @@ def value_to_toml(value: Any) -> str:
 
 
 # ---- where in the file an error is
-
-
-def to_fault(
-    error: InvalidValue, file: str, text: str = "", subject: str = "the scenario"
-) -> LocalFault:
-    """The error message for users; with the line number, if `text` has the key."""
-    # Values that exclude each other are an error of the whole file; the message names the first.
-    named = _KEY_IN_MESSAGE.search(error.what)
-    path = error.path or (named[1] or named[2] if named else "")
-    line = line_of(path, text)
-    place = f"{file}, line {line}" if line else file
-    return LocalFault(f"{place}: {error.path or subject} {error.what}.", error.mend)
 
 
 _KEY_IN_MESSAGE = re.compile(r"\bthe table (\w+)|\b([a-z_]+(?:\.[a-z_]+)+)")

@@ -9,9 +9,10 @@ from typing import Any
 import numpy as np
 
 from meshpacs.common.ids import SECOND, Micros
-from meshpacs_sim.lab.results import Progress, Recording
+from meshpacs_sim.lab.results import Recording
 from meshpacs_sim.lab.run_inputs import RunInputs, to_micros
 from meshpacs_sim.strategies.shared_study import Process, SharedStudy, Viewers
+from meshpacs_sim.units import Progress
 
 
 class ViewersRun:

@@ -7,7 +7,7 @@ from fractions import Fraction
 from meshpacs_sim.figures.figure import percent, plain
 from meshpacs_sim.planning.evaluation import Evaluation, Variant
 from meshpacs_sim.planning.opening_hours import DAY, HOURS, WEEK, hour_name
-from meshpacs_sim.simulation.transfers import COPY, FETCH, Transfer
+from meshpacs_sim.simulation.transfers import COPY, FETCH, Transfer, to_bps
 
 FULL = Fraction(4, 5)
 """Share of the bandwidth above which an hour counts as full: queues grow from there."""
@@ -65,7 +65,7 @@ class BandwidthUse:
 
     def share(self, hour: int) -> Fraction:
         """The share of the speed that is used in an hour of the week."""
-        return self.hours[hour].total * 8 / (3600 * _to_bps(self.mbit))
+        return self.hours[hour].total * 8 / (3600 * to_bps(self.mbit))
 
     @property
     def busiest_hour(self) -> int:
@@ -110,7 +110,7 @@ def _bandwidth_use(
     plan, engine = evaluation.plan, evaluation.engine
     messages = (engine.up if is_upload else engine.down)[site]
     mbit = plan.site[site].up_mbit if is_upload else plan.site[site].down_mbit
-    full_bytes, full_hours = FULL * _to_bps(mbit) * 3600 / 8, 0
+    full_bytes, full_hours = FULL * to_bps(mbit) * 3600 / 8, 0
     sums = [[0] * 5 for _ in range(HOURS)]
     counts = [0] * HOURS
     for repetition in variant.repetitions:
@@ -130,10 +130,6 @@ def _bandwidth_use(
     open_hours = Fraction(variant.week.open_minutes(site, 0, week_days * DAY), 60)
     weeks = Fraction(len(variant.repetitions) * plan.days, week_days)
     return BandwidthUse(site, is_upload, mbit, hours, open_hours, full_hours / weeks)
-
-
-def _to_bps(mbit: float) -> int:
-    return round(mbit * 1_000_000)
 
 
 @dataclass(frozen=True, slots=True)

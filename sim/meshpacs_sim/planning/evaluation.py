@@ -11,23 +11,15 @@ from fractions import Fraction
 
 from meshpacs_sim.planning.opening_hours import ALL_WEEK, HOURS, SharedWeek
 from meshpacs_sim.planning.plan import Plan
-from meshpacs_sim.planning.query_simulation import (
-    AnswerModel,
-    EngineAnswers,
-    OpenSitesAnswer,
-    simulate_lookups,
-)
-from meshpacs_sim.planning.repetition import PriorAvailability, Repetition, simulate_repetition
+from meshpacs_sim.planning.query_simulation import EngineAnswers, simulate_lookups
+from meshpacs_sim.planning.repetition import PriorAvailability, Repetition
 from meshpacs_sim.planning.studies import PlanWorkload, StudyCopies
 from meshpacs_sim.statistics.intervals import Estimate
 from meshpacs_sim.statistics.replications import Paired, difference_of, share_over
+from meshpacs_sim.units import Progress
 
 SAMPLED_STUDIES = 256
 """Old studies of each site whose holders are examined. With one copy, one is enough."""
-
-Progress = Callable[[int, int], None]
-"""Is called with the number of finished steps and of all steps. A step is an hour simulated with
-the real protocol, or one repetition of one variant."""
 
 
 class Reachability:
@@ -180,13 +172,11 @@ def evaluate(plan: Plan, progress: Progress, *, thorough: bool = False) -> Evalu
             key = repeat, id(week)
             if thorough and key not in simulated:
                 simulated[key] = simulate_lookups(work, week, step)
-            answers: AnswerModel = simulated[key] if key in simulated else OpenSitesAnswer(week)
             variant.repetitions.append(
-                simulate_repetition(work, week, variant.copies, answers, engine.message_bytes)
+                Repetition(work, week, variant.copies, simulated.get(key), engine.message_bytes)
             )
             step()
-    rule = OpenSitesAnswer(planned.week)
-    same = sum(rule.answered(each) == engine.answered(each) for each in works[0].lookups)
+    same = sum(each.open_sites(planned.week) == engine.answered(each) for each in works[0].lookups)
     return Evaluation(plan, works, engine, same, thorough, variants)
 
 
@@ -211,9 +201,8 @@ def _variants(plan: Plan, works: list[PlanWorkload]) -> list[Variant]:
 def _answerable(plan: Plan, works: list[PlanWorkload], week: SharedWeek) -> int:
     """Number of lookups of priors from elsewhere for which a holder is open."""
     copies = StudyCopies(plan.holders, week, like_nodes=bool(plan.least))
-    rule = OpenSitesAnswer(week)
     return sum(
-        bool(copies.holders(lookup.study) & (rule.answered(lookup) | 1 << lookup.site))
+        bool(copies.holders(lookup.study) & (lookup.open_sites(week) | 1 << lookup.site))
         for work in works
         for lookup in work.lookups
         if lookup.study.site != lookup.site

@@ -11,11 +11,10 @@ from datetime import UTC, datetime, timedelta
 from fractions import Fraction
 from zoneinfo import ZoneInfo
 
-from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.replication import weekly_hours
 from meshpacs_sim.churn.schedule import FOREVER, Span
+from meshpacs_sim.units import MINUTE_US
 
-MINUTE_US: Micros = 60 * SECOND
 DAY = 1440
 WEEK = 7 * DAY
 HOURS = 7 * 24

@@ -32,13 +32,13 @@ from meshpacs_sim.planning.opening_hours import (
     shifted,
     utc_offset_minutes,
 )
+from meshpacs_sim.units import Percent
 from meshpacs_sim.workload.clinics import CODES
 
 MAX_SITES = 40
 """Sites of one plan: the engine takes two minutes for a weekday of forty (measured)."""
 
 Count = Annotated[int, Meta(ge=0, le=100_000)]
-Percent = Annotated[int, Meta(ge=0, le=100)]
 Mbit = Annotated[float, Meta(ge=0.064, le=100_000)]
 """From 64 kbit/s, an ISDN channel."""
 
@@ -171,11 +171,7 @@ class Plan:
         Raises:
             LocalFault: a key or a value is wrong.
         """
-        try:
-            plan: Self = toml_tables.parse(cls, dict(tree))
-        except InvalidValue as error:
-            raise toml_tables.to_fault(error, file, text, "the plan") from error
-        return plan
+        return toml_tables.read(cls, dict(tree), file, text)
 
     @property
     def holders(self) -> int:

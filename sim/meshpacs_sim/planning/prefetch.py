@@ -13,10 +13,11 @@ from math import log
 
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs.mesh.replication.priors import Prior, choose_priors, next_fetches
-from meshpacs_sim.planning.opening_hours import DAY, MINUTE_US, SharedWeek
+from meshpacs_sim.planning.opening_hours import DAY, SharedWeek
 from meshpacs_sim.planning.plan import Prefetch
 from meshpacs_sim.planning.studies import PlanWorkload, Study
 from meshpacs_sim.simulation.transfers import FETCH, PREFETCH, Transfer, TransferModel
+from meshpacs_sim.units import MINUTE_US
 
 REGIONS = 5
 """Body regions, which are equally frequent."""

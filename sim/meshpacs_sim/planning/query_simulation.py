@@ -4,27 +4,20 @@ Nodes are online while their sites are open, they build and repair their overlay
 messages are limited by the bandwidths of the plan.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from heapq import merge
-from typing import Protocol
 
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.protocol.messages import (
-    Ask,
-    Cancel,
-    Closed,
-    Got,
     Message,
-    Part,
-    Recall,
-    Receipts,
 )
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.query.query import Status
 from meshpacs_sim.churn.schedule import follow
 from meshpacs_sim.graphs.graph import Graph
-from meshpacs_sim.planning.opening_hours import MINUTE_US, SharedWeek
+from meshpacs_sim.lab.engine_metrics import QUERY_MESSAGES
+from meshpacs_sim.planning.opening_hours import SharedWeek
 from meshpacs_sim.planning.studies import Lookup, PlanWorkload, Study, StudyCopies
 from meshpacs_sim.simulation.bandwidth import RECORD_HEAD_BYTES, LimitedNetwork
 from meshpacs_sim.simulation.conditions import Bandwidth, Conditions
@@ -32,40 +25,14 @@ from meshpacs_sim.simulation.events import UNLINKED
 from meshpacs_sim.simulation.fake_archive import GrowingArchive
 from meshpacs_sim.simulation.network import frame_size
 from meshpacs_sim.simulation.observers import Observer
+from meshpacs_sim.simulation.transfers import to_bps
 from meshpacs_sim.simulation.world import World
+from meshpacs_sim.units import HOUR_US, Progress
 from meshpacs_sim.workload.clinics import EXACT, NEW, Arrival, Clinics
 from meshpacs_sim.workload.driver import Working
 
-HOUR_US: Micros = 60 * MINUTE_US
-
 LAST_QUERIES_US: Micros = 40 * SECOND
 """Time after the last hour in which the last queries end; their budget is shorter."""
-
-Progress = Callable[[int, int], None]
-"""Is called with the number of simulated hours and of all hours."""
-
-
-class AnswerModel(Protocol):
-    """Knows which sites answer a lookup."""
-
-    def answered(self, lookup: Lookup) -> int:
-        """The sites that answer, without the one that searches; bit i is site i."""
-        ...
-
-
-class OpenSitesAnswer:
-    """Assumes that every open site answers to which the one that searches can connect.
-
-    The real protocol is compared with this rule.
-    """
-
-    def __init__(self, week: SharedWeek) -> None:
-        self._week = week
-
-    def answered(self, lookup: Lookup) -> int:
-        """The other sites that are open in that minute and can be connected."""
-        mask, origin = self._week.mask(lookup.when // MINUTE_US), 1 << lookup.site
-        return mask & ~origin if mask & origin else 0
 
 
 @dataclass(slots=True)
@@ -113,7 +80,7 @@ def simulate_lookups(work: PlanWorkload, week: SharedWeek, progress: Progress) -
         down=[[MessageBytes() for _ in range(hours)] for _ in range(size)],
     )
     bandwidths = tuple(
-        Bandwidth(_to_bps(site.down_mbit), _to_bps(site.up_mbit)) for site in plan.site
+        Bandwidth(to_bps(site.down_mbit), to_bps(site.up_mbit)) for site in plan.site
     )
     world = World(
         work.seed,
@@ -185,23 +152,14 @@ class _QueryBytesCounter(Observer):
 
     def __init__(self, answers: EngineAnswers, hours: int) -> None:
         self._answers, self._hours = answers, hours
-        self._last: tuple[Message | None, int] = (None, 0)
-        """The last message and its size: a flood sends the same message to all neighbours."""
 
     def sent(self, now: Micros, src: int, dst: int, message: Message, serial: int) -> None:
         """Count a message as upload and as download."""
         hour = now // HOUR_US
         if serial == UNLINKED or hour >= self._hours:
             return
-        if not isinstance(message, Ask | Got | Part | Receipts | Closed | Cancel | Recall):
+        if not isinstance(message, QUERY_MESSAGES):
             return
-        last, size = self._last
-        if last is not message:
-            size = frame_size(message) + RECORD_HEAD_BYTES
-            self._last = message, size
+        size = frame_size(message) + RECORD_HEAD_BYTES
         self._answers.up[src][hour].queries += size
         self._answers.down[dst][hour].queries += size
-
-
-def _to_bps(mbit: float) -> int:
-    return round(mbit * 1_000_000)

@@ -1,20 +1,20 @@
 """Simulates one repetition of a plan: when each prior is available, and the transfers of images.
 
-An `AnswerModel` knows who answers a lookup. `simulation/transfers.py` moves copies and fetched
-images within the bandwidths.
+`simulation/transfers.py` moves copies and fetched images within the bandwidths.
 """
 
 import heapq
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import IntEnum
 from heapq import merge
 
-from meshpacs_sim.planning.opening_hours import DAY, MINUTE_US, SharedWeek
+from meshpacs_sim.planning.opening_hours import DAY, SharedWeek
 from meshpacs_sim.planning.prefetch import PrefetchModel, PrefetchResult
-from meshpacs_sim.planning.query_simulation import AnswerModel
+from meshpacs_sim.planning.query_simulation import EngineAnswers
 from meshpacs_sim.planning.studies import Lookup, PlanWorkload, Study, StudyCopies
 from meshpacs_sim.simulation.transfers import COPY, FETCH, MessageLoad, TransferModel
+from meshpacs_sim.units import MINUTE_US
 
 
 class PriorAvailability(IntEnum):
@@ -40,14 +40,44 @@ class LookupResult:
         return self.lookup.study.site != self.lookup.site
 
 
-@dataclass(slots=True)
 class Repetition:
-    """The results of one repetition."""
+    """Simulates all studies and lookups of one repetition, and keeps the results."""
 
-    network: TransferModel
-    results: list[LookupResult] = field(default_factory=list)
-    prefetched: list[PrefetchResult] = field(default_factory=list)
-    """By site, if the plan asks for prefetch."""
+    def __init__(
+        self,
+        work: PlanWorkload,
+        week: SharedWeek,
+        copies: int,
+        answers: EngineAnswers | None,
+        message_bytes: MessageLoad,
+    ) -> None:
+        """Without `answers`, every open site answers. Images cannot use the `message_bytes`."""
+        self._work, self._week, self._answers = work, week, answers
+        plan = work.plan
+        self._copies = StudyCopies(copies, week, like_nodes=bool(plan.least))
+        self.network = TransferModel(
+            plan.speeds_mbit,
+            plan.days,
+            week.mask,
+            message_bytes,
+            plan.copy_bytes,
+            reachable=plan.reachable,
+        )
+        self.results: list[LookupResult] = []
+        self.prefetched: list[PrefetchResult] = []
+        """By site, if the plan asks for prefetch."""
+        self._prefetch: PrefetchModel | None = None
+        if plan.prefetch is not None:
+            holders_of = self._copies.holders
+            self._prefetch = PrefetchModel(work, plan.prefetch, week, holders_of, self.network)
+            self.prefetched = self._prefetch.results
+        self._holders: dict[int, int] = {}
+        """The sites that have each new study by now."""
+        self._arrivals_seen = 0
+        """Number of finished transfers that `_holders` includes."""
+        self._delayed_fetches: list[tuple[int, int, Study, int]] = []
+        """Heap of fetches that start when a holder opens: minute, lookup number, study, site."""
+        self._run()
 
     def availabilities(self, site: int | None = None) -> list[PriorAvailability]:
         """The availability of all priors from elsewhere, of lookups at one site or at all."""
@@ -61,62 +91,7 @@ class Repetition:
         """The number of priors from elsewhere with this availability, at one site or at all."""
         return self.availabilities(site).count(availability)
 
-
-def simulate_repetition(
-    work: PlanWorkload,
-    week: SharedWeek,
-    copies: int,
-    answers: AnswerModel,
-    message_bytes: MessageLoad,
-) -> Repetition:
-    """Simulate all studies and lookups of one repetition.
-
-    Args:
-        work: the studies and lookups.
-        week: the opening hours.
-        copies: the number of sites that keep each study.
-        answers: knows who answers a lookup.
-        message_bytes: bytes of messages by site and hour, which images cannot use.
-    """
-    simulation = _Simulation(work, week, copies, answers, message_bytes)
-    simulation.run()
-    return simulation.repetition
-
-
-class _Simulation:
-    def __init__(
-        self,
-        work: PlanWorkload,
-        week: SharedWeek,
-        copies: int,
-        answers: AnswerModel,
-        message_bytes: MessageLoad,
-    ) -> None:
-        self._work, self._week, self._answers = work, week, answers
-        plan = work.plan
-        self._copies = StudyCopies(copies, week, like_nodes=bool(plan.least))
-        self._network = TransferModel(
-            plan.speeds_mbit,
-            plan.days,
-            week.mask,
-            message_bytes,
-            plan.copy_bytes,
-            reachable=plan.reachable,
-        )
-        self.repetition = Repetition(self._network)
-        self._prefetch: PrefetchModel | None = None
-        if plan.prefetch is not None:
-            holders_of = self._copies.holders
-            self._prefetch = PrefetchModel(work, plan.prefetch, week, holders_of, self._network)
-            self.repetition.prefetched = self._prefetch.results
-        self._holders: dict[int, int] = {}
-        """The sites that have each new study by now."""
-        self._arrivals_seen = 0
-        """Number of finished transfers that `_holders` includes."""
-        self._delayed_fetches: list[tuple[int, int, Study, int]] = []
-        """Heap of fetches that start when a holder opens: minute, lookup number, study, site."""
-
-    def run(self) -> None:
+    def _run(self) -> None:
         work, end = self._work, self._work.plan.days * DAY
         events: Iterable[Study | Lookup] = merge(
             work.studies, work.lookups, key=lambda event: event.when
@@ -128,7 +103,7 @@ class _Simulation:
             else:
                 self._look_up(event)
         self._advance(end)
-        assert self._network.minute == end
+        assert self.network.minute == end
 
     def _advance(self, minute: int) -> None:
         """Start delayed fetches, move images, and record the copies that have arrived."""
@@ -137,29 +112,31 @@ class _Simulation:
             self._move_images(start)
             self._fetch(study, site, self._week.mask(start))
         self._move_images(minute)
-        arrived = self._network.arrived
+        arrived = self.network.arrived
         for transfer in arrived[self._arrivals_seen :]:
             if transfer.rank >= COPY:
                 self._holders[transfer.study] |= 1 << transfer.dst
         self._arrivals_seen = len(arrived)
 
     def _move_images(self, minute: int) -> None:
-        while self._prefetch is not None and self._network.minute < minute:
-            self._prefetch.step(self._network.minute)
-            self._network.advance(self._network.minute + 1)
-        self._network.advance(minute)
+        while self._prefetch is not None and self.network.minute < minute:
+            self._prefetch.step(self.network.minute)
+            self.network.advance(self.network.minute + 1)
+        self.network.advance(minute)
 
     def _add_study(self, study: Study) -> None:
         self._holders[study.number] = 1 << study.site
         for rank, site in enumerate(self._copies.copied_to(study), COPY):
-            self._network.begin(rank, study.number, study.site, site, study.size_bytes)
+            self.network.begin(rank, study.number, study.site, site, study.size_bytes)
 
     def _look_up(self, lookup: Lookup) -> None:
         study, site, minute = lookup.study, lookup.site, lookup.when // MINUTE_US
         holders = self._holders_of(study)
         availability = PriorAvailability.AT_ONCE
         if not holders >> site & 1:
-            answered = self._answers.answered(lookup) & holders
+            engine = self._answers
+            answered = engine.answered(lookup) if engine else lookup.open_sites(self._week)
+            answered &= holders
             fetches_images = self._work.fetches_images(lookup)
             if answered:
                 if fetches_images:
@@ -172,7 +149,7 @@ class _Simulation:
                 )
                 if start is not None and fetches_images:
                     heapq.heappush(self._delayed_fetches, (start, lookup.number, study, site))
-        self.repetition.results.append(LookupResult(lookup, availability))
+        self.results.append(LookupResult(lookup, availability))
 
     def _midnight_after(self, minute: int, site: int) -> int:
         """The end of the day by the site's clock, or of the simulated time."""
@@ -187,5 +164,5 @@ class _Simulation:
         holders = self._holders_of(study) & candidates & ~(1 << site)
         if holders:
             sites = (other for other in range(holders.bit_length()) if holders >> other & 1)
-            source = min(sites, key=lambda other: (self._network.minutes_to_send(other), other))
-            self._network.begin(FETCH, study.number, source, site, study.size_bytes)
+            source = min(sites, key=lambda other: (self.network.minutes_to_send(other), other))
+            self.network.begin(FETCH, study.number, source, site, study.size_bytes)

@@ -1,13 +1,10 @@
 """Writes the results for a plan: an HTML page, CSV tables, and the plan with all its defaults."""
 
-import csv
-import io
 from collections.abc import Iterable, Sequence
 from fractions import Fraction
 from pathlib import Path
 
 import meshpacs
-from meshpacs.common.errors import LocalFault
 from meshpacs_sim.figures import html_page
 from meshpacs_sim.figures.figure import Plot
 from meshpacs_sim.figures.table_plots import Row, week
@@ -16,9 +13,10 @@ from meshpacs_sim.planning import tables
 from meshpacs_sim.planning.bandwidth_use import bandwidth_uses, warnings_of
 from meshpacs_sim.planning.evaluation import Evaluation
 from meshpacs_sim.planning.opening_hours import HOURS, hour_name
-from meshpacs_sim.planning.query_simulation import HOUR_US
 from meshpacs_sim.planning.repetition import PriorAvailability
 from meshpacs_sim.simulation.transfers import FETCH, PREFETCH
+from meshpacs_sim.table_files import to_csv, writing
+from meshpacs_sim.units import HOUR_US
 
 PAGE = "plan.html"
 
@@ -75,17 +73,15 @@ def write(evaluation: Evaluation, out: Path) -> list[Path]:
     files = {
         PAGE: html_of(evaluation),
         "plan.toml": toml_tables.to_toml(toml_tables.dump(evaluation.plan)).encode(),
-        "sites.csv": _csv(SITE_COLUMNS, _site_rows(evaluation)),
-        "hours.csv": _csv(HOUR_COLUMNS, _hour_rows(evaluation)),
-        "lines.csv": _csv(BANDWIDTH_COLUMNS, _bandwidth_rows(evaluation)),
-        "transfers.csv": _csv(TRANSFER_COLUMNS, _transfer_rows(evaluation)),
+        "sites.csv": to_csv(SITE_COLUMNS, _site_rows(evaluation)),
+        "hours.csv": to_csv(HOUR_COLUMNS, _hour_rows(evaluation)),
+        "lines.csv": to_csv(BANDWIDTH_COLUMNS, _bandwidth_rows(evaluation)),
+        "transfers.csv": to_csv(TRANSFER_COLUMNS, _transfer_rows(evaluation)),
     }
-    try:
+    with writing(out):
         out.mkdir(parents=True, exist_ok=True)
         for name, content in files.items():
             (out / name).write_bytes(content)
-    except OSError as error:
-        raise LocalFault(f"{out} cannot be written: {error}.", "Name another --out.") from error
     return [out / name for name in files]
 
 
@@ -161,14 +157,6 @@ def _plots(evaluation: Evaluation) -> list[Plot]:
             bad_is_low=False,
         ),
     ]
-
-
-def _csv(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> bytes:
-    buffer = io.StringIO()
-    writer = csv.writer(buffer, lineterminator="\n")
-    writer.writerow(columns)
-    writer.writerows(rows)
-    return buffer.getvalue().encode()
 
 
 def _site_rows(evaluation: Evaluation) -> Iterable[Sequence[object]]:

@@ -12,9 +12,10 @@ from typing import NamedTuple
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs.mesh.replication.placement import Candidate, choose_holder
-from meshpacs_sim.planning.opening_hours import DAY, HOURS, MINUTE_US, WEEK, SharedWeek
+from meshpacs_sim.planning.opening_hours import DAY, HOURS, WEEK, SharedWeek
 from meshpacs_sim.planning.plan import Plan
-from meshpacs_sim.simulation.distributions import SCALE, exponential, lognormal, pick
+from meshpacs_sim.simulation.distributions import SCALE, exponential, pick, rank_of
+from meshpacs_sim.units import MINUTE_US
 from meshpacs_sim.workload import clinics
 from meshpacs_sim.workload.clinics import CODES, MODALITIES, OFFICE
 
@@ -51,6 +52,11 @@ class Lookup(NamedTuple):
     when: Micros
     site: int
     study: Study
+
+    def open_sites(self, week: SharedWeek) -> int:
+        """The other sites that should answer: those that are open and can be connected."""
+        mask, origin = week.mask(self.when // MINUTE_US), 1 << self.site
+        return mask & ~origin if mask & origin else 0
 
 
 class PlanWorkload:
@@ -107,11 +113,8 @@ class PlanWorkload:
 
     def _study(self, site: int, turn: int, when: Micros) -> Study:
         number = (site << _SITE_SHIFT) + turn
-        sums = self._modality_sums[site]
-        kind = bisect_right(sums, self._below(number, _STUDY, 0, sums[-1]))
-        modality, slot = MODALITIES[kind], pick(draw(self.seed, number, _STUDY, 1))
-        instances = max(1, lognormal(modality.instances * 16, modality.spread_percent)[slot] // 16)
-        size_bytes = instances * modality.instance_bytes
+        kind = rank_of(self._modality_sums[site], draw(self.seed, number, _STUDY, 0))
+        instances, size_bytes = MODALITIES[kind].draw_size(draw(self.seed, number, _STUDY, 1))
         return Study(number, when, site, kind, instances, size_bytes, self._order(number, site))
 
     def _order(self, number: int, site: int) -> tuple[int, ...]:

@@ -18,6 +18,7 @@ from meshpacs_sim.lab.scenario import Scenario
 from meshpacs_sim.lab.sweeps import FILE as SWEEP_FILE
 from meshpacs_sim.lab.sweeps import Sweep
 from meshpacs_sim.statistics.intervals import Floats
+from meshpacs_sim.units import HOUR_US
 
 Bools = npt.NDArray[np.bool_]
 Int64s = npt.NDArray[np.int64]
@@ -27,8 +28,6 @@ GROUPS = 400
 
 SENT = ("answered", "lost")
 """Values of the column `ended` for queries that were sent. Others have no cost."""
-
-HOUR_US = 3_600_000_000
 
 
 @dataclass(frozen=True, eq=False)

@@ -14,9 +14,10 @@ from meshpacs_sim.figures.table_plots import Column, Marks, dot_plot
 from meshpacs_sim.figures.tradeoff_plot import StrategyPoint, TradeoffPanel, tradeoff
 from meshpacs_sim.reports.copy_plots import copies_kept, hit_rates
 from meshpacs_sim.reports.fault_plots import fault_plots
-from meshpacs_sim.reports.result_groups import HOUR_US, Group, Int64s, Observations, ResultFolder
+from meshpacs_sim.reports.result_groups import Group, Int64s, Observations, ResultFolder
 from meshpacs_sim.reports.summaries import MILLISECOND_US, ByCopies, Summary, summary_of
 from meshpacs_sim.statistics.intervals import Estimate, Floats, mean_of
+from meshpacs_sim.units import HOUR_US
 
 Form = Literal["svg", "png"]
 

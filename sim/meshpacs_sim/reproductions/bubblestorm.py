@@ -15,12 +15,12 @@ from math import exp, log1p
 import numpy as np
 
 from meshpacs.mesh.protocol.prng import word
-from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
+from meshpacs_sim.figures.line_plot import Axis, Curve
 from meshpacs_sim.graphs.csr import Csr, Int32s, Int64s
 from meshpacs_sim.graphs.prng import Prng
 from meshpacs_sim.graphs.random_graphs import regular
 from meshpacs_sim.kernel.compiler import Word, below, compiled, draw
-from meshpacs_sim.reproductions.reproduction import Reproduction, agreeing, certain, near, published
+from meshpacs_sim.reproductions.reproduction import Reproduction, agreeing, certain, near, with_plot
 from meshpacs_sim.statistics.intervals import Estimate, proportion_of
 
 SIZE, SPLIT = 100_000, 2
@@ -116,21 +116,12 @@ def reproduce() -> Reproduction:
         what = f"c = {c}: success of bubblecast, degree {MANY}"
         findings.append(near(what, expected[-1], by_many[-1], DISTANCE))
         by_few.append(success(few, reach, at))
-    picture = curves(
-        "bubblestorm",
-        "Probability that two bubbles meet",
-        [
-            Panel(
-                "",
-                [
-                    Curve("1 - exp(-c²)", SIZE_FACTORS, [certain(each) for each in expected]),
-                    Curve("random sets", SIZE_FACTORS, by_sets, hollow=True),
-                    Curve(f"bubblecast, degree {MANY}", SIZE_FACTORS, by_many),
-                    Curve(f"bubblecast, degree {FEW}", SIZE_FACTORS, by_few),
-                ],
-            )
-        ],
-        Axis("c: nodes of a bubble, in units of √n"),
-        Axis("successful searches", share=True),
-    )
-    return Reproduction(published("bubblestorm"), findings, [picture])
+    series = [
+        Curve("1 - exp(-c²)", SIZE_FACTORS, [certain(each) for each in expected]),
+        Curve("random sets", SIZE_FACTORS, by_sets, hollow=True),
+        Curve(f"bubblecast, degree {MANY}", SIZE_FACTORS, by_many),
+        Curve(f"bubblecast, degree {FEW}", SIZE_FACTORS, by_few),
+    ]
+    title = "Probability that two bubbles meet"
+    x, y = Axis("c: nodes of a bubble, in units of √n"), Axis("successful searches", share=True)
+    return with_plot("bubblestorm", findings, title, series, x, y)

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
+from meshpacs_sim.figures.line_plot import Axis, Curve
 from meshpacs_sim.graphs import graph as identities
 from meshpacs_sim.kernel import floods
 from meshpacs_sim.reproductions.reproduction import (
@@ -10,8 +10,8 @@ from meshpacs_sim.reproductions.reproduction import (
     Reproduction,
     certain,
     exactly,
-    published,
     sample_meshes,
+    with_plot,
 )
 from meshpacs_sim.strategies.flooding import Ball
 from meshpacs_sim.strategies.placement import random_holders
@@ -53,11 +53,6 @@ def reproduce() -> Reproduction:
             findings.append(exactly(f"{kind}: the same, random latencies", asked, kept))
             costs.append(certain(flood.messages))
         series.append(Curve(kind, range(1, MAX_TTL + 1), costs))
-    picture = curves(
-        "exact-floods",
-        "Cost of a flood by TTL",
-        [Panel("", series)],
-        Axis("TTL, hops"),
-        Axis("Asks", logarithmic=True),
-    )
-    return Reproduction(published("exact_floods"), findings, [picture])
+    title = "Cost of a flood by TTL"
+    x, y = Axis("TTL, hops"), Axis("Asks", logarithmic=True)
+    return with_plot("exact_floods", findings, title, series, x, y)

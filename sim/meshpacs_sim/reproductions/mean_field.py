@@ -7,14 +7,14 @@ round.
 
 import numpy as np
 
-from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
+from meshpacs_sim.figures.line_plot import Axis, Curve
 from meshpacs_sim.graphs.random_graphs import regular
 from meshpacs_sim.kernel.floods import NOBODY, flood
 from meshpacs_sim.reproductions.reproduction import (
     Finding,
     Reproduction,
     certain,
-    published,
+    with_plot,
     within,
 )
 from meshpacs_sim.statistics.intervals import Estimate, mean_of
@@ -70,11 +70,6 @@ def reproduce() -> Reproduction:
         ]
         series.append(Curve(f"degree {degree}, recursion", hops, [certain(x) for x in expected]))
         series.append(Curve(f"degree {degree}, floods", hops, ours, hollow=True))
-    picture = curves(
-        "mean-field",
-        "Nodes reached after each hop",
-        [Panel("", series)],
-        Axis("hops"),
-        Axis(f"nodes reached, of {SIZE}", logarithmic=True),
-    )
-    return Reproduction(published("mean_field"), findings, [picture])
+    title = "Nodes reached after each hop"
+    x, y = Axis("hops"), Axis(f"nodes reached, of {SIZE}", logarithmic=True)
+    return with_plot("mean_field", findings, title, series, x, y)

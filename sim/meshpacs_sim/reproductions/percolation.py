@@ -7,11 +7,11 @@ vanishes at q = 1/(d-1).
 
 import numpy as np
 
-from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
+from meshpacs_sim.figures.line_plot import Axis, Curve
 from meshpacs_sim.graphs.csr import Csr, components, from_edges
 from meshpacs_sim.graphs.prng import Prng
 from meshpacs_sim.graphs.random_graphs import regular
-from meshpacs_sim.reproductions.reproduction import Reproduction, certain, near, published
+from meshpacs_sim.reproductions.reproduction import Reproduction, certain, near, with_plot
 from meshpacs_sim.statistics.intervals import Estimate, mean_of
 
 SIZE = 100_000
@@ -54,11 +54,7 @@ def reproduce() -> Reproduction:
         theory = [certain(giant_component(degree, up)) for up in UP]
         series.append(Curve(f"degree {degree}, generating functions", UP, theory))
         series.append(Curve(f"degree {degree}, graphs", UP, ours, hollow=True))
-    picture = curves(
-        "percolation",
-        "Largest component when nodes fail",
-        [Panel("", series)],
-        Axis("share of nodes online"),
-        Axis("share of all nodes in the largest component", share=True),
-    )
-    return Reproduction(published("percolation"), findings, [picture])
+    title = "Largest component when nodes fail"
+    x = Axis("share of nodes online")
+    y = Axis("share of all nodes in the largest component", share=True)
+    return with_plot("percolation", findings, title, series, x, y)

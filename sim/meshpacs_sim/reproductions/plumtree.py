@@ -6,7 +6,7 @@ flood and Gnutella's flood send equally many, because no TTL ends before all nod
 
 import numpy as np
 
-from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
+from meshpacs_sim.figures.line_plot import Axis, Curve
 from meshpacs_sim.graphs.prng import Prng
 from meshpacs_sim.graphs.random_graphs import regular
 from meshpacs_sim.reproductions.reproduction import (
@@ -15,7 +15,7 @@ from meshpacs_sim.reproductions.reproduction import (
     Reproduction,
     all_online,
     certain,
-    published,
+    with_plot,
 )
 from meshpacs_sim.statistics.intervals import mean_of
 from meshpacs_sim.strategies.broadcast_tree import BroadcastTree
@@ -74,13 +74,7 @@ def reproduce() -> Reproduction:
         Curve("floods", DEGREES, floods, hollow=True),
         Curve("broadcast tree", DEGREES, trees),
     ]
-    picture = curves(
-        "plumtree",
-        f"Redundant copies of a query with {SIZE} nodes",
-        [Panel("", series)],
-        Axis("neighbours of each node"),
-        Axis("relative message redundancy"),
-    )
-    return Reproduction(
-        published("plumtree"), [each for row in by_degree for each in row], [picture]
-    )
+    findings = [each for row in by_degree for each in row]
+    title = f"Redundant copies of a query with {SIZE} nodes"
+    x, y = Axis("neighbours of each node"), Axis("relative message redundancy")
+    return with_plot("plumtree", findings, title, series, x, y)

@@ -2,14 +2,14 @@
 
 import numpy as np
 
-from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
+from meshpacs_sim.figures.line_plot import Axis, Curve
 from meshpacs_sim.graphs.csr import from_edges
 from meshpacs_sim.reproductions.reproduction import (
     Reproduction,
     agreeing,
     all_online,
     certain,
-    published,
+    with_plot,
 )
 from meshpacs_sim.statistics.intervals import mean_of
 from meshpacs_sim.strategies.placement import random_holders
@@ -46,21 +46,13 @@ def reproduce() -> Reproduction:
         )
         repeats.append(mean_of(again))
         none.append(mean_of(once))
-    picture = curves(
-        "random-probing",
-        "Probes until a copy is found",
-        [
-            Panel(
-                "",
-                [
-                    Curve("1/p", COPIES, [certain(SIZE / r) for r in COPIES]),
-                    Curve("with repeats", COPIES, repeats, hollow=True),
-                    Curve("(n+1)/(r+1)", COPIES, [certain((SIZE + 1) / (r + 1)) for r in COPIES]),
-                    Curve("without repeats", COPIES, none, hollow=True),
-                ],
-            )
-        ],
-        Axis(f"copies among {SIZE} nodes", logarithmic=True),
-        Axis("nodes asked, mean", logarithmic=True),
-    )
-    return Reproduction(published("random_probing"), findings, [picture])
+    series = [
+        Curve("1/p", COPIES, [certain(SIZE / r) for r in COPIES]),
+        Curve("with repeats", COPIES, repeats, hollow=True),
+        Curve("(n+1)/(r+1)", COPIES, [certain((SIZE + 1) / (r + 1)) for r in COPIES]),
+        Curve("without repeats", COPIES, none, hollow=True),
+    ]
+    title = "Probes until a copy is found"
+    x = Axis(f"copies among {SIZE} nodes", logarithmic=True)
+    y = Axis("nodes asked, mean", logarithmic=True)
+    return with_plot("random_probing", findings, title, series, x, y)

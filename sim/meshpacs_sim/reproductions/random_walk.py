@@ -6,11 +6,11 @@ looks like a tree to a short walk.
 
 import numpy as np
 
-from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
+from meshpacs_sim.figures.line_plot import Axis, Curve
 from meshpacs_sim.graphs.csr import Csr
 from meshpacs_sim.graphs.prng import Prng, scaled
 from meshpacs_sim.graphs.random_graphs import regular
-from meshpacs_sim.reproductions.reproduction import Reproduction, certain, published, within
+from meshpacs_sim.reproductions.reproduction import Reproduction, certain, with_plot, within
 from meshpacs_sim.statistics.intervals import Floats, mean_of
 
 SIZE = 200_000
@@ -47,19 +47,10 @@ def reproduce() -> Reproduction:
         within(f"degree {d}: new nodes a step", wanted, rate, SHARE)
         for d, wanted, rate in zip(DEGREES, expected, ours, strict=True)
     ]
-    picture = curves(
-        "random-walk",
-        "New nodes on a random walk",
-        [
-            Panel(
-                "",
-                [
-                    Curve("(d-2)/(d-1)", DEGREES, [certain(each) for each in expected]),
-                    Curve("walks", DEGREES, ours, hollow=True),
-                ],
-            )
-        ],
-        Axis("degree"),
-        Axis("steps that reach a new node", share=True),
-    )
-    return Reproduction(published("random_walk"), findings, [picture])
+    series = [
+        Curve("(d-2)/(d-1)", DEGREES, [certain(each) for each in expected]),
+        Curve("walks", DEGREES, ours, hollow=True),
+    ]
+    title = "New nodes on a random walk"
+    x, y = Axis("degree"), Axis("steps that reach a new node", share=True)
+    return with_plot("random_walk", findings, title, series, x, y)

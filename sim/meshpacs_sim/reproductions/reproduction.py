@@ -24,6 +24,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs_sim.figures import html_page
 from meshpacs_sim.figures.figure import Plot, plain, with_interval
 from meshpacs_sim.figures.html_page import Table
+from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
 from meshpacs_sim.graphs import lattices, power_laws, random_graphs
 from meshpacs_sim.graphs.csr import Csr, largest
 from meshpacs_sim.statistics.intervals import Estimate, Numbers, mean_of
@@ -105,6 +106,14 @@ class Reproduction:
     def passed(self) -> bool:
         """Whether every value was reproduced."""
         return all(finding.passed for finding in self.findings)
+
+
+def with_plot(
+    name: str, findings: Sequence[Finding], title: str, series: Sequence[Curve], x: Axis, y: Axis
+) -> Reproduction:
+    """A reproduction with one plot of one panel."""
+    picture = curves(name.replace("_", "-"), title, [Panel("", series)], x, y)
+    return Reproduction(published(name), findings, [picture])
 
 
 def reproduced(name: str) -> Reproduction:

@@ -7,14 +7,14 @@ it takes (sum sqrt q)^2 / rho, which is the minimum.
 
 import numpy as np
 
-from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curves
+from meshpacs_sim.figures.line_plot import Axis, Curve
 from meshpacs_sim.graphs.prng import Prng
 from meshpacs_sim.reproductions.reproduction import (
     Finding,
     Reproduction,
     agreeing,
     certain,
-    published,
+    with_plot,
     within,
 )
 from meshpacs_sim.simulation.distributions import popularity
@@ -90,14 +90,9 @@ def reproduce() -> Reproduction:
     for share in PLACEMENTS:
         series.append(Curve(f"{_plain(share)}, formula", exponents, theory[share]))
         series.append(Curve(f"{_plain(share)}, searches", exponents, ours[share], hollow=True))
-    picture = curves(
-        "square-root",
-        f"Probes until a copy is found, with {CONTENTS} contents and one copy for each node",
-        [Panel("", series)],
-        Axis("Zipf exponent of queries"),
-        Axis("nodes asked, mean"),
-    )
-    return Reproduction(published("square_root"), findings, [picture])
+    title = f"Probes until a copy is found, with {CONTENTS} contents and one copy for each node"
+    x, y = Axis("Zipf exponent of queries"), Axis("nodes asked, mean")
+    return with_plot("square_root", findings, title, series, x, y)
 
 
 def _plain(share: str) -> str:

@@ -1,33 +1,33 @@
 """Network conditions of a simulation: bandwidth of each node, packet loss and reachability."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import accumulate
+from typing import Annotated
 
-from meshpacs.common.ids import MILLISECOND, Micros
+from msgspec import Meta
+
+from meshpacs.common.ids import MILLISECOND
 from meshpacs.mesh.protocol.prng import draw, word
+from meshpacs_sim.simulation.distributions import rank_of
+from meshpacs_sim.units import Bounded, NonNegative, Positive
 
-MAX_LOSS_PPM = 500_000
+LossPpm = Annotated[int, Meta(ge=0, le=500_000)]
 """TCP does not work if more than half of all segments are lost."""
 
 _BANDWIDTH = word(b"line")
 _DIAL_ONLY = word(b"dial only")
 
 
-@dataclass(frozen=True, slots=True)
-class Bandwidth:
+@dataclass(frozen=True)
+class Bandwidth(Bounded):
     """The bandwidth of a node's internet connection."""
 
-    down_bps: int = 0
+    down_bps: NonNegative = 0
     """Download, in bits per second; 0 for no limit."""
-    up_bps: int = 0
+    up_bps: NonNegative = 0
     """Upload, in bits per second; 0 for no limit."""
-    share: int = 1
+    share: NonNegative = 1
     """Weight of this entry when bandwidths are drawn for nodes."""
-
-    def __post_init__(self) -> None:
-        for name in ("down_bps", "up_bps", "share"):
-            if getattr(self, name) < 0:
-                raise ValueError(f"{name}: {getattr(self, name)} is less than 0")
 
 
 BANDWIDTHS = {
@@ -41,51 +41,43 @@ BANDWIDTHS = {
 at most 24 and 1.4 Mbit/s (ITU-T G.992.5)."""
 
 
-@dataclass(frozen=True, slots=True)
-class LinkConditions:
+@dataclass(frozen=True)
+class LinkConditions(Bounded):
     """Bandwidth and loss of one direction of one link that differs from the others."""
 
     src: int
     """Number of the sending node."""
     dst: int
     """Number of the receiving node."""
-    bps: int = 0
+    bps: NonNegative = 0
     """Bits per second; 0 for no limit."""
-    loss_ppm: int = 0
+    loss_ppm: LossPpm = 0
     """Lost segments per million."""
 
 
-@dataclass(frozen=True, slots=True)
-class Conditions:
+@dataclass(frozen=True)
+class Conditions(Bounded):
     """Bandwidth and loss of all nodes and links."""
 
     lines: tuple[Bandwidth, ...] = ()
     """Types of internet access, drawn for the nodes by `share`; without any there is no limit."""
     line_of: tuple[int, ...] = ()
     """For each node the index of its entry in `lines`, instead of drawing it."""
-    link_bps: int = 0
+    link_bps: NonNegative = 0
     """Limit of each direction of each link, in bits per second; 0 for no limit."""
-    loss_ppm: int = 0
+    loss_ppm: LossPpm = 0
     """Lost segments per million. Links are TCP streams: a loss delays the message and everything
     after it on the same link."""
     roads: tuple[LinkConditions, ...] = ()
     """Directions of links with another `bps` and `loss_ppm` than `link_bps` and `loss_ppm`."""
-    reachable_percent: int = 100
+    reachable_percent: Annotated[int, Meta(ge=1, le=100)] = 100
     """Percentage of nodes that others can dial. The rest is behind routers and called through
     relays (PROTOCOL 14). Less than 100 needs `overlay = "own"`."""
-    rto_us: Micros = 200 * MILLISECOND
+    rto_us: Positive = 200 * MILLISECOND
     """Shortest TCP retransmission timeout: that of Linux (RFC 6298 has 1 s)."""
 
     def __post_init__(self) -> None:
-        if self.link_bps < 0 or any(link.bps < 0 for link in self.roads):
-            raise ValueError("link_bps, roads: bits per second are 0 or more")
-        for ppm in (self.loss_ppm, *(link.loss_ppm for link in self.roads)):
-            if not 0 <= ppm <= MAX_LOSS_PPM:
-                raise ValueError(f"loss_ppm: {ppm} is not between 0 and {MAX_LOSS_PPM}")
-        if not 1 <= self.reachable_percent <= 100:
-            raise ValueError(f"reachable_percent: {self.reachable_percent} is not 1 to 100")
-        if self.rto_us <= 0:
-            raise ValueError(f"rto_us: {self.rto_us} is not more than 0")
+        super().__post_init__()
         if any(not 0 <= number < len(self.lines) for number in self.line_of):
             raise ValueError(f"line_of: lines has the entries 0 to {len(self.lines) - 1}")
         if self.lines and not any(each.share for each in self.lines):
@@ -108,13 +100,7 @@ class Conditions:
             return [self.lines[number] for number in self.line_of]
         if not self.lines:
             return [Bandwidth()] * size
-        return [_drawn(self.lines, draw(seed, host, _BANDWIDTH, 0)) for host in range(size)]
-
-
-def _drawn(bandwidths: Sequence[Bandwidth], bits: int) -> Bandwidth:
-    left = bits * sum(each.share for each in bandwidths) >> 64
-    for each in bandwidths:
-        left -= each.share
-        if left < 0:
-            return each
-    raise AssertionError("the drawn number is less than the sum of shares")
+        shares = list(accumulate(each.share for each in self.lines))
+        return [
+            self.lines[rank_of(shares, draw(seed, host, _BANDWIDTH, 0))] for host in range(size)
+        ]

@@ -26,6 +26,9 @@ from functools import cached_property, lru_cache
 from itertools import chain, islice
 from math import isqrt
 from pathlib import Path
+from typing import Annotated
+
+from msgspec import Meta
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import MILLISECOND, SECOND, Micros
@@ -33,6 +36,7 @@ from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.simulation.distributions import lognormal, pick
 from meshpacs_sim.simulation.network import TABLE_LENGTH, Latency
 from meshpacs_sim.table_files import Row, number_rows, whole_number
+from meshpacs_sim.units import Bounded, NonNegative
 
 _BASE = word(b"latency base")
 _JITTER = word(b"latency jitter")
@@ -43,15 +47,12 @@ _HOST = word(b"latency machine")
 # ---------------------------------------------------------------- models
 
 
-@dataclass(frozen=True, slots=True)
-class Constant:
+@dataclass(frozen=True)
+class Constant(Bounded):
     """The same latency for all messages."""
 
-    one_way_us: Micros = 10 * MILLISECOND
+    one_way_us: NonNegative = 10 * MILLISECOND
     """One-way latency."""
-
-    def __post_init__(self) -> None:
-        _check_not_negative(one_way_us=self.one_way_us)
 
     def table(self, seed: int, src: int, dst: int) -> tuple[Micros, ...]:  # noqa: ARG002
         return (self.one_way_us,) * TABLE_LENGTH
@@ -61,26 +62,17 @@ MAX_SIGMA_PERCENT = 300
 """Largest sigma. With it, the longest latency is 90,000 times the median."""
 
 
-@dataclass(frozen=True, slots=True)
-class Lognormal:
+@dataclass(frozen=True)
+class Lognormal(Bounded):
     """Most latencies are short and a few are long. The defaults are not measured."""
 
-    median_us: Micros = 15 * MILLISECOND
+    median_us: NonNegative = 15 * MILLISECOND
     """Median one-way latency, without jitter."""
-    sigma_percent: int = 60
+    sigma_percent: Annotated[int, Meta(ge=0, le=MAX_SIGMA_PERCENT)] = 60
     """Standard deviation of the logarithm, in hundredths. With 60, one latency in 20 is longer than
     2.7 times the median."""
-    jitter_us: Micros = 5 * MILLISECOND
+    jitter_us: NonNegative = 5 * MILLISECOND
     """Largest additional latency of a message."""
-
-    def __post_init__(self) -> None:
-        _check_not_negative(
-            median_us=self.median_us, sigma_percent=self.sigma_percent, jitter_us=self.jitter_us
-        )
-        if self.sigma_percent > MAX_SIGMA_PERCENT:
-            raise ValueError(
-                f"sigma_percent: {self.sigma_percent} is more than {MAX_SIGMA_PERCENT}"
-            )
 
     def table(self, seed: int, src: int, dst: int) -> tuple[Micros, ...]:
         bits = draw(seed, _pair(src, dst), _BASE, 0)
@@ -93,36 +85,31 @@ FIBRE_PS_PER_M = 4_897
 standard single-mode fibre (ITU-T G.652) at 1,550 nm according to data sheets."""
 
 
-@dataclass(frozen=True, slots=True)
-class Plane:
+@dataclass(frozen=True)
+class Plane(Bounded):
     """Latency by distance on a plane, plus the access latency of both nodes.
 
     Both directions are alike. Values without a source are not measured.
     """
 
-    side_m: int = 500_000
+    side_m: NonNegative = 500_000
     """Side of the square in which nodes are placed at random, in metres."""
     sites_m: tuple[tuple[int, int], ...] = ()
     """Places as (east, north) in metres, for nodes in the order of their numbers. They are used
     again if there are more nodes."""
-    detour_percent: int = 200
+    detour_percent: NonNegative = 200
     """Length of the fibre between two places, as a percentage of their distance. Routes are often
     one and a half to three times as long."""
-    access_low_us: Micros = 500
+    access_low_us: NonNegative = 500
     """Lowest one-way latency of a node's own internet connection."""
     access_high_us: Micros = 8 * MILLISECOND
     """Highest one-way latency of a node's own internet connection: fibre has less than 1 ms,
     interleaved ADSL 5 to 15."""
-    jitter_us: Micros = 2 * MILLISECOND
+    jitter_us: NonNegative = 2 * MILLISECOND
     """Largest additional latency of a message."""
 
     def __post_init__(self) -> None:
-        _check_not_negative(
-            side_m=self.side_m,
-            detour_percent=self.detour_percent,
-            access_low_us=self.access_low_us,
-            jitter_us=self.jitter_us,
-        )
+        super().__post_init__()
         if self.access_high_us < self.access_low_us:
             raise ValueError("access_high_us: is less than access_low_us")
 
@@ -148,8 +135,8 @@ class Plane:
         return self.access_low_us + (draw(seed, host, _ACCESS, 0) * width >> 64)
 
 
-@dataclass(frozen=True, slots=True)
-class King:
+@dataclass(frozen=True)
+class King(Bounded):
     """Half of the round trips that were measured between real hosts, from a file.
 
     Each node represents one host. If there are more nodes than hosts, several share one.
@@ -161,9 +148,9 @@ class King:
     """Unit of the numbers in the file: "us", as in the published files, "ms" or "s"."""
     shuffled: bool = True
     """Assign hosts to nodes at random instead of in the order of the file."""
-    same_us: Micros = 500
+    same_us: NonNegative = 500
     """One-way latency between two nodes that share a host. Not measured."""
-    jitter_us: Micros = 5 * MILLISECOND
+    jitter_us: NonNegative = 5 * MILLISECOND
     """Largest additional latency of a message."""
 
     def __post_init__(self) -> None:
@@ -172,7 +159,7 @@ class King:
         Raises:
             LocalFault: the file cannot be read, or has a wrong line.
         """
-        _check_not_negative(same_us=self.same_us, jitter_us=self.jitter_us)
+        super().__post_init__()
         read_round_trips(self.file, self.unit)
 
     def table(self, seed: int, src: int, dst: int) -> tuple[Micros, ...]:
@@ -213,12 +200,6 @@ def _with_jitter(
 
 def _pair(src: int, dst: int) -> int:
     return (src << 32) + dst
-
-
-def _check_not_negative(**fields: int) -> None:
-    for name, value in fields.items():
-        if value < 0:
-            raise ValueError(f"{name}: {value} is less than 0")
 
 
 # ---------------------------------------------------------------- files of round trips

@@ -205,10 +205,10 @@ class TransferModel:
         return size
 
 
-def total(loads: Sequence[Sequence[Load]]) -> int:
-    """All bytes of one direction of all sites."""
-    return sum(load.fetched + load.copied + load.relayed for site in loads for load in site)
+def to_bps(mbit: float) -> int:
+    """A speed in bits per second."""
+    return round(mbit * 1_000_000)
 
 
 def _bytes_per_minute(mbit: float) -> int:
-    return round(mbit * 1_000_000) * 60 // 8
+    return to_bps(mbit) * 60 // 8

@@ -13,6 +13,7 @@ as long as it takes.
 """
 
 from dataclasses import dataclass
+from heapq import heappop, heappush
 from typing import Annotated, ClassVar
 
 import numpy as np
@@ -20,50 +21,39 @@ from msgspec import Meta
 
 from meshpacs_sim.kernel.compiler import Word, below, compiled, draw
 from meshpacs_sim.strategies.flooding import (
-    AT,
-    DST,
     NO_ANSWERS,
     NODE,
     PARENT,
-    SRC,
     UNLIMITED,
     Floods,
-    pop,
-    push,
 )
 from meshpacs_sim.strategies.scene_arrays import (
     ASK,
     NOTICE,
     PART,
+    CompiledStrategy,
     SceneArrays,
     SearchCounts,
     count_message,
-    mark_holders,
+    holders_of,
     new_counts,
     one_way_us,
-    outcomes,
     purpose,
     record_found,
-    scene_arrays,
 )
 from meshpacs_sim.strategies.strategy import (
     SIZES,
     Bools,
-    Int32s,
     Int64s,
-    Outcomes,
-    Parameters,
     Scene,
-    Searches,
     Upkeep,
 )
 
 _ROOT = purpose("tree/root")
 NOBODY = -1
 
-# Kinds of events, and the columns of an event after the three that order the queue.
+# Kinds of events.
 _ASKED, _NOTICED, _WAITED, _GRAFTED = range(4)
-_WHAT, _HOPS, _COLUMNS = range(3, 6)
 
 # Columns of a node: the last search that reached it, with sender, hops, time, and the latency of an
 # answer to the origin; the last search for which it waits after a notice.
@@ -71,7 +61,7 @@ _ASKED_IN, _FROM, _DEPTH, _WHEN, _BACK, _WAITS_IN, _NODE_COLUMNS = range(7)
 
 
 @dataclass(frozen=True)
-class BroadcastTree(Parameters):
+class BroadcastTree(CompiledStrategy):
     """Queries go along one tree and reach each node once; notices along all other links repair it
     (Plumtree, Leitao et al. 2007).
     """
@@ -84,14 +74,11 @@ class BroadcastTree(Parameters):
     graft_us: Annotated[int, Meta(ge=0, le=60_000_000)] = 1_000_000
     """How long a node that knows of a query waits for it before it requests it."""
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Broadcast each search."""
-        arrays = scene_arrays(scene, searches)
-        counts = new_counts(arrays)
-        online = scene.up if self.repaired else np.ones_like(scene.up)
+        online = arrays.up if self.repaired else np.ones_like(arrays.up)
         if len(arrays.origins):
             _broadcasts(arrays, counts, *_build_tree(arrays, online), self.graft_us)
-        return outcomes(counts)
 
     def upkeep(self, scene: Scene, joins: int, leaves: int, changes: int) -> Upkeep:  # noqa: ARG002
         """A node that joins gets the first query over every link, and prunes all links but one.
@@ -147,7 +134,8 @@ def _broadcasts(
     holds = np.full(len(arrays.up), -1, np.int32)
     reached = np.empty(len(arrays.up), np.int64)
     for search in range(len(arrays.origins)):
-        mark_holders(arrays, arrays.contents[search], holds, search)
+        for holder in holders_of(arrays, arrays.contents[search]):
+            holds[holder] = search
         count = _broadcast(arrays, counts, search, parents, components, graft_us, nodes, reached)
         counts.reached[search] = count - 1
         counts.duplicates[search] = counts.kinds[search, ASK] - (count - 1)
@@ -174,115 +162,39 @@ def _broadcast(
 ) -> Word:
     """Send one query to all nodes. Fills `reached`, the origin first; returns their number."""
     origin = np.int64(arrays.origins[search])
-    rows = np.empty((256, _COLUMNS), np.int64)
-    heap = np.empty(256, np.int32)
-    nodes[origin, _ASKED_IN], nodes[origin, _FROM], nodes[origin, _DEPTH] = search, NOBODY, 0
-    nodes[origin, _WHEN], nodes[origin, _BACK] = 0, 0
-    reached[0] = origin
-    created: Word = np.int64(0)
-    queued: Word = np.int64(0)
-    count = np.int64(1)
-    now, node, hops = np.int64(0), origin, np.int64(0)
-    forwards = True
-    while True:
-        # Space for a copy to every neighbour, or for the one event that follows another.
-        free = arrays.starts[node + 1] - arrays.starts[node] + 1
-        while created + free > len(rows):
-            rows = np.concatenate((rows, np.empty_like(rows)))
-            heap = np.concatenate((heap, np.empty_like(heap)))
-        if forwards:
-            queued, created = _forward(
-                arrays, counts, search, parents, components, now, node, hops + 1, nodes, rows, heap,
-                queued, created,
-            )  # fmt: skip
-            forwards = False
-        if not queued:
-            return count
-        row = pop(heap, queued, rows)
-        queued -= 1
-        now, node, sender = rows[row, AT], rows[row, DST], rows[row, SRC]
-        hops, what = rows[row, _HOPS], rows[row, _WHAT]
+    # A heap of events: time, node, sender, number, kind, hops.
+    queue: list[tuple[Word, ...]] = [(0, origin, NOBODY, 0, _ASKED, 0)]
+    created, count, turn = 0, 0, arrays.numbers[search]
+    while queue:
+        now, node, sender, _, what, hops = heappop(queue)
         got = nodes[node, _ASKED_IN] == search
+        created += 1
         if what == _ASKED and not got:
             nodes[node, _ASKED_IN], nodes[node, _FROM], nodes[node, _DEPTH] = search, sender, hops
-            nodes[node, _WHEN] = now
-            back = one_way_us(arrays, arrays.numbers[search] + hops, node, sender)
-            nodes[node, _BACK] = nodes[sender, _BACK] + back
+            nodes[node, _WHEN], nodes[node, _BACK] = now, 0
+            if count:
+                back = one_way_us(arrays, turn + hops, node, sender)
+                nodes[node, _BACK] = nodes[sender, _BACK] + back
             reached[count] = node
             count += 1
-            forwards = True
+            # The query goes to neighbours in the tree, and a notice to all others.
+            for end in arrays.ends[arrays.starts[node] : arrays.starts[node + 1]]:
+                if not arrays.up[end] or end == sender:
+                    continue
+                eager = parents[end] == node or parents[node] == end
+                count_message(counts, search, ASK if eager else NOTICE, end)
+                if eager or components[end] != components[origin]:
+                    when = now + one_way_us(arrays, turn + hops + 1, node, end)
+                    kind = _ASKED if eager else _NOTICED
+                    heappush(queue, (when, np.int64(end), node, created, kind, hops + 1))
         elif what == _ASKED:
             count_message(counts, search, NOTICE, sender)
-        elif what == _GRAFTED or not (
-            got or (what == _NOTICED and nodes[node, _WAITS_IN] == search)
-        ):
-            queued, created = _send_next(
-                arrays, counts, search, now, node, sender, what, graft_us, nodes, rows, heap,
-                queued, created,
-            )  # fmt: skip
-
-
-@compiled
-def _forward(
-    arrays: SceneArrays,
-    counts: SearchCounts,
-    search: Word,
-    parents: Int64s,
-    components: Int64s,
-    now: Word,
-    node: Word,
-    hops: Word,
-    nodes: Int64s,
-    rows: Int64s,
-    heap: Int32s,
-    queued: Word,
-    created: Word,
-) -> tuple[Word, Word]:
-    """Send the query to neighbours in the tree, and a notice to all others."""
-    component = components[arrays.origins[search]]
-    for slot in range(arrays.starts[node], arrays.starts[node + 1]):
-        end = np.int64(arrays.ends[slot])
-        if not arrays.up[end] or end == nodes[node, _FROM]:
-            continue
-        eager = parents[end] == node or parents[node] == end
-        count_message(counts, search, ASK if eager else NOTICE, end)
-        if eager or components[end] != component:
-            rows[created, AT] = now + one_way_us(arrays, arrays.numbers[search] + hops, node, end)
-            rows[created, DST], rows[created, SRC], rows[created, _HOPS] = end, node, hops
-            rows[created, _WHAT] = _ASKED if eager else _NOTICED
-            push(heap, queued, created, rows)
-            created += 1
-            queued += 1
-    return queued, created
-
-
-@compiled
-def _send_next(
-    arrays: SceneArrays,
-    counts: SearchCounts,
-    search: Word,
-    now: Word,
-    node: Word,
-    sender: Word,
-    what: Word,
-    graft_us: Word,
-    nodes: Int64s,
-    rows: Int64s,
-    heap: Int32s,
-    queued: Word,
-    created: Word,
-) -> tuple[Word, Word]:
-    """Handle a notice, the end of a wait, or a graft. Each leads to exactly one event."""
-    rows[created, _HOPS] = nodes[node, _DEPTH] + 1
-    if what == _NOTICED:
-        nodes[node, _WAITS_IN] = search
-        rows[created, AT], rows[created, DST], rows[created, SRC] = now + graft_us, node, sender
-        rows[created, _WHAT] = _WAITED
-    else:
-        waited = what == _WAITED
-        count_message(counts, search, NOTICE if waited else ASK, sender)
-        rows[created, AT] = now + one_way_us(arrays, arrays.numbers[search], node, sender)
-        rows[created, DST], rows[created, SRC] = sender, node
-        rows[created, _WHAT] = _GRAFTED if waited else _ASKED
-    push(heap, queued, created, rows)
-    return queued + 1, created + 1
+        elif what == _NOTICED and not got and nodes[node, _WAITS_IN] != search:
+            nodes[node, _WAITS_IN] = search
+            heappush(queue, (now + graft_us, node, sender, created, _WAITED, hops))
+        elif what == _GRAFTED or (what == _WAITED and not got):
+            count_message(counts, search, NOTICE if what == _WAITED else ASK, sender)
+            when = now + one_way_us(arrays, turn, node, sender)
+            kind = _GRAFTED if what == _WAITED else _ASKED
+            heappush(queue, (when, sender, node, created, kind, nodes[node, _DEPTH] + 1))
+    return count

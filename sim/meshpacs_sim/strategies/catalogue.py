@@ -13,7 +13,7 @@ from msgspec import Meta
 from meshpacs.common.limits import MAX_TTL
 from meshpacs_sim.strategies.broadcast_tree import BroadcastTree
 from meshpacs_sim.strategies.digests import Digests
-from meshpacs_sim.strategies.flooding import Ball, Everyone, ExpandingRing, TtlFlood
+from meshpacs_sim.strategies.flooding import Ball, Everyone, ExpandingRing, Ttl, TtlFlood
 from meshpacs_sim.strategies.indexes import CentralIndex, LogDht, OneHopDht
 from meshpacs_sim.strategies.random_search import RandomProbing, RandomWalkers
 from meshpacs_sim.strategies.strategy import Parameters
@@ -43,8 +43,6 @@ Budget = Annotated[float, Meta(ge=0.5, le=30)]
 
 BUDGET_S = 10.0
 """The engine's default time budget of a query, in seconds."""
-
-Ttl = Annotated[int, Meta(ge=1, le=MAX_TTL)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,21 +36,18 @@ from meshpacs_sim.strategies.scene_arrays import (
     NEAR_HOPS,
     NEAR_NODE,
     PART,
+    CompiledStrategy,
     SceneArrays,
     SearchCounts,
     answer_kind,
     count_message,
     happens,
     is_listed,
-    lower_bound,
     nearby_buffers,
-    new_counts,
     nodes_within,
-    outcomes,
     probability,
     purpose,
     record_found,
-    scene_arrays,
 )
 from meshpacs_sim.strategies.strategy import (
     ENVELOPE_BYTES,
@@ -58,10 +55,7 @@ from meshpacs_sim.strategies.strategy import (
     Bools,
     Int32s,
     Int64s,
-    Outcomes,
-    Parameters,
     Scene,
-    Searches,
     Share,
     Upkeep,
 )
@@ -73,7 +67,7 @@ _FALSE_POSITIVE = purpose("digests/false positive")
 
 
 @dataclass(frozen=True)
-class Digests(Parameters):
+class Digests(CompiledStrategy):
     """Nodes have digests of what others within `radius` hops hold, and name those that match a
     query from within `ttl` hops (Bloom filters: Rhea and Kubiatowicz 2002; one hop: Gia, 2003).
     """
@@ -90,10 +84,8 @@ class Digests(Parameters):
     stale: Share = 1.0
     """Share of copies at offline nodes whose digests are still kept."""
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """For each search flood with the TTL, then ask the nodes that were named."""
-        arrays = scene_arrays(scene, searches)
-        counts = new_counts(arrays)
         false_positive, stale = probability(self.false_positives), probability(self.stale)
         floods = Floods(arrays, counts, resend=True, acknowledged=False, answers=NO_ANSWERS)
         seen, near = nearby_buffers(len(arrays.up))
@@ -106,7 +98,6 @@ class Digests(Parameters):
                 arrays, counts, search, self.radius, false_positive, stale,
                 floods.waves, count, started, seen, near, asked, wrong,
             )  # fmt: skip
-        return outcomes(counts)
 
     def upkeep(self, scene: Scene, joins: int, leaves: int, changes: int) -> Upkeep:
         """Each change goes once to all nodes within `radius` hops; a node that joins gets their
@@ -171,7 +162,7 @@ def _return_names(
         for each in range(near_count):
             node = near[each, NEAR_NODE]
             bits = draw(arrays.seed, np.uint64(node), _FALSE_POSITIVE, np.uint64(content))
-            at = lower_bound(arrays.holders, first, last, np.int32(node))
+            at = first + np.searchsorted(arrays.holders[first:last], node)
             holds = at < last and arrays.holders[at] == node
             if happens(bits, false_positive) and not holds:
                 wrong[wrong_count] = node

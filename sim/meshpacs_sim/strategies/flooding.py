@@ -17,6 +17,7 @@ Not modelled: the time to search an archive, and answers that wait for each othe
 """
 
 from dataclasses import dataclass
+from heapq import heappop, heappush
 from typing import Annotated, ClassVar
 
 import numpy as np
@@ -29,16 +30,15 @@ from meshpacs_sim.strategies.scene_arrays import (
     CLOSED,
     GOT,
     PART,
+    CompiledStrategy,
     SceneArrays,
     SearchCounts,
     count_message,
-    new_counts,
+    holders_of,
     one_way_us,
-    outcomes,
     record_found,
-    scene_arrays,
 )
-from meshpacs_sim.strategies.strategy import Int32s, Int64s, Outcomes, Parameters, Scene, Searches
+from meshpacs_sim.strategies.strategy import Int64s
 
 Ttl = Annotated[int, Meta(ge=1, le=MAX_TTL)]
 
@@ -50,22 +50,22 @@ NO_ANSWERS, HOLDERS_ANSWER, ALL_ANSWER = range(3)
 
 
 @dataclass(frozen=True)
-class Everyone(Parameters):
+class Everyone(CompiledStrategy):
     """The protocol's query to all nodes: each forwards the first copy and answers, with or without
     a match (PROTOCOL 4.3, 5.5).
     """
 
     name: ClassVar[str] = "everyone"
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Flood the connected part of the mesh around each origin."""
-        return flood_all(
-            scene, searches, (UNLIMITED,), resend=False, acknowledged=True, answers=ALL_ANSWER
+        Floods(arrays, counts, resend=False, acknowledged=True, answers=ALL_ANSWER).search(
+            (UNLIMITED,)
         )
 
 
 @dataclass(frozen=True)
-class Ball(Parameters):
+class Ball(CompiledStrategy):
     """The protocol's query to all nodes within `ttl` hops, none left out whatever the latencies
     (PROTOCOL 4.3).
     """
@@ -75,15 +75,15 @@ class Ball(Parameters):
     ttl: Ttl = 5
     """Maximum number of hops."""
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Flood once for each search."""
-        return flood_all(
-            scene, searches, (self.ttl,), resend=True, acknowledged=True, answers=ALL_ANSWER
+        Floods(arrays, counts, resend=True, acknowledged=True, answers=ALL_ANSWER).search(
+            (self.ttl,)
         )
 
 
 @dataclass(frozen=True)
-class ExpandingRing(Parameters):
+class ExpandingRing(CompiledStrategy):
     """The protocol's floods with larger and larger TTLs, until one finds a copy (Lv et al. 2002).
 
     Lv et al. wait a fixed time for each ring (section 4.1). Here a ring ends when the protocol
@@ -107,15 +107,13 @@ class ExpandingRing(Parameters):
         if not (self.ttls and rising and self.ttls[0] >= 1 and self.ttls[-1] <= MAX_TTL):
             raise ValueError(f"ttls are {list(self.ttls)}; they must rise, from 1 to {MAX_TTL}")
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Flood with one TTL after the other for each search."""
-        return flood_all(
-            scene, searches, self.ttls, resend=True, acknowledged=True, answers=ALL_ANSWER
-        )
+        Floods(arrays, counts, resend=True, acknowledged=True, answers=ALL_ANSWER).search(self.ttls)
 
 
 @dataclass(frozen=True)
-class TtlFlood(Parameters):
+class TtlFlood(CompiledStrategy):
     """Gnutella's flood up to `ttl` hops: nodes forward only the first copy, and only holders answer
     (Gnutella 0.4).
 
@@ -129,33 +127,11 @@ class TtlFlood(Parameters):
     ttl: Annotated[int, Meta(ge=1, le=10_000)] = 7
     """Maximum number of hops."""
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Flood once for each search."""
-        return flood_all(
-            scene, searches, (self.ttl,), resend=False, acknowledged=False, answers=HOLDERS_ANSWER
+        Floods(arrays, counts, resend=False, acknowledged=False, answers=HOLDERS_ANSWER).search(
+            (self.ttl,)
         )
-
-
-def flood_all(
-    scene: Scene,
-    searches: Searches,
-    ttls: tuple[int, ...],
-    *,
-    resend: bool,
-    acknowledged: bool,
-    answers: int,
-) -> Outcomes:
-    """Flood with each TTL in turn until one flood finds a copy."""
-    arrays = scene_arrays(scene, searches)
-    counts = new_counts(arrays)
-    floods = Floods(arrays, counts, resend=resend, acknowledged=acknowledged, answers=answers)
-    for search in range(len(arrays.origins)):
-        started = floods.clock
-        for ttl in ttls:
-            floods.flood(search, ttl, started)
-            if counts.found[search]:
-                break
-    return outcomes(counts)
 
 
 # Columns of a node: the last flood that asked it and the largest TTL that it accepted in it; the
@@ -163,16 +139,11 @@ def flood_all(
 # copy must beat; the last flood whose content it holds.
 _ASKED, _BEST, _DUE, _DUE_AT, _DUE_TTL, _DUE_SRC, _HOLDS, _NODE_COLUMNS = range(8)
 
-# Columns of a queued copy. The queue is ordered by the first three.
-AT, DST, SRC, _TTL, _HOPS, _WAVE, _COPY_COLUMNS = range(7)
 
 # Columns of a wave: latency of an answer from it to the origin, whether its node had not been asked
 # before, how many answers pass from it to its parent, and when it closes. The origin's wave is
 # number 0 and has the parent -1.
-NODE, OPENED, DEPTH, PARENT, BACK, NEW, _TTL_LEFT, _ANSWERS, _CLOSES, _WAVE_COLUMNS = range(10)
-
-# Progress of a flood: copies queued, copies created, when the last one arrives.
-_QUEUED, _CREATED, _LAST = range(3)
+NODE, OPENED, DEPTH, PARENT, BACK, NEW, _ANSWERS, _CLOSES, _WAVE_COLUMNS = range(9)
 
 
 class Floods:
@@ -196,24 +167,33 @@ class Floods:
         self._options = (resend, acknowledged, answers)
         self._nodes = np.full((len(arrays.up), _NODE_COLUMNS), -1, np.int64)
         self._last_arrivals = np.zeros(len(arrays.ends), np.int64)
-        self._copies = np.empty((1024, _COPY_COLUMNS), np.int64)
-        self._heap = np.empty(1024, np.int32)
         self.waves = np.empty((1024, _WAVE_COLUMNS), np.int64)
         """Waves of the last flood, in the order in which they opened."""
         self.clock: Word = 0
         """When the last flood ended."""
         self._number = 0
 
+    def search(self, ttls: tuple[int, ...]) -> None:
+        """For each search, flood with each TTL in turn until one flood finds a copy."""
+        for search in range(len(self._arrays.origins)):
+            started = self.clock
+            for ttl in ttls:
+                self.flood(search, ttl, started)
+                if self._counts.found[search]:
+                    break
+
     def flood(self, search: int, ttl: int, started: Word) -> int:
         """Flood one search's query up to `ttl` hops; returns the number of waves.
 
         Latencies count from `started`, a value of `clock`.
         """
-        self._copies, self._heap, self.waves, count, self.clock = _flood(
-            self._arrays, self._counts, search, ttl, *self._options, self._nodes,
-            self._last_arrivals, self._copies, self._heap, self.waves, self.clock, self._number,
-            started,
-        )  # fmt: skip
+        resend, acknowledged, answers = self._options
+        shared = self._arrays, self._counts, search, self._number, acknowledged, self._nodes
+        self.waves, count, last = _flood(
+            *shared, self.waves, self._last_arrivals, ttl, resend, self.clock
+        )
+        _return_answers(*shared, self.waves[:count], answers, started)
+        self.clock = max(last, self.waves[0, _CLOSES])
         self._number += 1
         return int(count)
 
@@ -223,133 +203,62 @@ def _flood(
     arrays: SceneArrays,
     counts: SearchCounts,
     search: Word,
+    number: Word,
+    acknowledged: bool,
+    nodes: Int64s,
+    waves: Int64s,
+    last_arrivals: Int64s,
     ttl: Word,
     resend: bool,
-    acknowledged: bool,
-    answers: Word,
-    nodes: Int64s,
-    last_arrivals: Int64s,
-    copies: Int64s,
-    heap: Int32s,
-    waves: Int64s,
     clock: Word,
-    number: Word,
-    started: Word,
-) -> tuple[Int64s, Int32s, Int64s, Word, Word]:
-    """Do one flood. `last_arrivals` has the last arrival on each link, because links keep the
-    order.
+) -> tuple[Int64s, Word, Word]:
+    """Spread one query. `last_arrivals` has the last arrival on each link, which keeps the order.
 
-    Returns the buffers, which may have grown, the number of waves, and when the flood ended.
+    Returns the waves, whose buffer may have grown, their number, and when the last copy arrived.
     """
-    origin, content = arrays.origins[search], arrays.contents[search]
-    for at in range(arrays.copy_starts[content], arrays.copy_starts[content + 1]):
-        nodes[arrays.holders[at], _HOLDS] = number
-    nodes[origin, _ASKED], nodes[origin, _BEST] = number, ttl
-    waves[0, NODE], waves[0, OPENED], waves[0, _TTL_LEFT] = origin, clock, ttl
-    waves[0, DEPTH], waves[0, PARENT], waves[0, BACK], waves[0, NEW] = 0, -1, 0, 0
-    progress = np.array([0, 0, clock])
-    count = 1
-    while True:
-        node = waves[count - 1, NODE]
-        if progress[_CREATED] + arrays.starts[node + 1] - arrays.starts[node] > len(copies):
-            copies = np.concatenate((copies, np.empty_like(copies)))
-            heap = np.concatenate((heap, np.empty_like(heap)))
+    # A heap of the copies under way: arrival, receiver, sender, and the sender's wave.
+    queue = [(clock, np.int64(arrays.origins[search]), np.int64(-1), -1)]
+    wave, last, turn = -1, clock, arrays.numbers[search]
+    while queue:
+        opened, node, sender, parent = heappop(queue)
+        hops = waves[parent, DEPTH] + 1 if parent >= 0 else 0
+        is_new = nodes[node, _ASKED] != number
+        if not (is_new or (resend and ttl - hops > nodes[node, _BEST])):
             continue
-        _forward(
-            arrays, counts, search, resend, acknowledged,
-            nodes, last_arrivals, copies, heap, waves, count - 1, number, progress,
-        )  # fmt: skip
-        copy = _next_accepted(resend, nodes, copies, heap, number, progress)
-        if copy < 0:
-            break
-        if count == len(waves):
+        nodes[node, _ASKED], nodes[node, _BEST] = number, ttl - hops
+        wave += 1
+        if wave == len(waves):
             waves = np.concatenate((waves, np.empty_like(waves)))
-        end, ttl_left, parent = copies[copy, DST], copies[copy, _TTL], copies[copy, _WAVE]
-        back = one_way_us(
-            arrays, arrays.numbers[search] + copies[copy, _HOPS], end, copies[copy, SRC]
-        )
-        waves[count, NODE], waves[count, OPENED] = end, copies[copy, AT]
-        waves[count, _TTL_LEFT], waves[count, DEPTH] = ttl_left, copies[copy, _HOPS]
-        waves[count, PARENT], waves[count, BACK] = parent, waves[parent, BACK] + back
-        waves[count, NEW] = nodes[end, _ASKED] != number
-        nodes[end, _ASKED], nodes[end, _BEST] = number, ttl_left
-        count += 1
-    _return_answers(
-        arrays, counts, search, acknowledged, answers, nodes, waves, count, number, started
-    )
-    return copies, heap, waves, count, max(progress[_LAST], waves[0, _CLOSES])
-
-
-@compiled
-def _forward(
-    arrays: SceneArrays,
-    counts: SearchCounts,
-    search: Word,
-    resend: bool,
-    acknowledged: bool,
-    nodes: Int64s,
-    last_arrivals: Int64s,
-    copies: Int64s,
-    heap: Int32s,
-    waves: Int64s,
-    wave: Word,
-    number: Word,
-    progress: Int64s,
-) -> None:
-    """Open a wave: send copies to all neighbours. Certain repeats are counted but not queued."""
-    node, opened, parent = waves[wave, NODE], waves[wave, OPENED], waves[wave, PARENT]
-    ttl_left, hops = waves[wave, _TTL_LEFT] - 1, waves[wave, DEPTH] + 1
-    waves[wave, _CLOSES], waves[wave, _ANSWERS] = opened, 0
-    came_from = waves[parent, NODE] if parent >= 0 else -1
-    if ttl_left < 0:
-        return
-    for slot in range(arrays.starts[node], arrays.starts[node + 1]):
-        end = np.int64(arrays.ends[slot])
-        if end == came_from or not arrays.up[end]:
-            continue
-        arrives = max(
-            opened + one_way_us(arrays, arrays.numbers[search] + hops, node, end),
-            last_arrivals[slot],
-        )
-        last_arrivals[slot] = arrives
-        progress[_LAST] = max(progress[_LAST], arrives)
-        counts.kinds[search, ASK] += 1
-        counts.load[end] += 1
-        if acknowledged:
-            counts.kinds[search, GOT] += 1
-            counts.kinds[search, CLOSED] += 1
-            counts.load[node] += 2
-            closes = arrives + one_way_us(arrays, arrays.numbers[search] + hops, end, node)
-            waves[wave, _CLOSES] = max(waves[wave, _CLOSES], closes)
-        if nodes[end, _ASKED] == number and (not resend or ttl_left <= nodes[end, _BEST]):
-            continue
-        if nodes[end, _DUE] == number:
-            due_at, due_src = nodes[end, _DUE_AT], nodes[end, _DUE_SRC]
-            sooner = due_at < arrives or (due_at == arrives and due_src < node)
-            if sooner and (not resend or ttl_left <= nodes[end, _DUE_TTL]):
+        back = waves[parent, BACK] + one_way_us(arrays, turn + hops, node, sender) if wave else 0
+        waves[wave, NODE], waves[wave, OPENED], waves[wave, DEPTH] = node, opened, hops
+        waves[wave, PARENT], waves[wave, BACK], waves[wave, NEW] = parent, back, is_new and wave > 0
+        waves[wave, _CLOSES], waves[wave, _ANSWERS] = opened, 0
+        ttl_left = ttl - hops - 1
+        for slot in range(arrays.starts[node], arrays.starts[node + 1] if ttl_left >= 0 else 0):
+            end = np.int64(arrays.ends[slot])
+            if end == sender or not arrays.up[end]:
                 continue
-        nodes[end, _DUE], nodes[end, _DUE_AT] = number, arrives
-        nodes[end, _DUE_TTL], nodes[end, _DUE_SRC] = ttl_left, node
-        created = progress[_CREATED]
-        copies[created, AT], copies[created, DST], copies[created, SRC] = arrives, end, node
-        copies[created, _TTL], copies[created, _HOPS], copies[created, _WAVE] = ttl_left, hops, wave
-        push(heap, progress[_QUEUED], created, copies)
-        progress[_QUEUED] += 1
-        progress[_CREATED] += 1
-
-
-@compiled
-def _next_accepted(
-    resend: bool, nodes: Int64s, copies: Int64s, heap: Int32s, number: Word, progress: Int64s
-) -> Word:
-    """The next copy that its receiver accepts; -1 if all have arrived."""
-    while progress[_QUEUED]:
-        copy = pop(heap, progress[_QUEUED], copies)
-        progress[_QUEUED] -= 1
-        end, ttl_left = copies[copy, DST], copies[copy, _TTL]
-        if nodes[end, _ASKED] != number or (resend and ttl_left > nodes[end, _BEST]):
-            return copy
-    return -1
+            arrives = opened + one_way_us(arrays, turn + hops + 1, node, end)
+            last_arrivals[slot] = arrives = max(arrives, last_arrivals[slot])
+            last = max(last, arrives)
+            counts.kinds[search, ASK] += 1
+            counts.load[end] += 1
+            if acknowledged:
+                counts.kinds[search, GOT] += 1
+                counts.kinds[search, CLOSED] += 1
+                counts.load[node] += 2
+                closes = arrives + one_way_us(arrays, turn + hops + 1, end, node)
+                waves[wave, _CLOSES] = max(waves[wave, _CLOSES], closes)
+            if nodes[end, _ASKED] == number and (not resend or ttl_left <= nodes[end, _BEST]):
+                continue
+            if nodes[end, _DUE] == number:
+                sooner = (nodes[end, _DUE_AT], nodes[end, _DUE_SRC]) < (arrives, node)
+                if sooner and (not resend or ttl_left <= nodes[end, _DUE_TTL]):
+                    continue
+            nodes[end, _DUE], nodes[end, _DUE_AT] = number, arrives
+            nodes[end, _DUE_TTL], nodes[end, _DUE_SRC] = ttl_left, node
+            heappush(queue, (arrives, end, node, wave))
+    return waves, wave + 1, last
 
 
 @compiled
@@ -357,17 +266,18 @@ def _return_answers(
     arrays: SceneArrays,
     counts: SearchCounts,
     search: Word,
+    number: Word,
     acknowledged: bool,
-    answers: Word,
     nodes: Int64s,
     waves: Int64s,
-    count: Word,
-    number: Word,
+    answers: Word,
     started: Word,
 ) -> None:
     """Count answers from the last wave to the first, and when each wave closes."""
+    for holder in holders_of(arrays, arrays.contents[search]):
+        nodes[holder, _HOLDS] = number
     asked = 0
-    for wave in range(count - 1, 0, -1):
+    for wave in range(len(waves) - 1, 0, -1):
         node, parent = waves[wave, NODE], waves[wave, PARENT]
         if waves[wave, NEW]:
             asked += 1
@@ -396,47 +306,3 @@ def return_answer(
     while parent >= 0:
         count_message(counts, search, kind, waves[parent, NODE])
         parent = waves[parent, PARENT]
-
-
-# The queue: a binary heap of row numbers. Rows are ordered by arrival, receiver, sender, number.
-
-
-@compiled
-def push(heap: Int32s, size: Word, row: Word, rows: Int64s) -> None:
-    """Add a row to a heap of `size` rows, which must have space for it."""
-    at = size
-    while at:
-        above = (at - 1) >> 1
-        if not _before(rows, row, heap[above]):
-            break
-        heap[at] = heap[above]
-        at = above
-    heap[at] = row
-
-
-@compiled
-def pop(heap: Int32s, size: Word, rows: Int64s) -> Word:
-    """Remove the first row from a heap of `size` rows."""
-    first, moved = int(heap[0]), int(heap[size - 1])
-    at, size = 0, size - 1
-    while True:
-        below = 2 * at + 1
-        if below >= size:
-            break
-        if below + 1 < size and _before(rows, heap[below + 1], heap[below]):
-            below += 1
-        if not _before(rows, heap[below], moved):
-            break
-        heap[at] = heap[below]
-        at = below
-    heap[at] = moved
-    return first
-
-
-@compiled
-def _before(rows: Int64s, one: Word, other: Word) -> bool:
-    for column in (AT, DST, SRC):
-        earlier: bool = rows[one, column] < rows[other, column]
-        if earlier or rows[one, column] > rows[other, column]:
-            return earlier
-    return bool(one < other)

@@ -32,6 +32,7 @@ from meshpacs_sim.kernel.compiler import Word, compiled, draw
 from meshpacs_sim.strategies.scene_arrays import (
     ASK,
     CLOSED,
+    CompiledStrategy,
     SceneArrays,
     SearchCounts,
     Uint64s,
@@ -39,15 +40,12 @@ from meshpacs_sim.strategies.scene_arrays import (
     count_message,
     draws,
     happens,
+    holders_of,
     is_listed,
-    lower_bound,
-    new_counts,
     one_way_us,
-    outcomes,
     probability,
     purpose,
     record_found,
-    scene_arrays,
 )
 from meshpacs_sim.strategies.strategy import (
     ENTRY_BYTES,
@@ -55,10 +53,7 @@ from meshpacs_sim.strategies.strategy import (
     MEMBERSHIP_BYTES,
     Bools,
     Int64s,
-    Outcomes,
-    Parameters,
     Scene,
-    Searches,
     Share,
     Upkeep,
 )
@@ -77,7 +72,7 @@ _LONGEST = 63
 
 
 @dataclass(frozen=True)
-class CentralIndex(Parameters):
+class CentralIndex(CompiledStrategy):
     """One server knows who holds what; while it is offline nothing is found (Napster, 1999)."""
 
     name: ClassVar[str] = "central_index"
@@ -87,18 +82,15 @@ class CentralIndex(Parameters):
     stale: Share = 0.0
     """Share of copies at offline members that the server still names."""
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Ask the server for each search.
 
         Raises:
             ValueError: the server is none of the nodes.
         """
-        if self.server >= scene.overlay.size:
-            raise ValueError(f"server {self.server} is none of the {scene.overlay.size} nodes")
-        arrays = scene_arrays(scene, searches)
-        counts = new_counts(arrays)
+        if self.server >= len(arrays.up):
+            raise ValueError(f"server {self.server} is none of the {len(arrays.up)} nodes")
         _ask_server(arrays, counts, self.server, probability(self.stale))
-        return outcomes(counts)
 
     def upkeep(self, scene: Scene, joins: int, leaves: int, changes: int) -> Upkeep:  # noqa: ARG002
         """A member that joins sends one message with all that it holds; one that leaves
@@ -120,7 +112,7 @@ def _ask_server(arrays: SceneArrays, counts: SearchCounts, server: int, stale: n
     separate = server < 0
     place = len(arrays.up) if separate else server
     for search in range(len(arrays.origins)):
-        origin, content = np.int64(arrays.origins[search]), np.int64(arrays.contents[search])
+        origin = np.int64(arrays.origins[search])
         round_trip_us: Word = np.int64(0)
         if origin != place:
             counts.kinds[search, ASK] += 1
@@ -131,17 +123,10 @@ def _ask_server(arrays: SceneArrays, counts: SearchCounts, server: int, stale: n
             counts.reached[search] += 1
             round_trip_us = one_way_us(arrays, arrays.numbers[search], origin, place)
             round_trip_us += one_way_us(arrays, arrays.numbers[search], place, origin)
-        names = 0
-        for at in range(arrays.copy_starts[content], arrays.copy_starts[content + 1]):
-            holder = np.int64(arrays.holders[at])
-            if holder != origin and is_listed(arrays, holder, content, stale):
-                names += 1
-                record_found(
-                    arrays, counts, search, holder, 1 if origin != place else 0, round_trip_us
-                )
-        if origin != place:
-            counts.kinds[search, answer_kind(names)] += 1
-            counts.load[origin] += 1
+        hops = int(origin != place)
+        names = return_entries(arrays, counts, search, True, False, stale, hops, round_trip_us)
+        if hops:
+            count_message(counts, search, answer_kind(names), origin)
 
 
 class Ring(NamedTuple):
@@ -169,7 +154,7 @@ def content_key(seed: np.uint64, content: Word) -> np.uint64:
 @compiled
 def successor(ring: Ring, place: np.uint64) -> Word:
     """The index in a ring of the first node at or after a position."""
-    at = lower_bound(ring.places, 0, len(ring.places), place)
+    at = np.searchsorted(ring.places, place)
     return at if at < len(ring.nodes) else np.int64(0)
 
 
@@ -200,8 +185,7 @@ def return_entries(
     holders have published again.
     """
     origin, content, names = arrays.origins[search], arrays.contents[search], 0
-    for at in range(arrays.copy_starts[content], arrays.copy_starts[content + 1]):
-        holder = np.int64(arrays.holders[at])
+    for holder in holders_of(arrays, content):
         if original:
             named = is_listed(arrays, holder, content, stale)
         else:
@@ -213,7 +197,7 @@ def return_entries(
 
 
 @dataclass(frozen=True)
-class OneHopDht(Parameters):
+class OneHopDht(CompiledStrategy):
     """All members know each other, and ask the node that keeps a content's entries directly (Gupta,
     Liskov and Rodrigues 2003).
     """
@@ -231,16 +215,13 @@ class OneHopDht(Parameters):
     time_out_us: TimeOut = 3_000_000
     """How long the origin waits for a node that is offline."""
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Ask the first node after the key that is online, or believed to be."""
-        arrays = scene_arrays(scene, searches)
-        counts = new_counts(arrays)
         all_nodes, _ = ring(arrays.seed, arrays.up)
         _one_hop_lookups(
             arrays, counts, all_nodes, self.replicas, self.republished,
             probability(self.stale), probability(self.unaware), self.time_out_us,
         )  # fmt: skip
-        return outcomes(counts)
 
     def upkeep(self, scene: Scene, joins: int, leaves: int, changes: int) -> Upkeep:
         """Every member is told of each join and leave, and entries move to the nodes that now keep
@@ -296,19 +277,12 @@ def _one_hop_lookups(
 
 
 @dataclass(frozen=True)
-class LogDht(Parameters):
+class LogDht(OneHopDht):
     """Nodes on a ring forward a query to the node that follows its key, in about (log2 n)/2 hops
     (Chord, Stoica et al. 2001).
     """
 
     name: ClassVar[str] = "log_dht"
-
-    replicas: Replicas = 3
-    """Number of nodes that keep each content's entries."""
-    republished: bool = False
-    """Whether holders have published their entries again since nodes went offline."""
-    stale: Share = 1.0
-    """Share of copies at offline members that are still named."""
     unaware: Share = 0.0
     """Probability that a finger to an offline node has not been repaired."""
     time_out_us: TimeOut = 3_000_000
@@ -316,10 +290,8 @@ class LogDht(Parameters):
     recursive: bool = True
     """Whether nodes forward the query; otherwise the origin asks each of them in turn."""
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Route each search around the ring to the first online node after the key."""
-        arrays = scene_arrays(scene, searches)
-        counts = new_counts(arrays)
         all_nodes, online = ring(arrays.seed, arrays.up)
         ring_index = np.full(len(arrays.up), -1, np.int64)
         ring_index[online.nodes] = np.arange(len(online.nodes))
@@ -327,7 +299,6 @@ class LogDht(Parameters):
             arrays, counts, all_nodes, online, ring_index, self.replicas, self.republished,
             self.recursive, probability(self.stale), probability(self.unaware), self.time_out_us,
         )  # fmt: skip
-        return outcomes(counts)
 
     def upkeep(self, scene: Scene, joins: int, leaves: int, changes: int) -> Upkeep:
         """Each join or leave costs (log2 n)^2 messages, as in the paper, and moves entries.

@@ -24,19 +24,16 @@ from meshpacs_sim.strategies.scene_arrays import (
     CHECK,
     CLOSED,
     PART,
+    CompiledStrategy,
     SceneArrays,
     SearchCounts,
     count_message,
-    lower_bound,
-    mark_holders,
-    new_counts,
+    holders_of,
     one_way_us,
-    outcomes,
     purpose,
     record_found,
-    scene_arrays,
 )
-from meshpacs_sim.strategies.strategy import Int32s, Int64s, Outcomes, Parameters, Scene, Searches
+from meshpacs_sim.strategies.strategy import Int32s, Int64s
 
 _STEP = purpose("walkers/step")
 _PROBE = purpose("probing/probe")
@@ -47,7 +44,7 @@ NOBODY = -1
 
 
 @dataclass(frozen=True)
-class RandomWalkers(Parameters):
+class RandomWalkers(CompiledStrategy):
     """Random walkers that take other ways than those before, and regularly ask the origin whether
     to continue (Lv et al. 2002).
     """
@@ -68,10 +65,8 @@ class RandomWalkers(Parameters):
     """Whether it also avoids neighbours from which walkers of the query came, which the paper does
     not. Takes effect with `state`."""
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Send all walkers of each search."""
-        arrays = scene_arrays(scene, searches)
-        counts = new_counts(arrays)
         walks = RandomWalks(
             arrays,
             counts,
@@ -83,9 +78,8 @@ class RandomWalkers(Parameters):
         )
         holds = np.full(len(arrays.up), -1, np.int32)
         for search, content in enumerate(arrays.contents.tolist()):
-            holds[scene.copies.of(content)] = search
+            holds[holders_of(arrays, content)] = search
             walks.walk(search, holds)
-        return outcomes(counts)
 
 
 class RandomWalks:
@@ -239,12 +233,12 @@ def _next_node(
         used_links[slot] = search
         if both_ways:
             first, last = arrays.starts[end], arrays.starts[end + 1]
-            used_links[lower_bound(arrays.ends, first, last, np.int32(node))] = search
+            used_links[first + np.searchsorted(arrays.ends[first:last], node)] = search
     return end
 
 
 @dataclass(frozen=True)
-class RandomProbing(Parameters):
+class RandomProbing(CompiledStrategy):
     """Online members are asked directly, in random order, until one holds a copy (Cohen and Shenker
     2002).
     """
@@ -256,12 +250,9 @@ class RandomProbing(Parameters):
     again: bool = False
     """Whether a member may be asked more than once."""
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Ask members for each search until one has a copy."""
-        arrays = scene_arrays(scene, searches)
-        counts = new_counts(arrays)
         _probe(arrays, counts, self.probes, self.again)
-        return outcomes(counts)
 
 
 @compiled
@@ -272,7 +263,8 @@ def _probe(arrays: SceneArrays, counts: SearchCounts, probes: int, again: bool) 
     swapped = np.empty(len(members), np.int64)
     for search in range(len(arrays.origins)):
         origin = np.int64(arrays.origins[search])
-        mark_holders(arrays, arrays.contents[search], holds, search)
+        for holder in holders_of(arrays, arrays.contents[search]):
+            holds[holder] = search
         now, count, draws_done = np.int64(0), 0, 0
         while count < probes and (again or draws_done < len(members)):
             bits = draw(

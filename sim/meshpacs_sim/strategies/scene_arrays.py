@@ -1,9 +1,10 @@
 """A scene and its searches as arrays, and the functions that all compiled strategies share.
 
-Compiled code cannot use dataclasses. A strategy converts its input with `scene_arrays`, enters what
-happens in the `SearchCounts` of `new_counts`, and returns `outcomes`.
+Compiled code cannot use dataclasses. So a `CompiledStrategy` gets `SceneArrays`, and enters what
+happens in `SearchCounts`.
 """
 
+from abc import ABC, abstractmethod
 from typing import NamedTuple
 
 import numpy as np
@@ -19,6 +20,7 @@ from meshpacs_sim.strategies.strategy import (
     Int64s,
     Kind,
     Outcomes,
+    Parameters,
     Scene,
     Searches,
 )
@@ -109,19 +111,26 @@ def new_counts(arrays: SceneArrays) -> SearchCounts:
     )
 
 
+class CompiledStrategy(Parameters, ABC):
+    """Base of the strategies that count their messages in compiled code."""
+
+    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+        """Do all searches, independently of each other."""
+        arrays = scene_arrays(scene, searches)
+        counts = new_counts(arrays)
+        self.count(arrays, counts)
+        return outcomes(counts)
+
+    @abstractmethod
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+        """Enter the finds and messages of all searches."""
+
+
 def outcomes(counts: SearchCounts) -> Outcomes:
     """Convert the counts to the result of a strategy."""
-    return Outcomes(
-        discovered=counts.found > 0,
-        retrievable=counts.found_up > 0,
-        copies_found=counts.found,
-        kinds=counts.kinds,
-        duplicates=counts.duplicates,
-        hops=counts.hops,
-        latency_us=counts.latency_us,
-        reached=counts.reached,
-        load=counts.load,
-    )
+    shared = counts._asdict()
+    found, found_up = shared.pop("found"), shared.pop("found_up")
+    return Outcomes(discovered=found > 0, retrievable=found_up > 0, copies_found=found, **shared)
 
 
 @compiled
@@ -170,10 +179,9 @@ def answer_kind(names: Word) -> int:
 
 
 @compiled
-def mark_holders(arrays: SceneArrays, content: Word, marks: Int32s, mark: Word) -> None:
-    """Write `mark` at every holder of a content, online or not."""
-    for at in range(arrays.copy_starts[content], arrays.copy_starts[content + 1]):
-        marks[arrays.holders[at]] = mark
+def holders_of(arrays: SceneArrays, content: Word) -> Int32s:
+    """The holders of a content in rising order, online or not."""
+    return arrays.holders[arrays.copy_starts[content] : arrays.copy_starts[content + 1]]
 
 
 # Random numbers. A draw is keyed by seed, number, purpose and counter.
@@ -221,19 +229,7 @@ def is_listed(
     return happens(draw(arrays.seed, np.uint64(holder), _STALE, np.uint64(content)), stale)
 
 
-# Searching in arrays and in the overlay.
-
-
-@compiled
-def lower_bound(values: Int32s | Uint64s, first: Word, last: Word, value: Word) -> Word:
-    """The first index in [first, last) of a sorted value not less than `value`, or `last`."""
-    while first < last:
-        middle = (first + last) >> 1
-        if values[middle] < value:
-            first = middle + 1
-        else:
-            last = middle
-    return first
+# Searching in the overlay.
 
 
 NEAR_NODE, NEAR_HOPS = 0, 1

@@ -14,16 +14,17 @@ Every strategy keeps these rules:
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import cached_property
-from typing import Annotated, Any, Protocol, Self, get_type_hints
+from typing import Annotated, Protocol, Self
 
 import numpy as np
 import numpy.typing as npt
 from msgspec import Meta
 
 from meshpacs_sim.graphs.csr import Csr
+from meshpacs_sim.units import Bounded
 
 Bools = npt.NDArray[np.bool_]
 Int32s = npt.NDArray[np.int32]
@@ -222,21 +223,8 @@ class Strategy(Protocol):
 
 
 @dataclass(frozen=True)
-class Parameters:
+class Parameters(Bounded):
     """Base of strategies: checks that fields are within the bounds of their `msgspec.Meta`."""
-
-    def __post_init__(self) -> None:
-        """Check all fields.
-
-        Raises:
-            ValueError: a field is out of bounds; the message names field and bound.
-        """
-        hints = get_type_hints(type(self), include_extras=True)
-        for each in fields(self):
-            for meta in getattr(hints[each.name], "__metadata__", ()):
-                if isinstance(meta, Meta):
-                    name = f"{type(self).__name__}.{each.name}"
-                    _check_bounds(name, getattr(self, each.name), meta)
 
     def upkeep(
         self,
@@ -247,14 +235,3 @@ class Parameters:
     ) -> Upkeep:
         """No upkeep, unless a strategy maintains an index or a structure of its own."""
         return Upkeep(0, 0, 0.0)
-
-
-def _check_bounds(name: str, value: Any, meta: Meta) -> None:
-    for words, bound, kept in (
-        ("at least", meta.ge, meta.ge is None or value >= meta.ge),
-        ("more than", meta.gt, meta.gt is None or value > meta.gt),
-        ("at most", meta.le, meta.le is None or value <= meta.le),
-        ("less than", meta.lt, meta.lt is None or value < meta.lt),
-    ):
-        if not kept:
-            raise ValueError(f"{name} is {value}; it must be {words} {bound}")

@@ -29,19 +29,18 @@ from meshpacs_sim.strategies.flooding import (
 )
 from meshpacs_sim.strategies.scene_arrays import (
     ASK,
+    CompiledStrategy,
     SceneArrays,
     SearchCounts,
     answer_kind,
     count_message,
     draws,
+    holders_of,
     is_listed,
-    new_counts,
     one_way_us,
-    outcomes,
     probability,
     purpose,
     record_found,
-    scene_arrays,
 )
 from meshpacs_sim.strategies.strategy import (
     ENTRY_BYTES,
@@ -49,21 +48,17 @@ from meshpacs_sim.strategies.strategy import (
     Bools,
     Int32s,
     Int64s,
-    Outcomes,
-    Parameters,
     Scene,
-    Searches,
     Share,
     Upkeep,
 )
 
 _SUPER, _LINK, _CACHE = purpose("super/node"), purpose("super/link"), purpose("super/cache")
-_32 = np.uint64(32)
 NOBODY = -1
 
 
 @dataclass(frozen=True)
-class SuperNodes(Parameters):
+class SuperNodes(CompiledStrategy):
     """Some nodes keep the index for the others, and flood queries among themselves (FastTrack:
     Liang, Kumar and Ross 2006; Gnutella2).
     """
@@ -83,11 +78,9 @@ class SuperNodes(Parameters):
     stale: Share = 0.0
     """Share of copies at offline leaves that super-nodes still name."""
 
-    def search(self, scene: Scene, searches: Searches) -> Outcomes:
+    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Ask a super-node for each search, which floods the query to others."""
-        arrays = scene_arrays(scene, searches)
-        counts = new_counts(arrays)
-        caches, links = self.layout(scene)
+        caches, links = self.layout(arrays.seed, arrays.up)
         entries = _first_online(caches[arrays.origins], arrays.up)
         super_arrays = arrays._replace(starts=links.starts, ends=links.ends, origins=entries)
         floods = Floods(super_arrays, counts, resend=True, acknowledged=False, answers=NO_ANSWERS)
@@ -99,7 +92,6 @@ class SuperNodes(Parameters):
                 arrays, counts, search, entry, caches, probability(self.stale),
                 floods.waves, count, started, asked,
             )  # fmt: skip
-        return outcomes(counts)
 
     def upkeep(self, scene: Scene, joins: int, leaves: int, changes: int) -> Upkeep:
         """A node that joins tells its super-nodes all that it holds; leaves of one that left tell
@@ -111,7 +103,7 @@ class SuperNodes(Parameters):
         messages = (joins + leaves + changes) * self.caches
         each = len(scene.copies.holders) // scene.overlay.size
         entries = ((joins + leaves) * each + changes) * self.caches
-        caches, _ = self.layout(scene)
+        caches, _ = self.layout(np.uint64(scene.seed % (1 << 64)), scene.up)
         copies = scene.copies
         owners = np.repeat(np.arange(copies.contents), copies.counts).astype(np.int64)
         kept = (owners[:, None] * scene.overlay.size + caches[copies.holders])[
@@ -122,14 +114,14 @@ class SuperNodes(Parameters):
         could_tell = len(knowing) / max(1, copies.contents)
         return Upkeep(messages, messages * ENVELOPE_BYTES + entries * ENTRY_BYTES, could_tell)
 
-    def layout(self, scene: Scene) -> tuple[Int32s, Csr]:
+    def layout(self, seed: np.uint64, up: Bools) -> tuple[Int32s, Csr]:
         """Shape (n, caches): the super-nodes of each node, -1 where none is; and the links among
         them.
 
         A super-node has only itself.
         """
-        seed, nodes = np.uint64(scene.seed % (1 << 64)), scene.overlay.size
-        members = np.flatnonzero(scene.up) if self.repaired else np.arange(nodes)
+        nodes = len(up)
+        members = np.flatnonzero(up) if self.repaired else np.arange(nodes)
         count = min(len(members), max(1, round(self.share * nodes)))
         order = np.argsort(draws(seed, nodes, _SUPER)[members], kind="stable")
         supers = np.sort(members[order[:count]]).astype(np.int32)
@@ -253,8 +245,7 @@ def _count_names(
     """The number of holders that each wave's super-node names; the origin learns of them."""
     origin, content = np.int64(arrays.origins[search]), np.int64(arrays.contents[search])
     names = np.zeros(count, np.int64)
-    for at in range(arrays.copy_starts[content], arrays.copy_starts[content + 1]):
-        holder = np.int64(arrays.holders[at])
+    for holder in holders_of(arrays, content):
         if holder == origin or not is_listed(arrays, holder, content, stale):
             continue
         best_us = best_hops = np.int64(-1)

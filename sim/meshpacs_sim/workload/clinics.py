@@ -9,9 +9,10 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from heapq import merge
+from itertools import accumulate
 from typing import NamedTuple
 
-from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.ids import Micros
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.simulation.distributions import (
     SCALE,
@@ -21,9 +22,7 @@ from meshpacs_sim.simulation.distributions import (
     popularity,
     rank_of,
 )
-
-HOUR_US: Micros = 3600 * SECOND
-DAY_US: Micros = 24 * HOUR_US
+from meshpacs_sim.units import DAY_US, HOUR_US, Bounded, NonNegative, Percent, Positive
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +39,11 @@ class Modality:
     """How much the number of instances varies: sigma of a lognormal distribution, in hundredths."""
     instance_bytes: int
     """Size of one instance."""
+
+    def draw_size(self, bits: int) -> tuple[int, int]:
+        """Instances and bytes of a study, drawn with 64 random bits."""
+        instances = max(1, lognormal(self.instances * 16, self.spread_percent)[pick(bits)] // 16)
+        return instances, instances * self.instance_bytes
 
 
 MODALITIES = (
@@ -82,22 +86,18 @@ class Arrival(NamedTuple):
     size_bytes: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class Flash:
+@dataclass(frozen=True)
+class Flash(Bounded):
     """A flash crowd: for a short time, all clinics query for one patient."""
 
-    at_us: Micros
+    at_us: NonNegative
     """Start, from the beginning of the simulation."""
-    lasts_us: Micros
+    lasts_us: Positive
     """Duration."""
-    questions: int
+    questions: NonNegative
     """Queries in this time, spread evenly."""
-    patient: int = 0
+    patient: NonNegative = 0
     """Number of the patient."""
-
-    def __post_init__(self) -> None:
-        if self.at_us < 0 or self.lasts_us <= 0 or self.questions < 0 or self.patient < 0:
-            raise ValueError("flash: at_us, questions, patient: 0 or more; lasts_us: more than 0")
 
 
 OFFICE = (1, 1, 1, 1, 1, 2, 6, 30, 80, 100, 100, 95, 70, 75, 95, 90, 70, 40, 20, 10, 6, 4, 2, 1)
@@ -107,34 +107,34 @@ WEEK = (100, 100, 100, 100, 90, 15, 10)
 """Activity on each day from Monday, as a percentage of Monday's."""
 
 
-@dataclass(frozen=True, slots=True)
-class Clinics:
+@dataclass(frozen=True)
+class Clinics(Bounded):
     """Clinics that store studies and query for patients."""
 
-    patients: int = 2_000
+    patients: Positive = 2_000
     """Patients of the whole mesh. Number 0 has the most studies and queries."""
-    zipf_percent: int = 80
+    zipf_percent: NonNegative = 80
     """Zipf exponent of the patients' popularity, in hundredths; 0: all are alike."""
-    studies_before: int = 4_000
+    studies_before: NonNegative = 4_000
     """Studies in the mesh when it begins."""
-    before_days: int = 1_825
+    before_days: Positive = 1_825
     """Age of the oldest of them, in days."""
-    studies_a_day: int = 30
+    studies_a_day: NonNegative = 30
     """New studies of an average clinic on a Monday."""
-    questions_a_day: int = 100
+    questions_a_day: NonNegative = 100
     """Queries of an average clinic on a Monday."""
-    circle: int = 4
+    circle: Positive = 4
     """Number of clinics that one patient visits, including the usual one."""
-    elsewhere_percent: int = 30
+    elsewhere_percent: Percent = 30
     """Percentage of a patient's studies and queries at clinics other than the usual one."""
-    recent_percent: int = 50
+    recent_percent: Percent = 50
     """Percentage of queries for a patient with a recent study; the others follow popularity."""
-    recent_studies: int = 500
+    recent_studies: Positive = 500
     """How many of the latest studies are recent. The n-th latest is chosen n times less often than
     the latest."""
-    wild_percent: int = 10
+    wild_percent: Percent = 10
     """Percentage of queries by the beginning of a name."""
-    dates_percent: int = 10
+    dates_percent: Percent = 10
     """Percentage of queries for all studies of today or yesterday. All others are by patient id."""
     hours: tuple[int, ...] = OFFICE
     """Relative activity in each of the 24 hours of a day."""
@@ -148,15 +148,7 @@ class Clinics:
     """Kinds of studies, with their shares and sizes."""
 
     def __post_init__(self) -> None:
-        for name in ("patients", "before_days", "circle", "recent_studies"):
-            if getattr(self, name) < 1:
-                raise ValueError(f"{name}: {getattr(self, name)} is less than 1")
-        for name in ("studies_before", "studies_a_day", "questions_a_day", "zipf_percent"):
-            if getattr(self, name) < 0:
-                raise ValueError(f"{name}: {getattr(self, name)} is less than 0")
-        for name in ("elsewhere_percent", "recent_percent", "wild_percent", "dates_percent"):
-            if not 0 <= getattr(self, name) <= 100:
-                raise ValueError(f"{name}: {getattr(self, name)} is not between 0 and 100")
+        super().__post_init__()
         if self.wild_percent + self.dates_percent > 100:
             raise ValueError("wild_percent, dates_percent: are more than 100 together")
         for name, length in (("hours", 24), ("days", 7)):
@@ -274,18 +266,12 @@ class _Generator:
     def _study(self, when: Micros, number: int) -> Arrival:
         patient = rank_of(self._popularity, draw(self._seed, number, _STUDY, 0))
         modalities = self._clinics.modalities
-        left = self._below(number, _STUDY, 1, sum(each.per_mille for each in modalities))
-        kind = 0
-        while left >= modalities[kind].per_mille:
-            left -= modalities[kind].per_mille
-            kind += 1
-        modality = modalities[kind]
-        slot = pick(draw(self._seed, number, _STUDY, 2))
-        instances = max(1, lognormal(modality.instances * 16, modality.spread_percent)[slot] // 16)
+        shares = list(accumulate(each.per_mille for each in modalities))
+        kind = rank_of(shares, draw(self._seed, number, _STUDY, 1))
+        sizes = modalities[kind].draw_size(draw(self._seed, number, _STUDY, 2))
         self._recent.appendleft(patient)
         origin = self._clinic(patient, number, _STUDY)
-        size_bytes = instances * modality.instance_bytes
-        return Arrival(when, origin, NEW, patient, number, kind, instances, size_bytes)
+        return Arrival(when, origin, NEW, patient, number, kind, *sizes)
 
     def _query(self, when: Micros, number: int) -> Arrival:
         clinics = self._clinics

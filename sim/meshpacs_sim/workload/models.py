@@ -12,7 +12,6 @@ new studies and are empty for queries: `study` is a unique number, `modality` a 
 `clinics.MODALITIES`. The file has no names of patients.
 """
 
-import csv
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from decimal import Context
@@ -24,9 +23,10 @@ from msgspec import Meta
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
-from meshpacs_sim.table_files import named_rows, whole_number
+from meshpacs_sim.table_files import named_rows, to_csv, whole_number, writing
+from meshpacs_sim.units import DAY_US
 from meshpacs_sim.workload import clinics
-from meshpacs_sim.workload.clinics import CODES, DAY_US, EXACT, MODALITIES, NEW, NOTHING, Arrival
+from meshpacs_sim.workload.clinics import CODES, EXACT, MODALITIES, NEW, NOTHING, Arrival
 
 _DIGITS = Context(prec=16)
 
@@ -141,17 +141,10 @@ def write(arrivals: Iterable[Arrival], file: Path | str) -> int:
     Raises:
         LocalFault: the file cannot be written.
     """
-    count = 0
-    try:
-        with Path(file).open("w", encoding="ascii", newline="") as out:
-            rows = csv.writer(out, lineterminator="\n")
-            rows.writerow(COLUMNS)
-            for arrival in arrivals:
-                rows.writerow(_row(arrival))
-                count += 1
-    except OSError as error:
-        raise LocalFault(f"{file} cannot be written: {error}.") from error
-    return count
+    rows = [_row(each) for each in arrivals]
+    with writing(file, "Name another file."):
+        Path(file).write_bytes(to_csv(COLUMNS, rows))
+    return len(rows)
 
 
 def _row(arrival: Arrival) -> tuple[int | str, ...]:

@@ -14,8 +14,6 @@ def test_arrays_of_draws_equal_single_draws_of_the_protocol(seed: int) -> None:
         expected = [one_by_one.bits(purpose) for _ in range(count)]
         drawn = arrays.bits(purpose, count)
         assert drawn.tolist() == expected
-    again = Draws(seed, b"node")
-    assert arrays.bits_at("walk", 3, 2).tolist() == [again.bits("walk") for _ in range(5)][3:]
 
 
 @pytest.mark.parametrize("bound", [1, 2, 10**6, 2**32 - 1, 2**32, 2**32 + 1, 3 * 2**50, 2**63])

@@ -7,13 +7,13 @@ import pytest
 from meshpacs_sim.churn.schedule import FOREVER, schedule
 from meshpacs_sim.planning.opening_hours import (
     DAY,
-    MINUTE_US,
     WEEK,
     SharedWeek,
     parse_hours,
     shifted,
     utc_offset_minutes,
 )
+from meshpacs_sim.units import MINUTE_US
 
 BREAK = ((480, 720), (840, 1080))
 """Minutes of a day with a break at noon."""

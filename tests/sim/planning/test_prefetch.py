@@ -10,8 +10,7 @@ from meshpacs_sim.lab import toml_tables
 from meshpacs_sim.planning import report, tables
 from meshpacs_sim.planning.evaluation import Variant, evaluate
 from meshpacs_sim.planning.plan import Plan
-from meshpacs_sim.planning.query_simulation import OpenSitesAnswer
-from meshpacs_sim.planning.repetition import simulate_repetition
+from meshpacs_sim.planning.repetition import Repetition
 from meshpacs_sim.planning.studies import PlanWorkload
 from meshpacs_sim.simulation.transfers import PREFETCH
 from tests.sim.planning.sample_plans import no_messages, plan, site
@@ -21,7 +20,7 @@ pytestmark = pytest.mark.expensive
 
 def simulated(planned):
     work, week = PlanWorkload(planned, 0), planned.week
-    done = simulate_repetition(work, week, planned.holders, OpenSitesAnswer(week), no_messages)
+    done = Repetition(work, week, planned.holders, None, no_messages)
     return tables.prefetched(Variant("", planned.holders, week, [done])), done
 
 

@@ -6,11 +6,11 @@ from functools import cache
 import pytest
 
 from meshpacs_sim.planning.evaluation import Reachability
-from meshpacs_sim.planning.opening_hours import MINUTE_US
 from meshpacs_sim.planning.plan import Plan
-from meshpacs_sim.planning.query_simulation import EngineAnswers, OpenSitesAnswer, simulate_lookups
-from meshpacs_sim.planning.repetition import PriorAvailability, Repetition, simulate_repetition
+from meshpacs_sim.planning.query_simulation import EngineAnswers, simulate_lookups
+from meshpacs_sim.planning.repetition import PriorAvailability, Repetition
 from meshpacs_sim.planning.studies import PlanWorkload, StudyCopies
+from meshpacs_sim.units import MINUTE_US
 from tests.sim.planning.sample_plans import no_messages, plan, plan_with_different_hours, site
 
 
@@ -27,9 +27,7 @@ def simulated(seed: int) -> tuple[PlanWorkload, EngineAnswers]:
 def simulate(planned: Plan) -> tuple[PlanWorkload, Repetition, EngineAnswers]:
     work = PlanWorkload(planned, 0)
     answers = simulate_lookups(work, planned.week, check_progress)
-    repetition = simulate_repetition(
-        work, planned.week, planned.copies, answers, answers.message_bytes
-    )
+    repetition = Repetition(work, planned.week, planned.copies, answers, answers.message_bytes)
     return work, repetition, answers
 
 
@@ -86,7 +84,7 @@ def test_a_copy_makes_a_study_available_after_its_maker_has_closed() -> None:
     work, week = PlanWorkload(planned, 0), planned.week
     noon = 720 * MINUTE_US
     for copies, expected in ((1, PriorAvailability.NOT_THAT_DAY), (2, PriorAvailability.AT_ONCE)):
-        repetition = simulate_repetition(work, week, copies, OpenSitesAnswer(week), no_messages)
+        repetition = Repetition(work, week, copies, None, no_messages)
         evening = [each.availability for each in repetition.results if each.lookup.when >= noon]
         assert evening
         assert set(evening) == {expected}
@@ -99,7 +97,7 @@ def test_later_that_day_ends_at_midnight_by_the_clock_of_the_site_that_searches(
     )
     planned = plan(*sites)
     work, week = PlanWorkload(planned, 0), planned.week
-    repetition = simulate_repetition(work, week, 1, OpenSitesAnswer(week), no_messages)
+    repetition = Repetition(work, week, 1, None, no_messages)
     # Minutes are by B's clock, by which A's midnight is at 15:00.
     for result in repetition.results:
         minute = result.lookup.when // MINUTE_US
@@ -118,9 +116,9 @@ def test_later_that_day_ends_at_midnight_by_the_clock_of_the_site_that_searches(
 def test_a_second_copy_makes_no_lookup_worse(seed: int) -> None:
     work, answers = simulated(seed)
     week = work.plan.week
-    for model in (answers, OpenSitesAnswer(week)):
+    for model in (answers, None):
         one_copy, two_copies = (
-            simulate_repetition(work, week, copies, model, no_messages).results for copies in (1, 2)
+            Repetition(work, week, copies, model, no_messages).results for copies in (1, 2)
         )
         pairs = [
             (a.availability, b.availability) for a, b in zip(one_copy, two_copies, strict=True)
@@ -135,8 +133,7 @@ def test_a_site_that_never_closes_makes_no_lookup_worse(seed: int) -> None:
     week = work.plan.week
     always = week.with_always_open(3)
     before, after = (
-        simulate_repetition(work, hours, 1, OpenSitesAnswer(hours), no_messages).results
-        for hours in (week, always)
+        Repetition(work, hours, 1, None, no_messages).results for hours in (week, always)
     )
     assert all(b.availability <= a.availability for a, b in zip(before, after, strict=True)), seed
 
@@ -162,7 +159,6 @@ def test_with_least_copies_go_to_sites_that_are_open_when_the_others_are_closed(
 @pytest.mark.parametrize("seed", range(2))
 def test_all_open_sites_answer_and_all_holders_among_them_find_the_study(seed: int) -> None:
     work, answers = simulated(seed)
-    rule = OpenSitesAnswer(work.plan.week)
     copies = StudyCopies(work.plan.copies, work.plan.week)
     assert answers.refused == 0
     assert len(answers.answered_by) == len(work.lookups)
@@ -171,7 +167,7 @@ def test_all_open_sites_answer_and_all_holders_among_them_find_the_study(seed: i
     for lookup in work.lookups:
         answered = answers.answered(lookup)
         if lookup.when // MINUTE_US not in edges:
-            assert answered == rule.answered(lookup), (seed, lookup)
+            assert answered == lookup.open_sites(work.plan.week), (seed, lookup)
         holders = copies.holders(lookup.study) & ~(1 << lookup.site)
         if lookup.study.when < 0:
             assert answers.found_by[lookup.number] == answered & holders, (seed, lookup)

@@ -4,10 +4,9 @@ import pytest
 
 from meshpacs.node.core.config import Config
 from meshpacs_sim.planning.bandwidth_use import RELAY_DAY_GIB
-from meshpacs_sim.planning.query_simulation import OpenSitesAnswer
-from meshpacs_sim.planning.repetition import simulate_repetition
+from meshpacs_sim.planning.repetition import Repetition
 from meshpacs_sim.planning.studies import PlanWorkload
-from meshpacs_sim.simulation.transfers import COPY, FETCH, RELAY_MBIT, TransferModel, total
+from meshpacs_sim.simulation.transfers import COPY, FETCH, RELAY_MBIT, TransferModel
 from tests.sim.planning.sample_plans import no_messages, plan, plan_with_different_hours, site
 
 MINUTE = 7_500_000
@@ -138,9 +137,12 @@ def test_no_byte_is_lost_and_no_line_exceeds_its_speed(
 ) -> None:
     work = PlanWorkload(plan_with_different_hours(seed), 0)
     week = work.plan.week
-    lines = simulate_repetition(work, week, 3, OpenSitesAnswer(week), no_messages).network
+    lines = Repetition(work, week, 3, None, no_messages).network
     moved = sum(each.size_bytes - each.left for each in lines.transfers)
-    assert total(lines.up) == total(lines.down) == moved > 0, seed
+    for way in (lines.up, lines.down):
+        assert sum(h.fetched + h.copied + h.relayed for each in way for h in each) == moved > 0, (
+            seed
+        )
     assert any(each.done < 0 for each in lines.transfers), seed
     for site_, up, down in zip(work.plan.site, lines.up, lines.down, strict=True):
         for loads, mbit in ((up, site_.up_mbit), (down, site_.down_mbit)):

@@ -169,7 +169,9 @@ def test_super_nodes_find_what_leaves_told_them_within_the_flood() -> None:
     assert leaf.sum() > 30
     assert nearby.messages[leaf].tolist() == [2] * int(leaf.sum())
     assert nearby.copies_found.sum() < everywhere.copies_found.sum()
-    caches, links = SuperNodes(share=0.05, caches=2, links=3).layout(scene)
+    caches, links = SuperNodes(share=0.05, caches=2, links=3).layout(
+        np.uint64(scene.seed), scene.up
+    )
     supers = np.flatnonzero(links.degrees)
     assert len(supers) == 15
     assert all(caches[node, 0] == node and caches[node, 1] == -1 for node in supers)
@@ -185,7 +187,7 @@ def test_a_leaf_without_online_super_nodes_finds_nothing_and_is_not_found() -> N
     graph = topologies.regular(300, 4, 1)
     scene = make_scene(graph, copies_at([7]), roads=UNIT)
     broken = SuperNodes(share=0.05, ttl=15, repaired=False)
-    caches, links = broken.layout(scene)
+    caches, links = broken.layout(np.uint64(scene.seed), scene.up)
     supers = np.flatnonzero(links.degrees).tolist()
     leaf = next(
         n for n in range(300) if n not in supers and not set(caches[n]) & set(caches[7]) and n != 7

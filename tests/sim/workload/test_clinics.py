@@ -16,15 +16,14 @@ from meshpacs_sim.graphs import topologies
 from meshpacs_sim.simulation import distributions, faults
 from meshpacs_sim.simulation.fake_archive import PATIENT_ID, GrowingArchive, by_name, every_study
 from meshpacs_sim.simulation.world import World
+from meshpacs_sim.units import DAY_US, HOUR_US
 from meshpacs_sim.verification.byzantine_safety import safety
 from meshpacs_sim.verification.trace import Trace
 from meshpacs_sim.workload import models
 from meshpacs_sim.workload.clinics import (
     CODES,
     DATES,
-    DAY_US,
     EXACT,
-    HOUR_US,
     MODALITIES,
     NEW,
     WILD,

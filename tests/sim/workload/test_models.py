@@ -8,8 +8,9 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import Scenario, run
 from meshpacs_sim.lab.run_inputs import RunInputs
+from meshpacs_sim.units import DAY_US
 from meshpacs_sim.workload import models
-from meshpacs_sim.workload.clinics import DAY_US, EXACT, Clinics
+from meshpacs_sim.workload.clinics import EXACT, Clinics
 
 pytestmark = pytest.mark.expensive
 
