@@ -86,18 +86,18 @@ def reproduce(names: tuple[str, ...], out: Path) -> int:
         started = time.monotonic()
         result = reproduced(name)
         finished.append((name, result))
-        missed = [finding for finding in result.findings if not finding.passed]
-        verdict = f"{len(missed)} NOT reproduced" if missed else "reproduced"
-        click.echo(
-            f"[{number}/{len(chosen)}] {result.published.title}: {len(result.findings)} values, "
-            f"{verdict} ({duration(time.monotonic() - started)})"
-        )
-        for finding in missed:
-            click.echo(f"  {finding.what}: {finding.ours.value:g}, not {finding.expected:g}")
+        verdict, took = reproductions.verdict(result.findings), duration(time.monotonic() - started)
+        click.echo(f"[{number}/{len(chosen)}] {result.published.title}: {verdict} ({took})")
+        for each in result.findings:
+            if each.passed is False:
+                click.echo(f"  {each.what}: {each.ours.value:g}, not {each.expected:g}")
+            elif each.printed or each.passed is None:
+                click.echo(f"  {each.what}: {each.ours.value:.4g} ({each.rule})")
+    click.echo(reproductions.verdict([each for _, result in finished for each in result.findings]))
     with writing(out):
         out.mkdir(parents=True, exist_ok=True)
         (out / "reproductions.html").write_bytes(reproductions.html_of(finished))
-        (out / "reproductions.csv").write_text(reproductions.csv_of(finished), encoding="utf-8")
+        (out / "reproductions.csv").write_bytes(reproductions.csv_of(finished))
         for _, result in finished:
             for picture in result.pictures:
                 (out / f"{picture.name}.svg").write_bytes(picture.svg())

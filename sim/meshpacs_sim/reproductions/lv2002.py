@@ -7,6 +7,7 @@ is the cost of missing nothing.
 """
 
 from bisect import bisect_left
+from dataclasses import replace
 
 import numpy as np
 
@@ -25,13 +26,14 @@ from meshpacs_sim.reproductions.reproduction import (
     certain,
     published,
     sample_meshes,
+    within,
 )
 from meshpacs_sim.simulation.distributions import popularity
 from meshpacs_sim.statistics.intervals import Estimate, mean_of, proportion_of
 from meshpacs_sim.strategies.flooding import ExpandingRing, TtlFlood
-from meshpacs_sim.strategies.placement import PLACEMENTS
+from meshpacs_sim.strategies.placement import PLACEMENTS, random_holders
 from meshpacs_sim.strategies.random_search import RandomWalkers
-from meshpacs_sim.strategies.strategy import Outcomes, Scene, Searches
+from meshpacs_sim.strategies.strategy import Kind, Outcomes, Scene, Searches
 
 KINDS = ("PLRG", "random graph", "grid")
 CONTENTS, ZIPF_PERCENT = 100, 120
@@ -117,7 +119,8 @@ def by_copies(kind: str, mesh: Csr) -> tuple[list[Finding], Plot]:
         cost = walked.messages
         less = Estimate(everyone / cost.value, everyone / cost.high, everyone / cost.low, cost.n)
         what = f"{kind}, {shared}: times fewer messages by 32 walkers than by asking everyone"
-        findings.append(at_least(what, TWO_ORDERS, less))
+        unjudged = Finding(what, np.nan, less, "no published value is known", None)
+        findings.append(unjudged if kind == "grid" else at_least(what, TWO_ORDERS, less))
         found = f"{kind}, {shared}: successful searches of walkers"
         findings.append(at_least(found, ENOUGH, walked.discovered))
         whole = certain(1.0)
@@ -126,6 +129,27 @@ def by_copies(kind: str, mesh: Csr) -> tuple[list[Finding], Plot]:
     name = f"lv2002-{_file_name(kind)}-messages"
     title = f"Cost of a search: {kind} of {mesh.size} nodes"
     return findings, tradeoff_plot.tradeoff(panels, name, title)
+
+
+def table_2(mesh: Csr) -> list[Finding]:
+    """The paper's values for a random graph with uniform copies and queries. Only Asks count."""
+    copies = random_holders(np.full(CONTENTS, round(COPIES_SHARE * mesh.size)), mesh.size, 1)
+    origins = Prng(1, b"lv/table").below("origin", mesh.size, SEARCHES).astype(np.int32)
+    searches = Searches(origins, np.arange(SEARCHES, dtype=np.int32) % CONTENTS)
+    findings = []
+    for name, strategy in (
+        ("flood with TTL 8", TtlFlood(ttl=8)),
+        ("expanding ring", ExpandingRing(ttls=tuple(range(1, 16, 2)))),
+        ("32 checking walkers", replace(WALKERS, state=False)),
+    ):
+        done = strategy.search(all_online(mesh, copies), searches)
+        asks = done.kinds[:, Kind.ASK] / mesh.size
+        for measure, values in (("messages a node", asks), ("nodes visited", done.reached)):
+            printed, ours = published("lv2002").values[f"{name}: {measure}"], mean_of(values)
+            found = within(f"Table 2 (second-hand), {name}: {measure}", printed, ours, 0.15)
+            rule = f"{found.rule} of {printed:g}; deviates by {ours.value / printed - 1:+.1%}"
+            findings.append(replace(found, rule=rule, printed=True))
+    return findings
 
 
 def _point(name: str, outcomes: Outcomes) -> tradeoff_plot.StrategyPoint:
@@ -159,6 +183,7 @@ def reproduce() -> Reproduction:
         by_copies_findings, cost_plot = by_copies(kind, every[kind])
         findings += by_ttl_findings + by_copies_findings
         pictures += [success_plot, cost_plot]
+    findings += table_2(every["random graph"])
     return Reproduction(published("lv2002"), findings, pictures)
 
 

@@ -5,9 +5,7 @@ claim are in `sim/published/NAME.toml`. A `Finding` compares one published or an
 ours, by a rule. `html_of` writes the page of `meshpacs-sim reproduce`.
 """
 
-import csv
 import importlib
-import io
 import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -29,6 +27,7 @@ from meshpacs_sim.graphs import lattices, power_laws, random_graphs
 from meshpacs_sim.graphs.csr import Csr, largest
 from meshpacs_sim.statistics.intervals import Estimate, Numbers, mean_of
 from meshpacs_sim.strategies.strategy import Copies, LatencyRange, Scene
+from meshpacs_sim.table_files import to_csv
 
 NAMES = (
     "exact_floods",
@@ -49,9 +48,8 @@ class Source(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The origin of a value."""
 
     cite: str
-    reading: Literal["read", "recomputed"]
-    """`read`: the text was read for this. `recomputed`: the value follows from a known formula,
-    computed here."""
+    reading: Literal["read", "second-hand", "recomputed"]
+    """See `READINGS`."""
     link: str = ""
 
 
@@ -91,7 +89,10 @@ class Finding:
     ours: Estimate
     rule: str
     """When the value counts as reproduced, in words."""
-    passed: bool
+    passed: bool | None
+    """None: there is no verdict, because no source gives a value."""
+    printed: bool = False
+    """Whether a paper prints the expected number."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -104,8 +105,8 @@ class Reproduction:
 
     @property
     def passed(self) -> bool:
-        """Whether every value was reproduced."""
-        return all(finding.passed for finding in self.findings)
+        """Whether no value was missed."""
+        return all(finding.passed is not False for finding in self.findings)
 
 
 def with_plot(
@@ -170,17 +171,25 @@ DIGITS = 5
 
 READINGS = {
     "read": "the text was read for this",
+    "second-hand": "the values were read in a text that quotes it",
     "recomputed": "the value follows from a formula, computed here; the text was not read again",
 }
+
+
+def verdict(findings: Sequence[Finding]) -> str:
+    """How many values there are, where they come from, and whether they were reproduced."""
+    results = [each.passed for each in findings]
+    printed, missed = sum(each.printed for each in findings), results.count(False)
+    others = f"{results.count(None)} without a verdict, of the others " if None in results else ""
+    result = f"{missed} not reproduced" if missed else "all reproduced"
+    return f"{len(results)} values, {printed} of them printed in a paper: {others}{result}"
 
 
 def html_of(made: Sequence[tuple[str, Reproduction]]) -> bytes:
     """The page; the same findings give the same bytes."""
     findings = [finding for _, each in made for finding in each.findings]
-    missed = sum(not finding.passed for finding in findings)
-    verdict = "all reproduced" if not missed else f"{missed} not reproduced"
     opening = html_page.paragraphs(
-        f"{len(findings)} published or analytic values in {len(made)} reproductions: {verdict}.\n\n"
+        f"{verdict(findings)}. Values that are not printed follow from formulas or claims.\n\n"
         "Scenarios use the same graphs, floods and walkers. Seeds are fixed, so a second run gives "
         "the same page. Intervals have 95 % confidence. A value with an exact expectation must lie "
         "in the 99.9 % interval, because at 95 % one correct value in twenty would fail."
@@ -200,22 +209,20 @@ def _section(made: Reproduction) -> str:
             [_row(finding) for finding in made.findings],
         )
     )
-    passed = sum(finding.passed for finding in made.findings)
-    summary = f"{passed} of {len(made.findings)} values reproduced"
     return (
         html_page.paragraphs(made.published.claim)
         + "<ul>\n"
         + "".join(f"<li>{_source(source)}</li>\n" for source in made.published.sources)
         + "</ul>\n"
         + pictures
-        + html_page.folded(summary, table)
+        + html_page.folded(verdict(made.findings), table)
     )
 
 
 def _row(finding: Finding) -> tuple[str, ...]:
-    expected = plain(finding.expected, DIGITS)
-    verdict = "reproduced" if finding.passed else "NOT REPRODUCED"
-    return (finding.what, expected, with_interval(finding.ours), finding.rule, verdict)
+    expected = "" if finding.passed is None else plain(finding.expected, DIGITS)
+    result = {True: "reproduced", False: "NOT REPRODUCED", None: "no verdict"}[finding.passed]
+    return (finding.what, expected, with_interval(finding.ours), finding.rule, result)
 
 
 def _source(source: Source) -> str:
@@ -223,18 +230,15 @@ def _source(source: Source) -> str:
     return f"{cite} ({escape(READINGS[source.reading])})"
 
 
-def csv_of(made: Sequence[tuple[str, Reproduction]]) -> str:
+def csv_of(made: Sequence[tuple[str, Reproduction]]) -> bytes:
     """All findings as CSV."""
-    held = io.StringIO()
-    writer = csv.writer(held, lineterminator="\n")
-    writer.writerow(["reproduction", "what", "expected", "ours", "low", "high", "rule", "passed"])
-    for name, each in made:
-        for finding in each.findings:
-            ours = finding.ours
-            numbers = [finding.expected, ours.value, ours.low, ours.high]
-            words = [repr(float(number)) for number in numbers]
-            writer.writerow([name, finding.what, *words, finding.rule, finding.passed])
-    return held.getvalue()
+    columns = "reproduction", "what", "expected", "ours", "low", "high", "rule", "passed", "printed"
+    rows = []
+    for name, reproduction in made:
+        for each in reproduction.findings:
+            numbers = map(float, (each.expected, each.ours.value, each.ours.low, each.ours.high))
+            rows.append([name, each.what, *numbers, each.rule, each.passed, each.printed])
+    return to_csv(columns, rows)
 
 
 # Meshes that several reproductions use.

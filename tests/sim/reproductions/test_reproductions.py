@@ -11,6 +11,7 @@ from meshpacs_sim.graphs.random_graphs import regular
 from meshpacs_sim.reproductions import (
     bubblestorm,
     digests,
+    lv2002,
     mean_field,
     percolation,
     plumtree,
@@ -28,6 +29,8 @@ from meshpacs_sim.reproductions.reproduction import (
     near,
     published,
     reproduced,
+    sample_meshes,
+    verdict,
     within,
 )
 from meshpacs_sim.statistics.intervals import mean_of
@@ -144,3 +147,15 @@ def test_a_value_that_is_not_reproduced_is_reported_and_exits_with_1(
     page = (tmp_path / "reproductions.html").read_text(encoding="utf-8")
     assert "1 not reproduced" in page
     assert "NOT REPRODUCED" in page
+
+
+def test_the_six_printed_values_of_lv_et_al_are_met_and_marked_as_second_hand() -> None:
+    findings = lv2002.table_2(sample_meshes()["random graph"])
+    assert verdict(findings) == "6 values, 6 of them printed in a paper: all reproduced"
+    assert all("second-hand" in each.what and "deviates by" in each.rule for each in findings)
+
+
+def test_a_value_without_a_verdict_is_neither_reproduced_nor_missed() -> None:
+    findings = [Finding("grid", 0, certain(30), "", None), exactly("count", 7, 7)]
+    assert Reproduction(published("lv2002"), findings, []).passed
+    assert "1 without a verdict" in verdict(findings)
