@@ -127,7 +127,10 @@ def test_tables_that_only_the_engine_supports_are_refused_with_the_kernel(
     ("more", "message"),
     [
         ({"churn": {"model": "sessions", "lengths": "pareto"}}, "pareto shape is from 1.2"),
-        ({"links": {"lines": [{"down_bps": -1}]}}, "down_bps is wrong: -1 is less than 0"),
+        (
+            {"links": {"lines": [{"down_bps": -1}]}},
+            "down_bps is wrong: expected a whole number >= 0",
+        ),
         (
             {"links": {"lines": [{"sideways_bps": 1}]}},
             r"links.lines\[0\].sideways_bps is not known",

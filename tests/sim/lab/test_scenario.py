@@ -77,7 +77,7 @@ def test_keys_that_a_file_lacks_have_their_default(tmp_path: Path) -> None:
         (
             "[search]",
             '[roads]\nmodel = "constant"\none_way_us = -1\n[search]',
-            "line 14: roads.one_way_us is wrong: -1 is less than 0",
+            "line 14: roads.one_way_us is wrong: expected a whole number >= 0",
         ),
         (
             "[search]",

@@ -507,7 +507,7 @@ def test_faults_on_limited_lines_break_no_rule(
     [
         (lambda: Bandwidth(-1, 0), "down_bps"),
         (lambda: Conditions(link_bps=-1), "link_bps"),
-        (lambda: Conditions(roads=(LinkConditions(0, 1, bps=-1),)), "roads"),
+        (lambda: Conditions(roads=(LinkConditions(0, 1, bps=-1),)), "bps"),
         (lambda: Conditions(loss_ppm=500_001), "loss_ppm"),
         (lambda: Conditions(rto_us=0), "rto_us"),
         (lambda: Conditions(lines=(Bandwidth(),), line_of=(0, 1)), "line_of"),

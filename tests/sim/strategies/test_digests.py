@@ -92,7 +92,7 @@ def test_the_size_of_a_digest_follows_blooms_formula() -> None:
     assert Digests(false_positives=0.01).digest_bytes(1_000) == 1_199
     assert Digests(false_positives=0.001).digest_bytes(1_000) == 1_798
     assert Digests(false_positives=0.0).digest_bytes(1_000) == 32_000
-    with pytest.raises(ValueError, match=r"false_positives is 1.0; it must be less than 1"):
+    with pytest.raises(ValueError, match=r"false_positives: is 1.0; it must be less than 1"):
         Digests(false_positives=1.0)
 
 

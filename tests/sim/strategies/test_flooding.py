@@ -200,7 +200,7 @@ def test_impossible_parameters_are_refused() -> None:
     for ttls in ((), (2, 2), (3, 1), (0, 1), (1, 17)):
         with pytest.raises(ValueError, match="rise, from 1 to 16"):
             ExpandingRing(ttls)
-    with pytest.raises(ValueError, match=r"Ball.ttl is 17; it must be at most 16"):
+    with pytest.raises(ValueError, match=r"ttl: is 17; it must be at most 16"):
         Ball(17)
     with pytest.raises(ValueError, match="at least 1 us"):
         LatencyRange(0, 5, 0)

@@ -43,7 +43,7 @@ def test_queries_have_the_times_and_origins_of_the_workload() -> None:
     assert len(queries) == 8
     patients = stage.content_numbers
     assert {(each.when, each.origin, patients[each.content]) for each in queries} <= exact
-    assert all(len(stage.other_holders(each.content, each.origin)) for each in queries)
+    assert all(len(set(stage.copies.of(each.content)) - {each.origin}) for each in queries)
 
 
 def test_a_workload_from_a_file_gives_the_same_run(tmp_path: Path) -> None:
