@@ -108,8 +108,8 @@ def sweep(
     """Run a scenario with all values and seeds of its table [sweep].
 
     Each run is written when it ends. After Ctrl-C the same command continues. Runs of the same
-    scenario and program version that the folder has are not repeated. A sweep over a number in a
-    scenario with [copies] also draws its hit rates.
+    scenario and program version that the folder has are not repeated. With [copies], it also
+    compares the replication policies, and draws their hit rates or the requests served.
 
     With --until or --within, every point is run with 10 seeds, then with half as many more each
     time, up to --most. The seeds of the file are ignored.
@@ -134,10 +134,10 @@ def sweep(
         click.echo(f"warning: {warning}")
     click.echo(f"{folder}: {summary}")
     if grid.base.copies.days and len({repr(each.values) for each in grid.points}) <= GROUPS:
-        from meshpacs_sim.reports.result_plots import plot_hit_rates
+        from meshpacs_sim.reports.result_plots import compare_policies
 
-        for file in plot_hit_rates(folder, folder / "pictures"):
-            click.echo(f"{file}: hit rates of rare and popular studies, and the cost of a query")
+        for line in compare_policies(folder, folder / "pictures"):
+            click.echo(line)
     return 0
 
 

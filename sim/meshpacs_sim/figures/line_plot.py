@@ -2,11 +2,13 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from math import inf
 from typing import TYPE_CHECKING
 
 from meshpacs_sim.figures.figure import (
     FAINT,
+    PANEL_HEIGHT,
     Plot,
     colour,
     dash,
@@ -55,6 +57,8 @@ class Axis:
     logarithmic: bool = False
     share: bool = False
     """Whether the values are shares of 1, written in per cent."""
+    zoomed: bool = False
+    """Whether an axis of shares has only the range of the values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,17 +122,22 @@ def curves(
     return Plot(name, title, description, figure)
 
 
-def curve_grid(name: str, title: str, panels: Sequence[tuple[Panel, Axis]], x: Axis) -> Plot:
-    """Draw an even number of panels in two columns. They have the same series, and each its own y
+def curve_grid(
+    name: str, title: str, panels: Sequence[tuple[Panel, Axis]], x: Axis, columns: int = 2
+) -> Plot:
+    """Draw whole rows of panels in some columns. They have the same series, and each its own y
     axis, whose label is only in the description.
 
     Raises:
         ValueError: there is nothing to draw, or too much.
     """
     refuse_too_many(panels[0][0].series)
-    numbers, rows = _numbers(panels[0][0].series), len(panels) // 2
-    height = GRID_ROW_HEIGHT * rows + legend_height([*numbers])
-    with styled_figure(rows, 2, height_in=height) as (figure, axes):
+    numbers, rows = (
+        _numbers([e for panel, _ in panels for e in panel.series]),
+        len(panels) // columns,
+    )
+    height = max(PANEL_HEIGHT, GRID_ROW_HEIGHT * rows) + legend_height([*numbers])
+    with styled_figure(rows, columns, height_in=height) as (figure, axes):
         for each, (panel, y) in zip(axes, panels, strict=True):
             for curve in panel.series:
                 _curve(each, curve, numbers[curve.name], y)
@@ -196,11 +205,13 @@ def _scales(axes: "Axes", series: Sequence[Curve], x: Axis, y: Axis) -> None:
         axes.set_xscale("log")
         logarithmic_axis(axes.xaxis)
         values = sorted({value for curve in series for value in curve.x})
-        if len(values) <= FEW // 2:
+        if len(values) <= FEW // 2 and all(b > 1.2 * a for a, b in pairwise(values)):
             axes.set_xticks(values, [plain(value) for value in values], minor=False)
     elif all(value == round(value) for curve in series for value in curve.x):
         axes.locator_params(axis="x", integer=True)
-    if y.share:
+    if y.zoomed:
+        axes.yaxis.set_major_formatter(lambda value, _: f"{plain(round(value, 6), 5)} %")
+    elif y.share:
         axes.set_ylim(-4, 104)
         percent_axis(axes.yaxis)
     elif y.logarithmic and all(each.value > 0 for curve in series for each in curve.y):

@@ -29,6 +29,8 @@ class SweepTable:
     """A list of values for each key. Every combination is run."""
     points: tuple[dict[str, Any], ...] = ()
     """Tables of values that belong together. Each is run with every combination of the grid."""
+    once: tuple[dict[str, Any], ...] = ()
+    """Tables of values for single further runs: with the first seed, and without the grid."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +77,7 @@ class Grid:
                     f"{file}: sweep.grid.{key} is not a list of values.", f"Write {key} = […]."
                 )
         points = [_flat(each) for each in table.points] or [{}]
-        if "seed" in {*grid, *itertools.chain(*points)}:
+        if "seed" in {*grid, *itertools.chain(*points, *table.once)}:
             raise LocalFault(f"{file}: a grid cannot vary the seed.", "Use sweep.seeds.")
         seeds = table.seeds
         if isinstance(seeds, int):
@@ -86,9 +88,10 @@ class Grid:
         if len(points) * len(combinations) * len(seeds) > MAX_RUNS:
             raise LocalFault(f"{file}: more than {MAX_RUNS} runs.", "Vary fewer values.")
         runs: dict[str, Point] = {}
-        for point, combination in itertools.product(points, combinations):
-            values = {**point, **combination}
-            for seed in seeds:
+        planned = [(_flat(each), seeds[:1]) for each in table.once]  # first, as they may be long
+        planned += [(point | each, seeds) for point in points for each in combinations]
+        for values, its_seeds in planned:
+            for seed in its_seeds:
                 scenario = base.vary({**values, "seed": seed}, f"{file}, at {in_short(values)}")
                 if scenario.digest in runs:
                     raise LocalFault(

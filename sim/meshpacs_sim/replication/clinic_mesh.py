@@ -117,6 +117,7 @@ class ClinicMesh(CopyMesh):
         for day in range(days):
             progress(day, days)
             self.advance(self._begin + (day + 1) * DAY * HOUR - 1)
+            self._totals["copy_days"] += sum(map(len, self.holders.values()))
         progress(days, days)
 
     def follow(self, world: World, on_sent: Callable[[Message], None]) -> None:

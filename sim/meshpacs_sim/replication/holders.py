@@ -53,6 +53,10 @@ class Holders:
         """Shape (words, studies): the holders of each study among some clinics."""
         return self._words[:, studies] & clinics[:, None]
 
+    def total(self) -> int:
+        """The number of all copies."""
+        return int(np.bitwise_count(self._words).sum())
+
     def count(self, studies: Int64s, clinics: Words) -> Int64s:
         """For each study how many of some clinics hold it."""
         bits = np.bitwise_count(self.among(studies, clinics))

@@ -37,6 +37,7 @@ TOTALS = (
     "copies_held",
     "copies_cached",
     "fullest",
+    "copy_days",
 )
 """Results of a simulation of copies. docs/simulator.md explains them."""
 

@@ -124,6 +124,8 @@ class CopySimulation:
             self._make_copies(hour)
             self._remove_copies(hour)
             self._serve_requests(hour)
+        if self._hour % DAY == 0 and hour < self.calendar.start:
+            self._totals["copy_days"] += self.held.total() + sum(self._caches.sizes())
 
     @property
     def totals(self) -> dict[str, int]:

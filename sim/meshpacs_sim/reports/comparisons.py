@@ -110,17 +110,17 @@ def _of_all_runs(folder: ResultFolder) -> Iterator[str]:
         yield "The runs were made by different versions of the program."
     if any("+" in str(each.get("code", {}).get("git", "")) for each in manifests):
         yield "The program had uncommitted changes."
-    seeds = min(len(group.runs) for group in folder.groups)
+
+
+def _of_group(summary: Summary) -> Iterator[str]:
+    group = summary.group
+    seeds = len(group.runs)
     if seeds < REPLICATIONS:
         yield (
             f"{seeds} {'seed' if seeds == 1 else 'seeds'}: the intervals hold for"
             f" {'this mesh' if seeds == 1 else 'these meshes'} only. With {REPLICATIONS} or more"
             " seeds they hold for other meshes of this kind, too."
         )
-
-
-def _of_group(summary: Summary) -> Iterator[str]:
-    group = summary.group
     if group.scenario.viewers.count:
         return
     queries = sum(int(run.counted.sum()) for run in group.runs)

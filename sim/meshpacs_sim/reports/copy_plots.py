@@ -1,10 +1,12 @@
-"""The plots of scenarios with `[copies]`: hit rates of rare and popular studies, and losses."""
+"""The plots of scenarios with `[copies]`: hit rates, requests served, and losses."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
-from meshpacs_sim.figures.figure import SERIES, Plot, plain
+from meshpacs_sim.figures.figure import SERIES, Plot
 from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curve_grid
 from meshpacs_sim.figures.table_plots import Column, Marks, dot_plot
+from meshpacs_sim.reports.policy_comparisons import Policies, by_conditions, difference, name_of
+from meshpacs_sim.reports.result_groups import Group
 from meshpacs_sim.reports.summaries import Summary
 from meshpacs_sim.statistics.intervals import Estimate
 
@@ -17,47 +19,84 @@ PANELS = (
 """Measure, title and axis of each panel of `hit_rates`."""
 
 
+ROWS = 3
+"""Conditions in one plot of `served_by_bytes`."""
+
+
 def hit_rates(summaries: Sequence[Summary], key: str) -> Iterator[Plot]:
-    """Hit rates and costs over a swept number, with a curve for each way to keep copies."""
-    if not key or not all(each.estimate(measure) for each in summaries for measure, _, _ in PANELS):
-        return
-    lines: dict[str, list[Summary]] = {}
-    for each in sorted(summaries, key=lambda each: each.group.values[key]):
-        lines.setdefault(each.group.name_without(key), []).append(each)
-    if len(lines) > SERIES:
-        return
-    names = [_replication(line) for line in lines.values()]
-    if len(set(names)) < len(names) or not all(
-        each.startswith("copies.") for each in summaries[0].group.values.keys() - {key}
+    """Hit rates against messages, and over a swept number, with a curve for each policy."""
+    if not all(
+        each.estimate("found_requested") and each.estimate("messages") for each in summaries
     ):
-        names = list(lines)
+        return
+    if len({each.group.search for each in summaries}) > 1:
+        lines = _lines(summaries, lambda it: f"{it.search.partition(',')[0]}, {it.conditions}")
+        panels = [(_panel(title, lines, "messages", y), axis) for y, title, axis in PANELS[:2]]
+        if len(lines) <= SERIES:
+            title = "Hit rates of rare and popular studies against messages"
+            yield curve_grid("hit-rates", title, panels, PANELS[2][2])
+    swept = [each for each in summaries if each.group.values.get(key) is not None]
+    if 0 < len(lines := _lines(swept, lambda group: group.name_without(key))) <= SERIES:
+        panels = [(_panel(title, lines, key, y), axis) for y, title, axis in PANELS]
+        word = key.rsplit(".", 1)[-1]
+        label = "TTL (hops)" if word == "ttl" else key
+        title = f"Hit rates of rare and popular studies, by {label}"
+        yield curve_grid(f"by-{word.replace('_', '-')}-hit-rates", title, panels, Axis(label))
 
-    def curve(name: str, line: Sequence[Summary], measure: str) -> Curve:
-        values = [found for each in line if (found := each.estimate(measure))]
-        return Curve(name, [float(each.group.values[key]) for each in line], values)
 
-    named = list(zip(names, lines.values(), strict=True))
-    panels = [
-        (Panel(title, [curve(name, line, measure) for name, line in named]), axis)
-        for measure, title, axis in PANELS
-    ]
-    word = key.rsplit(".", 1)[-1]
-    label = "TTL (hops)" if word == "ttl" else key
-    title = f"Hit rates of rare and popular studies, by {label}"
-    yield curve_grid(f"by-{word.replace('_', '-')}-hit-rates", title, panels, Axis(label))
+def _lines(summaries: Sequence[Summary], line_of: Callable[[Group], str]) -> Policies:
+    """The points of each curve. It is named by its policy, if no other curve has that."""
+    lines: Policies = {}
+    for each in summaries:
+        lines.setdefault(line_of(each.group), []).append(each)
+    names = [_label(line) for line in lines.values()]
+    short = [name.partition(" (")[0] for name in names]
+    named = zip(names, short, lines.items(), strict=True)
+    return {name if short.count(its) == 1 else long: line for name, its, (long, line) in named}
 
 
-def _replication(line: Sequence[Summary]) -> str:
-    """How copies are kept, in a few words, with their measured number."""
-    table = line[0].group.scenario.copies
-    holders = [found.value for each in line if (found := each.estimate("holders"))]
-    words = {"meshpacs": "by popularity", "even": "spread evenly", "none": "no replication"}
-    name = words.get(table.policy_name, table.policy_name)
-    if table.strategy == "meshpacs" and table.least == table.most and not table.cache_gb:
-        return f"{table.least} copies of each study"
-    if table.strategy == "none":
-        return name
-    return f"{name}, {plain(sum(holders) / len(holders), 2)} copies on average"
+def _label(line: Sequence[Summary]) -> str:
+    group, holders = line[0].group, sum(_at(each, "holders") for each in line) / len(line)
+    name = name_of(group.scenario.copies)
+    if len(line) == 1:
+        is_default = group.search == "everyone" and group.scenario.fidelity == "engine"
+        return f"{'default search' if is_default else group.search}, {name}"
+    return name if holders <= 1 else f"{name} ({holders:.1f} holders)"
+
+
+def _at(summary: Summary, key: str) -> float:
+    """The value of a measure, or of a swept key."""
+    found = summary.estimate(key) if key in summary.findings else None
+    return found.value if found else float(summary.group.values[key])
+
+
+def _panel(title: str, lines: Policies, x: str, y: str, minus: Group | None = None) -> Panel:
+    series = []
+    for name, line in lines.items():
+        points = [
+            (_at(each, x), found)
+            for each in sorted(line, key=lambda each: _at(each, x))
+            if (found := difference([each], minus, y) if minus else each.estimate(y))
+        ]
+        series.append(Curve(name, [at for at, _ in points], [found for _, found in points]))
+    return Panel(title, series)
+
+
+def served_by_bytes(summaries: Sequence[Summary]) -> Iterator[Plot]:
+    """Requests served against bytes stored: a curve for each policy, a row for each condition."""
+    if len({each.group.search for each in summaries}) > 1:
+        return
+    axis, x = Axis("requests with a copy online", share=True, zoomed=True), "stored_gb"
+    panels = []
+    for words, (base, lines) in by_conditions([e for e in summaries if e.estimate(x)]).items():
+        panels += [
+            (_panel(f"{words}\nRare studies served", lines, x, "served_rare"), axis),
+            (_panel("Popular studies served", lines, x, "served_popular"), axis),
+            (_panel("All: paired difference", lines, x, "served_elsewhere", base), axis),
+        ]
+    for number, first in enumerate(range(0, len(panels), 3 * ROWS), 1):
+        title, some = "Requests served against bytes stored", panels[first : first + 3 * ROWS]
+        yield curve_grid(f"served-{number}", title, some, Axis("GB stored at a clinic"), 3)
 
 
 def copies_kept(summaries: Sequence[Summary]) -> Iterator[Plot]:
@@ -71,34 +110,17 @@ def copies_kept(summaries: Sequence[Summary]) -> Iterator[Plot]:
 
     def missed(key: str, kind: str) -> Marks:
         """Of 10,000 requests, those for which no copy was online."""
-        served = marks(key, kind).values
-        return Marks(
-            kind,
-            [
-                Estimate(
-                    10_000 * (1 - each.value),
-                    10_000 * (1 - each.high),
-                    10_000 * (1 - each.low),
-                    each.n,
-                )
-                for each in served
-            ],
-        )
+        served = marks(key).values
+        ends = [([10_000 * (1 - x) for x in (it.value, it.high, it.low)], it.n) for it in served]
+        return Marks(kind, [Estimate(value, low, high, n) for (value, low, high), n in ends])
 
+    kinds = {"rare": "rare studies", "popular": "popular studies"}.items()
+    unserved = [missed(f"served_{key}", kind) for key, kind in kinds]
     columns = [
-        Column(
-            "of 10,000\nrequests, no\ncopy online",
-            [missed("served_rare", "rare studies"), missed("served_popular", "popular studies")],
-        ),
+        Column("of 10,000\nrequests, no\ncopy online", unserved),
         Column("studies\nlost", [marks("studies_lost")]),
         Column("clinics that\nhold a study", [marks("holders")]),
-        Column(
-            "messages\nof a search",
-            [
-                marks("messages_rare", "rare studies"),
-                marks("messages_popular", "popular studies"),
-            ],
-        ),
+        Column("messages\nof a search", [marks(f"messages_{key}", kind) for key, kind in kinds]),
     ]
     if all(len(each.values) == len(kept) for column in columns for each in column.marks):
         strategies = [each.group.scenario.copies.policy_name for each in kept]

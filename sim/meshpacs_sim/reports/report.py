@@ -10,6 +10,7 @@ from meshpacs_sim.figures import html_page
 from meshpacs_sim.figures.figure import NOTHING, ends, percent, plain
 from meshpacs_sim.figures.html_page import Table
 from meshpacs_sim.reports.comparisons import comparisons_of, warnings_of
+from meshpacs_sim.reports.policy_comparisons import policy_differences
 from meshpacs_sim.reports.result_groups import ResultFolder
 from meshpacs_sim.reports.result_plots import plots_of
 from meshpacs_sim.reports.summaries import Finding, Summary, summary_of
@@ -149,6 +150,8 @@ def _compared(folder: ResultFolder, summaries: Sequence[Summary]) -> str:
     rows = [[each.group.name, *(_cell(each.findings[key]) for key in keys)] for each in summaries]
     heads = ["", *(HEADS.get(key, summaries[0].findings[key].label) for key in keys)]
     html = html_page.table(Table(f"Main measures, {_with_intervals(summaries)}", heads, rows))
+    if policies := policy_differences(summaries):
+        html += html_page.table(policies)
     compared = comparisons_of(folder.groups)
     if compared:
         rows = [

@@ -199,7 +199,6 @@ class ResultFolder:
         Raises:
             LocalFault: there are too many groups.
         """
-        first = runs[0][0].scenario
         grouped: dict[str, list[tuple[Run, Mapping[str, Any]]]] = {}
         for run, values in runs:
             grouped.setdefault(repr(sorted(values.items())), []).append((run, values))
@@ -208,6 +207,7 @@ class ResultFolder:
                 f"{len(grouped)} points are too many for one report.",
                 f"Sweep over {GROUPS} at most.",
             )
+        first = max(grouped.values(), key=len)[0][0].scenario  # not one of `sweep.once`
         varied = _varying_keys([values for _, values in runs])
         names = _search_names([each[0][0].scenario for each in grouped.values()])
         points = tuple(Point(values, run.scenario) for run, values in runs)

@@ -12,8 +12,9 @@ from meshpacs_sim.figures.figure import SERIES, Plot
 from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, Shade, curves
 from meshpacs_sim.figures.table_plots import Column, Marks, dot_plot
 from meshpacs_sim.figures.tradeoff_plot import StrategyPoint, TradeoffPanel, tradeoff
-from meshpacs_sim.reports.copy_plots import copies_kept, hit_rates
+from meshpacs_sim.reports.copy_plots import copies_kept, hit_rates, served_by_bytes
 from meshpacs_sim.reports.fault_plots import fault_plots
+from meshpacs_sim.reports.policy_comparisons import policy_differences
 from meshpacs_sim.reports.result_groups import Group, Int64s, Observations, ResultFolder
 from meshpacs_sim.reports.summaries import MILLISECOND_US, ByCopies, Summary, summary_of
 from meshpacs_sim.statistics.intervals import Estimate, Floats, mean_of
@@ -67,15 +68,16 @@ def plot(results: Path, out: Path, form: Form = "svg", only: Sequence[str] = ())
     return [_write(each, out, form) for each in plots if not only or each.name in only]
 
 
-def plot_hit_rates(results: Path, out: Path) -> list[Path]:
-    """Draw only the hit rates of a sweep with `[copies]`, if it has a swept number.
-
-    Raises:
-        LocalFault: there are no results, or the file cannot be written.
-        Damaged: a table cannot be read.
-    """
+def compare_policies(results: Path, out: Path) -> Iterator[str]:
+    """Draw the main plots of a sweep with `[copies]`; yields its differences and files as lines."""
     summaries = [summary_of(group) for group in ResultFolder.load(results).groups]
-    return [_write(each, out, "svg") for each in hit_rates(summaries, _swept_key(summaries)[0])]
+    if table := policy_differences(summaries):
+        yield f"{table.caption}:"
+        widths = [max(map(len, each)) for each in zip(table.heads, *table.rows, strict=True)]
+        for row in (table.heads, *table.rows):
+            yield "  ".join(map(str.ljust, row, widths)).rstrip()
+    for each in (*hit_rates(summaries, _swept_key(summaries)[0]), *served_by_bytes(summaries)):
+        yield f"{_write(each, out, 'svg')}: {each.title}"
 
 
 def _write(drawn: Plot, out: Path, form: Form) -> Path:
@@ -91,6 +93,7 @@ def _write(drawn: Plot, out: Path, form: Form) -> Path:
 def plots_of(folder: ResultFolder, summaries: Sequence[Summary]) -> Iterator[Plot]:
     """All plots for which the results have data, the most important first."""
     yield from hit_rates(summaries, _swept_key(summaries)[0])
+    yield from served_by_bytes(summaries)
     yield from copies_kept(summaries)
     yield from _tradeoffs(summaries)
     yield from _by_copies(summaries)
@@ -211,7 +214,7 @@ def _sweeps(summaries: Sequence[Summary]) -> Iterator[Plot]:
         series: dict[str, list[tuple[float, Estimate]]] = {}
         for summary in summaries:
             estimate = summary.estimate(measure)
-            if estimate is not None:
+            if estimate is not None and summary.group.values[key] is not None:
                 at = float(summary.group.values[key])
                 series.setdefault(summary.group.name_without(key), []).append((at, estimate))
         if not series or len(series) > SERIES:
@@ -238,7 +241,7 @@ def _swept_key(summaries: Sequence[Summary]) -> tuple[str, list[float]]:
     best: tuple[str, list[float]] = ("", [])
     for key in summaries[0].group.values:
         values = [summary.group.values.get(key) for summary in summaries]
-        if all(isinstance(each, int | float) and not isinstance(each, bool) for each in values):
+        if all(type(each) is not bool and isinstance(each, int | float | None) for each in values):
             numbers = sorted({float(each) for each in values if each is not None})
             if len(numbers) > max(1, len(best[1])):
                 best = key, numbers

@@ -283,65 +283,62 @@ def _availability(runs: Runs, confidence: float) -> list[Finding]:
     ]
 
 
+COPY_SHARES = {
+    "served": "requests with a copy online",
+    "served_elsewhere": "the same, for all studies of other clinics",
+    "served_rare": "the same, for rare studies of other clinics",
+    "served_popular": "the same, for popular studies",
+    "found_requested": "searches that found a copy online, weighted by the requests for rare and"
+    " popular ones",
+}
+
+COPY_COUNTS = {
+    "studies_lost": "studies lost",
+    "copied_lost": "of these, copied ones",
+    "copies_made": "copies made for each study",
+    "copies_over_needed": "copies made for each that was needed",
+    "holders": "clinics that hold a study",
+    "stored_gb": "GB stored at a clinic, on average over the days",
+    "fullest": "studies at the fullest clinic, in times the mean",
+}
+
+
+def copy_measures(run: Observations) -> dict[str, float]:
+    """Those of `COPY_SHARES` and `COPY_COUNTS` that a run with `[copies]` has."""
+    n, table = run.totals, run.scenario.copies
+    elsewhere = n["requests_rare"] + n["requests_popular"]
+    ratios: dict[str, tuple[float, float]] = {
+        "served": (n["served_all"], n["requests_all"]),
+        "served_elsewhere": (n["served_rare"] + n["served_popular"], elsewhere),
+        "served_rare": (n["served_rare"], n["requests_rare"]),
+        "served_popular": (n["served_popular"], n["requests_popular"]),
+        "studies_lost": (n["studies_lost"] + n["studies_lost_before_copy"], 1),
+        "copied_lost": (n["studies_lost"], 1),
+        "copies_made": (n["copies_made"], n["studies"]),
+        "copies_over_needed": (n["copies_made"], n["copies_made"] - n["copies_needless"]),
+        "holders": (n["copies_held"], n["studies"]),
+        "fullest": (n["fullest"] * run.size, n["copies_held"]),
+    }
+    if isinstance(run.scenario.workload, Workload):
+        if "copy_days" in n:  # since release 0.4.0
+            ratios["stored_gb"] = n["copy_days"] * table.study_mb / 1000, table.days * run.size
+        rare, popular = (run.share("retrievable", run.column("content") % 2 == at) for at in (0, 1))
+        part, of = (
+            (n["requests_popular"], elsewhere) if table.zipf else (table.popular_percent, 100)
+        )
+        if len(rare) and len(popular):
+            ratios["found_requested"] = (of - part) * rare.mean() + part * popular.mean(), of
+    return {key: part / whole for key, (part, whole) in ratios.items() if whole > 0}
+
+
 def _copies(runs: Runs, confidence: float) -> list[Finding]:
     """The simulated days of `[copies]`, and searches for rare and popular studies."""
     simulated = [run for run in runs if run.scenario.copies.days]
-
-    def ratio(key: str, label: str, part: str, whole: str, *, share: bool = False) -> Finding:
-        ratios = [run.totals[part] / run.totals[whole] for run in simulated if run.totals[whole]]
-        return Finding(key, label, mean_of_runs(ratios, confidence), share=share)
-
-    def mean(key: str, label: str, values: list[float]) -> Finding:
-        return Finding(key, label, mean_of_runs(values, confidence))
-
-    totals = [run.totals for run in simulated]
-    findings = [
-        ratio("served", "requests with a copy online", "served_all", "requests_all", share=True),
-        ratio(
-            "served_rare",
-            "the same, for rare studies of other clinics",
-            "served_rare",
-            "requests_rare",
-            share=True,
-        ),
-        ratio(
-            "served_popular",
-            "the same, for popular studies",
-            "served_popular",
-            "requests_popular",
-            share=True,
-        ),
-        mean(
-            "studies_lost",
-            "studies lost",
-            [each["studies_lost"] + each["studies_lost_before_copy"] for each in totals],
-        ),
-        mean("copied_lost", "of these, copied ones", [each["studies_lost"] for each in totals]),
-        ratio("copies_made", "copies made for each study", "copies_made", "studies"),
-        mean(
-            "copies_over_needed",
-            "copies made for each that was needed",
-            [
-                each["copies_made"] / (each["copies_made"] - each["copies_needless"])
-                for each in totals
-                if each["copies_made"] > each["copies_needless"]
-            ],
-        ),
-        ratio("holders", "clinics that hold a study", "copies_held", "studies"),
-        mean(
-            "fullest",
-            "studies at the fullest clinic, in times the mean",
-            [
-                each["fullest"] * run.size / each["copies_held"]
-                for run, each in zip(simulated, totals, strict=True)
-            ],
-        ),
-    ]
+    measured, findings = [copy_measures(run) for run in simulated], []
+    for key, label in (COPY_SHARES | COPY_COUNTS).items():
+        mean = mean_of_runs([each[key] for each in measured if key in each], confidence)
+        findings.append(Finding(key, label, mean, share=key in COPY_SHARES))
     simulated = [run for run in simulated if isinstance(run.scenario.workload, Workload)]
-    weighted = [_weighted_hit_rate(run) for run in simulated]
-    label = "searches that found a copy online, weighted by the requests for rare and popular ones"
-    rates = [each for each in weighted if each is not None]
-    findings.append(Finding("found_requested", label, mean_of_runs(rates, confidence), share=True))
     for at, kind in enumerate(("rare", "popular")):
         among = [run.column("content") % 2 == at for run in simulated]
         found = [
@@ -360,14 +357,6 @@ def _copies(runs: Runs, confidence: float) -> list[Finding]:
             ),
         ]
     return findings
-
-
-def _weighted_hit_rate(run: Observations) -> float | None:
-    rare, popular = (run.share("retrievable", run.column("content") % 2 == at) for at in (0, 1))
-    if not len(rare) or not len(popular):
-        return None
-    share = run.scenario.copies.popular_percent / 100
-    return float((1 - share) * rare.mean() + share * popular.mean())
 
 
 def _viewers(runs: Runs, confidence: float) -> list[Finding]:
