@@ -10,15 +10,12 @@ from meshpacs_sim.figures.figure import (
     Plot,
     colour,
     dash,
-    legend_below,
-    legend_height,
     logarithmic_axis,
-    panels_height,
     percent,
     percent_axis,
     plain,
     refuse_too_many,
-    styled_figure,
+    titled_panels,
 )
 from meshpacs_sim.statistics.intervals import Floats, Numbers, floats, gini_of, lorenz_of
 
@@ -51,19 +48,16 @@ def cumulative_plot(
     """
     panels = [(head, [each for each in series if each.tries]) for head, series in panels]
     names = list(dict.fromkeys(each.name for _, series in panels for each in series))
-    refuse_too_many(panels)
     refuse_too_many(names)
     filled = [each.values for _, series in panels for each in series if len(each.values)]
     end = max((float(np.max(values)) for values in filled), default=1.0)
-    height = panels_height(len(panels)) + legend_height(names)
-    with styled_figure(len(panels), 1, height_in=height, sharex=True) as (figure, axes):
-        for each, (head, series) in zip(axes, panels, strict=True):
+    with titled_panels([head for head, _ in panels], names, sharex=True) as (figure, axes):
+        for each, (_, series) in zip(axes, panels, strict=True):
             for observed in series:
                 x, y = _steps(observed, end)
                 number = names.index(observed.name)
                 look = {"color": colour(number), "linestyle": dash(number)}
                 each.step(x, 100 * y, where="post", label=observed.name, **look)
-            each.set_title(head)
             each.set_ylim(0, 102)
             percent_axis(each.yaxis)
             each.set_ylabel("share of all queries")
@@ -80,7 +74,6 @@ def cumulative_plot(
         else:
             axes[0].set_xlim(left=0)
         axes[-1].set_xlabel(label)
-        legend_below(figure, max(axes, key=lambda each: len(each.get_legend_handles_labels()[1])))
     description = " ".join(
         (f"{head}. " if head else "") + " ".join(map(_words, series)) for head, series in panels
     )
@@ -108,13 +101,13 @@ def lorenz_plot(
     """
     panels = [(head, [each for each in series if len(each[1])]) for head, series in panels]
     names = list(dict.fromkeys(each for _, series in panels for each, _ in series))
-    refuse_too_many(panels)
     refuse_too_many(names)
-    columns = min(2, len(panels))
-    rows = -(-len(panels) // columns)
-    height = (4.6 if columns == 1 else 3.7) * rows + legend_height([EVEN, *names])
-    with styled_figure(rows, columns, height_in=height) as (figure, axes):
-        for each, (head, series) in zip(axes, panels, strict=False):
+    columns, row_in = (2, 3.7) if panels[1:] else (1, 4.6)
+    with titled_panels([head for head, _ in panels], [EVEN, *names], columns, row_in) as (
+        figure,
+        axes,
+    ):
+        for each, (_, series) in zip(axes, panels, strict=True):
             each.plot([0, 100], [0, 100], color=FAINT, linewidth=1, label=EVEN)
             for series_name, shares in series:
                 number = names.index(series_name)
@@ -122,14 +115,10 @@ def lorenz_plot(
                 kept = _drawn_indexes(len(nodes))
                 look = {"color": colour(number), "linestyle": dash(number)}
                 each.plot(100 * nodes[kept], 100 * cumulative[kept], label=series_name, **look)
-            each.set_title(head)
             each.set(xlim=(0, 100), ylim=(0, 100), aspect="equal")
             percent_axis(each.xaxis)
             percent_axis(each.yaxis)
             each.set(xlabel="nodes, the least loaded first", ylabel=label)
-        for each in axes[len(panels) :]:
-            each.remove()
-        legend_below(figure, max(axes, key=lambda each: len(each.get_legend_handles_labels()[1])))
     description = " ".join(
         (f"{head}. " if head else "") + " ".join(_lorenz_words(*each) for each in series)
         for head, series in panels
@@ -169,9 +158,7 @@ def _steps(observed: Observed, end: float) -> tuple[Floats, Floats]:
 
 def _drawn_indexes(count: int) -> "np.typing.NDArray[np.int64]":
     """Indexes of the points to draw, with the first and the last."""
-    if count <= STEPS:
-        return np.arange(count, dtype=np.int64)
-    return np.arange(STEPS, dtype=np.int64) * (count - 1) // (STEPS - 1)
+    return np.unique(np.arange(STEPS, dtype=np.int64) * (count - 1) // (STEPS - 1))
 
 
 def _words(observed: Observed) -> str:

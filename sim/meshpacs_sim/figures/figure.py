@@ -213,9 +213,31 @@ def styled_figure(
         figure.set_layout_engine("none")
 
 
-def panels_height(count: int) -> float:
-    """Height in inches of a figure with `count` panels, without its legend."""
-    return PANEL_HEIGHT + FURTHER_PANEL_HEIGHT * (count - 1)
+@contextmanager
+def titled_panels(
+    titles: Sequence[str], labels: Sequence[str], columns: int = 1, row_in: float = 0, **share: bool
+) -> Iterator[tuple["Figure", list["Axes"]]]:
+    """A figure with a panel for each title, and below them a legend with these labels.
+
+    `row_in` is the height of a row in inches. Raises `ValueError` for nothing, or too much.
+    """
+    refuse_too_many(titles)
+    rows = -(-len(titles) // columns)
+    height = row_in * rows or PANEL_HEIGHT + FURTHER_PANEL_HEIGHT * (rows - 1)
+    height += LEGEND_LINE_HEIGHT * -(-len(labels) // _columns(labels)) if labels[1:] else 0
+    with styled_figure(rows, columns, height_in=height, **share) as (figure, axes):
+        while len(axes) > len(titles):
+            axes.pop().remove()
+        for each, title in zip(axes, titles, strict=True):
+            each.set_title(title)
+        yield figure, axes
+        legend_below(figure, max(axes, key=lambda each: len(each.get_legend_handles_labels()[1])))
+
+
+def bar_of(estimate: Estimate, least: float = -inf, most: float = inf) -> tuple[float, ...]:
+    """Low end, value and high end of an error bar, within limits. An unknown end is the value."""
+    ends = min(estimate.low, estimate.value), estimate.value, max(estimate.high, estimate.value)
+    return tuple(min(most, max(least, end if isfinite(end) else estimate.value)) for end in ends)
 
 
 def refuse_too_many(series: Sequence[object]) -> None:
@@ -263,12 +285,6 @@ def logarithmic_axis(axis: "Axis") -> None:
 def percent_axis(axis: "Axis") -> None:
     """Label an axis of shares times 100."""
     axis.set_ticks([0, 25, 50, 75, 100], ["0 %", "25 %", "50 %", "75 %", "100 %"])
-
-
-def legend_height(labels: Sequence[str]) -> float:
-    """Height of a legend with these labels, in inches; add it to the height of the figure."""
-    columns = _columns(labels)
-    return LEGEND_LINE_HEIGHT * -(-len(labels) // columns) if len(labels) > 1 else 0.0
 
 
 def legend_below(figure: "Figure", axes: "Axes") -> None:

@@ -3,24 +3,22 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from math import inf
 from typing import TYPE_CHECKING
+
+import numpy as np
 
 from meshpacs_sim.figures.figure import (
     FAINT,
-    PANEL_HEIGHT,
     Plot,
+    bar_of,
     colour,
     dash,
-    legend_below,
-    legend_height,
     logarithmic_axis,
     marker,
-    panels_height,
     percent_axis,
     plain,
     refuse_too_many,
-    styled_figure,
+    titled_panels,
     with_interval,
 )
 from meshpacs_sim.statistics.intervals import Estimate
@@ -79,75 +77,50 @@ class Panel:
 
 
 def curves(
-    name: str,
-    title: str,
-    panels: Sequence[Panel],
-    x: Axis,
-    y: Axis,
-    shade: Shade | None = None,
+    name: str, title: str, panels: Sequence[Panel], x: Axis, y: Axis, shade: Shade | None = None
 ) -> Plot:
     """Draw panels below each other, all with the same axes.
 
     Raises:
         ValueError: there is nothing to draw, or too much.
     """
-    refuse_too_many(panels)
     every = [curve for panel in panels for curve in panel.series if len(curve.x)]
-    refuse_too_many(list(dict.fromkeys(curve.name for curve in every)))
-    numbers = _numbers(every)
+    numbers, titles = _numbers(every), [panel.title for panel in panels]
     labels = [*numbers, *([shade.label] if shade else [])]
-    height = panels_height(len(panels)) + legend_height(labels)
-    with styled_figure(len(panels), 1, height_in=height, sharex=True, sharey=True) as (
-        figure,
-        axes,
-    ):
-        for each, panel in zip(axes, panels, strict=True):
-            for curve in panel.series:
-                if len(curve.x):
-                    _curve(each, curve, numbers[curve.name], y)
-            if panel.title:
-                each.set_title(panel.title)
+    with titled_panels(titles, labels, sharex=True, sharey=True) as (figure, axes):
+        words = [_panel(*pair, numbers, x, y) for pair in zip(axes, panels, strict=True)]
+        for each in axes:
             if shade is not None:
                 each.axvspan(shade.low, shade.high, color="#EFEFEF", zorder=0, label=shade.label)
             each.set_ylabel(y.label)
-            each.tick_params(which="minor", color=FAINT)
         _scales(axes[0], every, x, y)
         axes[-1].set_xlabel(x.label)
-        legend_below(figure, max(axes, key=lambda each: len(each.get_legend_handles_labels()[1])))
-    description = " ".join(
-        (f"{panel.title}. " if panel.title else "")
-        + " ".join(_words(curve, x, y) for curve in panel.series if len(curve.x))
-        for panel in panels
-    )
-    return Plot(name, title, description, figure)
+    return Plot(name, title, " ".join(words), figure)
 
 
 def curve_grid(
     name: str, title: str, panels: Sequence[tuple[Panel, Axis]], x: Axis, columns: int = 2
 ) -> Plot:
-    """Draw whole rows of panels in some columns. They have the same series, and each its own y
-    axis, whose label is only in the description.
-
-    Raises:
-        ValueError: there is nothing to draw, or too much.
-    """
-    refuse_too_many(panels[0][0].series)
-    numbers, rows = (
-        _numbers([e for panel, _ in panels for e in panel.series]),
-        len(panels) // columns,
-    )
-    height = max(PANEL_HEIGHT, GRID_ROW_HEIGHT * rows) + legend_height([*numbers])
-    with styled_figure(rows, columns, height_in=height) as (figure, axes):
+    """Like `curves`, in columns. Each panel has its own y axis, named only in the description."""
+    numbers, words = _numbers([curve for panel, _ in panels for curve in panel.series]), []
+    titles, row_in = [each.title for each, _ in panels], GRID_ROW_HEIGHT if panels[columns:] else 0
+    with titled_panels(titles, [*numbers], columns, row_in) as (figure, axes):
         for each, (panel, y) in zip(axes, panels, strict=True):
-            for curve in panel.series:
-                _curve(each, curve, numbers[curve.name], y)
-            each.set_title(panel.title)
+            words.append(_panel(each, panel, numbers, x, y))
             each.set_xlabel(x.label)
-            each.tick_params(which="minor", color=FAINT)
             _scales(each, panel.series, x, y)
-        legend_below(figure, axes[0])
-    words = (_words(curve, x, y) for panel, y in panels for curve in panel.series)
     return Plot(name, title, " ".join(words), figure)
+
+
+def _panel(axes: "Axes", panel: Panel, numbers: dict[str, int], x: Axis, y: Axis) -> str:
+    """Draw the series of a panel; returns them in words."""
+    words = [f"{panel.title}."] if panel.title else []
+    for curve in panel.series:
+        if len(curve.x):
+            _curve(axes, curve, numbers[curve.name], y)
+            words.append(_words(curve, x, y))
+    axes.tick_params(which="minor", color=FAINT)
+    return " ".join(words)
 
 
 def _numbers(series: Sequence[Curve]) -> dict[str, int]:
@@ -160,39 +133,30 @@ def _numbers(series: Sequence[Curve]) -> dict[str, int]:
         if curve.name not in numbers:
             last += not curve.hollow or last < 0
             numbers[curve.name] = last
+    refuse_too_many([*numbers])
     return numbers
 
 
 def _curve(axes: "Axes", curve: Curve, number: int, y: Axis) -> None:
     scale, ink = 100 if y.share else 1, colour(number)
-    values = [scale * each.value for each in curve.y]
-    lows = [
-        scale * each.low if each.low > -inf else v for each, v in zip(curve.y, values, strict=True)
-    ]
-    highs = [
-        scale * each.high if each.high < inf else v for each, v in zip(curve.y, values, strict=True)
-    ]
+    lows, values, highs = scale * np.array([bar_of(each) for each in curve.y]).T
     if y.logarithmic:  # 0 is not on the axis
-        least = min((value for value in values if value > 0), default=1.0)
-        lows = [
-            low if low > 0 else min(least, value) for low, value in zip(lows, values, strict=True)
-        ]
+        lows = np.where(lows > 0, lows, np.minimum(min(values[values > 0], default=1.0), values))
     line = ":" if curve.hollow else dash(number)
     face = "white" if curve.hollow else ink
     if len(values) > FEW:
         axes.fill_between(curve.x, lows, highs, color=ink, alpha=0.18, linewidth=0)
         axes.plot(curve.x, values, color=ink, linestyle=line, label=curve.name)
         return
-    down = [max(0.0, value - low) for value, low in zip(values, lows, strict=True)]
-    up = [max(0.0, high - value) for value, high in zip(values, highs, strict=True)]
     axes.errorbar(
         curve.x,
         values,
-        yerr=[down, up],
+        yerr=[values - lows, highs - values],
         color=ink,
         linestyle=line,
         marker=marker(number),
         markerfacecolor=face,
+        markersize=9 if len(values) == 1 else 5.5,  # else a curve could cover a lone point
         elinewidth=1.0,
         capsize=2.5,
         linewidth=1.0 if curve.hollow else 1.7,

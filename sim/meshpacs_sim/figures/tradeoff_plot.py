@@ -1,13 +1,14 @@
 """Plots success against messages per query, with a name beside each strategy's mark."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from math import inf, log10
+from math import log10
 from typing import TYPE_CHECKING, Any
 
 from meshpacs_sim.figures.figure import (
     FAINT,
     Plot,
+    bar_of,
     colour,
     logarithmic_axis,
     marker,
@@ -69,21 +70,17 @@ def tradeoff(
     names = list(dict.fromkeys(strategy.name for panel in panels for strategy in panel.strategies))
     refuse_too_many(names)
     offline = any(_only_offline(strategy) for panel in panels for strategy in panel.strategies)
-    with styled_figure(len(panels), 1, height_in=0.6 + 3.6 * len(panels), sharex=True) as (
-        figure,
-        axes,
-    ):
-        for each in axes:
-            each.set_xscale("log")
+    height = 0.6 + 3.6 * len(panels)
+    with styled_figure(len(panels), 1, height_in=height, sharex=True) as (figure, axes):
+        axes[0].set_xscale("log")
         axes[0].set_xlim(*_range(panels))
         logarithmic_axis(axes[0].xaxis)
-        for each, panel in zip(axes, panels, strict=True):
-            _points(each, panel, names)
+        labellers = [_points(each, panel, names) for each, panel in zip(axes, panels, strict=True)]
         axes[-1].set_xlabel("messages per query, sent by all nodes together (logarithmic)")
         figure.suptitle(_legend(offline, confidence), x=0.01, ha="left", fontsize=8.5, color=FAINT)
         # Labels come last, because titles and axes change the position of the panels.
-        for each, panel in zip(axes, panels, strict=True):
-            _add_labels(each, panel, names)
+        for add_labels in labellers:
+            add_labels()
     description = " ".join(_words(panel, len(panels) > 1) for panel in panels)
     return Plot(name, title, description, figure)
 
@@ -99,73 +96,33 @@ def _only_offline(strategy: StrategyPoint) -> bool:
     return strategy.discovered.value > strategy.retrievable.value
 
 
-def _points(axes: "Axes", panel: TradeoffPanel, names: Sequence[str]) -> None:
-    if len(panel.title):
-        axes.set_title(panel.title)
-    axes.set_ylim(-4, 106)
+def _points(axes: "Axes", panel: TradeoffPanel, names: Sequence[str]) -> Callable[[], None]:
+    """Draw the marks of a panel; returns a function that labels them."""
+    axes.set(title=panel.title, ylim=(-4, 106), ylabel="queries that found a copy online")
     percent_axis(axes.yaxis)
-    axes.set_ylabel("queries that found a copy online")
+    points, bars = [], []
     for strategy in panel.strategies:
         index = names.index(strategy.name)
-        x, y = max(strategy.messages.value, LOWEST_MESSAGES), 100 * strategy.retrievable.value
-        left, low, right, high = _error_bars(strategy)
-        axes.errorbar(
-            x,
-            y,
-            xerr=[[x - left], [right - x]],
-            yerr=[[y - low], [high - y]],
-            fmt=marker(index),
-            color=colour(index),
-            elinewidth=1.2,
-            capsize=2.5,
-            zorder=3,
-        )
+        look: Any = {"color": colour(index), "marker": marker(index)}
+        left, x, right = bar_of(strategy.messages, LOWEST_MESSAGES)
+        low, y, high = (100 * each for each in bar_of(strategy.retrievable, 0, 1))
+        up, across = [[y - low], [high - y]], [[x - left], [right - x]]
+        axes.errorbar(x, y, up, across, ls="", elinewidth=1.2, capsize=2.5, zorder=3, **look)
+        points.append(LabelledPoint(x, y, strategy.name, colour(index)))
+        bars += [(x * 0.98, low, x * 1.02, high), (left, y - 0.5, right, y + 0.5)]
         if _only_offline(strategy):
-            axes.plot(
-                [x, x],
-                [y, 100 * strategy.discovered.value],
-                color=colour(index),
-                marker=marker(index),
-                markerfacecolor="white",
-                markevery=[1],
-                linewidth=0.8,
-                linestyle=":",
-                zorder=2,
-            )
+            top = 100 * strategy.discovered.value
+            axes.plot([x, x], [y, top], ":", markerfacecolor="white", markevery=[1], lw=0.8, **look)
+            bars += [(x * 0.98, y, x * 1.02, top), (x * 0.93, top - 2, x * 1.07, top + 2)]
+    return lambda: label_points(axes, points, bars)
 
 
 def _range(panels: Sequence[TradeoffPanel]) -> tuple[float, float]:
     """Limits of the axis: the outermost error bars, and space for labels."""
-    reaches = [_error_bars(strategy) for panel in panels for strategy in panel.strategies]
-    low, high = min(reach[0] for reach in reaches), max(reach[2] for reach in reaches)
+    bars = [bar_of(each.messages, LOWEST_MESSAGES) for panel in panels for each in panel.strategies]
+    low, high = min(bar[0] for bar in bars), max(bar[2] for bar in bars)
     margin = 10 ** (0.25 + 0.1 * log10(high / low))
     return low / margin, high * margin
-
-
-def _error_bars(strategy: StrategyPoint) -> tuple[float, float, float, float]:
-    """Left, low, right and high end of the error bars; an unknown end is at the value itself."""
-    x = max(strategy.messages.value, LOWEST_MESSAGES)
-    left = (
-        min(x, max(strategy.messages.low, LOWEST_MESSAGES)) if strategy.messages.low > -inf else x
-    )
-    right = max(x, strategy.messages.high) if strategy.messages.high < inf else x
-    y = strategy.retrievable
-    low = 100 * (max(0.0, y.low) if y.low > -inf else y.value)
-    high = 100 * (min(1.0, y.high) if y.high < inf else y.value)
-    return left, low, right, high
-
-
-def _add_labels(axes: "Axes", panel: TradeoffPanel, names: Sequence[str]) -> None:
-    points, bars = [], []
-    for strategy in panel.strategies:
-        x, y = max(strategy.messages.value, LOWEST_MESSAGES), 100 * strategy.retrievable.value
-        points.append(LabelledPoint(x, y, strategy.name, colour(names.index(strategy.name))))
-        left, low, right, high = _error_bars(strategy)
-        bars += [(x * 0.98, low, x * 1.02, high), (left, y - 0.5, right, y + 0.5)]
-        if _only_offline(strategy):
-            top = 100 * strategy.discovered.value
-            bars += [(x * 0.98, y, x * 1.02, top), (x * 0.93, top - 2, x * 1.07, top + 2)]
-    label_points(axes, points, bars)
 
 
 def _words(panel: TradeoffPanel, titled: bool) -> str:

@@ -55,9 +55,7 @@ class Baseline(CopySimulation):
         targets = able[self._policy.random.integers(0, len(able), len(studies))]
         free = ~self.held.has(studies, targets)
         now, targets = studies[free], targets[free]
-        enough = self.held.count(now, self._everybody) >= self._wanted[now]
-        self._totals["copies_made"] += len(now)
-        self._totals["copies_needless"] += int(enough.sum())
+        self._count_made(now)
         self._add(now, targets)
         lacking = new[self.held.count(new, self._everybody) < self._wanted[new]]
         for clinic in np.unique(self.studies.origins[lacking]).tolist():
@@ -75,8 +73,3 @@ class Baseline(CopySimulation):
         self._totals["copies_made"] = self._policy.pushed
         new = (self.used[clinics] < self._offered) & ~self.held.has(studies, clinics)
         self._add(studies[new], clinics[new])
-
-    def _add(self, studies: Int64s, clinics: Int64s) -> None:
-        self.held.add(studies, clinics)
-        self._copied[studies] = True
-        self.used += np.bincount(clinics, minlength=self._size)

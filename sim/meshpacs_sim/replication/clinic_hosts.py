@@ -9,7 +9,6 @@ from typing import Protocol
 
 from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.messages import AskSpace, Message, Promises, Space
-from meshpacs.mesh.replication import exchange
 from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.mesh.replication.lease_table import StudyHolders
 from meshpacs.mesh.replication.lru import IN_USE_S
@@ -24,7 +23,6 @@ from meshpacs_sim.replication.copy_hosts import (
     CopyHost,
     CopyMesh,
     Task,
-    Unreached,
     leased_study,
 )
 from meshpacs_sim.replication.using_hosts import UsingHost
@@ -119,20 +117,13 @@ class Clinic(UsingHost):
                 self._mesh.wake(self)
         return answer
 
-    def _contact(self, peer: CopyHost) -> Task:
-        """Ask a member for its space, and renew the leases with it if that is due."""
-        try:
-            space = yield from self.ask(peer, AskSpace())
-            assert isinstance(space, Space)
-            if peer.node not in self.spaces:
-                self.offers.repeat_offers(peer.node)
-            self.spaces[peer.node] = space
-            if self.disk.renewed_s.get(peer.node, 0) < max(self.now_s - RENEW_S, peer.started_s):
-                steps = exchange.renew_leases(self.table, peer.node, self.now_s)
-                yield from self.converse(peer, steps)
-                self.disk.renewed_s[peer.node] = self.now_s
-        except Unreached:
-            self.spaces.pop(peer.node, None)
+    def _reached(self, peer: CopyHost) -> bool:
+        if peer.node not in self.spaces:
+            self.offers.repeat_offers(peer.node)
+        return self.disk.renewed_s.get(peer.node, 0) < max(self.now_s - RENEW_S, peer.started_s)
+
+    def _prove(self, peer: CopyHost) -> None:
+        """Proofs are not modelled."""
 
     # ------------------------------------------------------------ tasks
 

@@ -10,6 +10,7 @@ import sqlite3
 from collections import Counter
 from collections.abc import Generator, Iterator
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -90,22 +91,7 @@ class Disk:
 
     def copy(self) -> "Disk":
         """A deep copy of the disk, as a backup."""
-        attendance = {
-            node: Attendance(one.hours, one.away_until_hour, one.absent_hours)
-            for node, one in self.attendance.items()
-        }
-        return Disk(
-            _copied(self.con),
-            None if self.notes is None else _copied(self.notes),
-            dict(self.archive),
-            set(self.owned),
-            dict(self.hidden),
-            attendance,
-            set(self.removals),
-            dict(self.renewed_s),
-            dict(self.used_s),
-            dict(self.unreported),
-        )
+        return deepcopy(self, {id(con): _copied(con) for con in (self.con, self.notes) if con})
 
 
 class CopyChecks(Protocol):
@@ -248,18 +234,7 @@ class CopyHost:
         self.compare_archive()
         others = self.world.others(self)
         for peer in others:
-            try:
-                space = yield from self.ask(peer, AskSpace())
-                assert isinstance(space, Space)
-                self.spaces[peer.node] = space
-                if not 0 <= self.now_s - self.disk.renewed_s.get(peer.node, 0) < RENEW_S:
-                    yield from self.converse(
-                        peer, exchange.renew_leases(self.table, peer.node, self.now_s)
-                    )
-                    self.disk.renewed_s[peer.node] = self.now_s
-                    self._prove(peer)
-            except Unreached:
-                self.spaces.pop(peer.node, None)
+            yield from self._contact(peer)
         attendance = self.disk.attendance
         for peer in others:
             attendance.setdefault(peer.node, Attendance(ALWAYS))
@@ -268,6 +243,24 @@ class CopyHost:
             count_hour(attendance, self.spaces, hour)
         gone = [node for node, member in attendance.items() if member.gone]
         self.table.set_gone(gone)
+
+    def _contact(self, peer: "CopyHost") -> Task:
+        """Ask a member for its space, and renew the leases with it if that is due."""
+        try:
+            space = yield from self.ask(peer, AskSpace())
+            assert isinstance(space, Space)
+            is_due, self.spaces[peer.node] = self._reached(peer), space
+            if is_due:
+                steps = exchange.renew_leases(self.table, peer.node, self.now_s)
+                yield from self.converse(peer, steps)
+                self.disk.renewed_s[peer.node] = self.now_s
+                self._prove(peer)
+        except Unreached:
+            self.spaces.pop(peer.node, None)
+
+    def _reached(self, peer: "CopyHost") -> bool:
+        """A member has answered; returns whether the leases with it must be renewed."""
+        return not 0 <= self.now_s - self.disk.renewed_s.get(peer.node, 0) < RENEW_S
 
     def _prove(self, peer: "CopyHost") -> None:
         """Check that a member has the copies of its leases."""

@@ -21,23 +21,10 @@ DAY = 24
 
 TOTALS = (
     "studies",
-    "requests_all",
-    "served_all",
-    "requests_rare",
-    "served_rare",
-    "requests_popular",
-    "served_popular",
-    "disks_lost",
-    "disks_with_losses",
-    "studies_lost",
-    "studies_lost_before_copy",
-    "copies_made",
-    "copies_needless",
-    "copies_removed",
-    "copies_held",
-    "copies_cached",
-    "fullest",
-    "copy_days",
+    *(f"{what}_{kind}" for kind in ("all", "rare", "popular") for what in ("requests", "served")),
+    *("disks_lost", "disks_with_losses", "studies_lost", "studies_lost_before_copy"),
+    *(f"copies_{what}" for what in ("made", "needless", "removed", "held", "cached")),
+    *("fullest", "copy_days"),
 )
 """Results of a simulation of copies. docs/simulator.md explains them."""
 

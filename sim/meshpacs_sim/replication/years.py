@@ -50,8 +50,7 @@ class CopySimulation:
     ) -> None:
         """Begin without studies. Searches are for `contents` of them."""
         size, self._contents = calendar.online.shape[1], contents
-        self._table = table
-        self._size = size
+        self._table, self._size = table, size
         self._hour = 0
         """The next hour to be simulated."""
         self._searched: Copies | None = None
@@ -95,6 +94,8 @@ class CopySimulation:
         self.used = np.zeros(size, np.int64)
         """Studies that each clinic holds for others."""
         self._hourly = max(1, round(table.line_mbit * 3600 / 8 / table.study_mb))
+        self._lines: list[list[int]] = []
+        """Studies that each clinic can still send, and receive, in this hour."""
         self._removal = Removal(self.held, self.studies.origins, size, table.least)
         self._totals = dict.fromkeys(TOTALS, 0)
 
@@ -223,7 +224,7 @@ class CopySimulation:
     # ------------------------------------------------------------ copies
 
     def _make_copies(self, hour: int) -> None:
-        sends, receives = ([self._hourly] * self._size for _ in range(2))
+        self._lines = [[self._hourly] * self._size for _ in range(2)]
         self._candidates = [
             Candidate(node, self._members[node].hours, self._offered * self._study_bytes, used)
             for node, used in zip(
@@ -241,14 +242,14 @@ class CopySimulation:
             if mine := bounds[clinic + 1] - bounds[clinic]:
                 came_in = new[bounds[clinic] : bounds[clinic] + mine]
                 came_in = came_in[self._wanted[came_in] > 1]
-                uncopied = self._copy(clinic, came_in, [clinic], hour, sends, receives)
+                uncopied = self._copy(clinic, came_in, [clinic], hour)
                 if len(uncopied) or self._needs_several:
                     left.append(came_in if self._needs_several else uncopied)
             if self._queues[clinic]:
                 studies = self._owed(clinic)
                 # Studies far back in the queue need not be looked at in this hour.
                 head, rest = studies[: 2 * self._hourly], studies[2 * self._hourly :]
-                left += self._place(clinic, head, hour, sends, receives)
+                left += self._place(clinic, head, hour)
                 if len(rest):
                     left.append(rest)
             self._queues[clinic] = left
@@ -268,9 +269,7 @@ class CopySimulation:
         studies, good = studies[lacking], good[lacking]
         return studies[np.lexsort((-studies, good))]
 
-    def _place(
-        self, clinic: int, studies: Int64s, hour: int, sends: list[int], receives: list[int]
-    ) -> list[Int64s]:
+    def _place(self, clinic: int, studies: Int64s, hour: int) -> list[Int64s]:
         """Copy each study that a clinic coordinates; returns those that may need more copies."""
         if not len(studies):
             return []
@@ -285,7 +284,7 @@ class CopySimulation:
             mine = self._decided(clinic, mine, holders)
             alike = np.array([not self._uses.clinics(each) for each in mine.tolist()], np.bool_)
             parts = [mine[alike], *mine[~alike, None]]  # the users of a study come first
-            copied = [self._copy(clinic, part, holders, hour, sends, receives) for part in parts]
+            copied = [self._copy(clinic, part, holders, hour) for part in parts]
             uncopied = np.concatenate(copied)
             if (self._wanted[mine] > len(holders) + 1).any():
                 left.append(mine)
@@ -306,17 +305,9 @@ class CopySimulation:
         ]
         return studies[decides]
 
-    def _copy(
-        self,
-        clinic: int,
-        studies: Int64s,
-        holders: Sequence[int],
-        hour: int,
-        sends: list[int],
-        receives: list[int],
-    ) -> Int64s:
+    def _copy(self, clinic: int, studies: Int64s, holders: Sequence[int], hour: int) -> Int64s:
         """Copy studies that have the same holders to one more; returns those not copied."""
-        online = self._online
+        online, (sends, receives) = self._online, self._lines
         sources = [holder for holder in holders if online[holder]]
         hours = [self._members[self._nodes[holder]].hours for holder in holders]
         possible = [
@@ -349,25 +340,30 @@ class CopySimulation:
             if self._nodes[target] in cached and self.used[target] < self._offered:
                 # Its lease costs no transfer
                 self._caches.remove(studies, np.array([target]))
-                self.held.add(studies, target)
-                self._copied[studies] = True
-                self.used[target] += 1
+                self._add(studies, target)
                 return studies[1:]
             if not sends[source]:
                 break
             now, studies = studies[:count], studies[count:]
-            self._totals["copies_made"] += count
-            if len(holders) > 1 or self._knows_gone[clinic]:
-                enough = self.held.count(now, self._everybody) >= self._wanted[now]
-                self._totals["copies_needless"] += int(enough.sum())
-            self.held.add(now, target)
-            self._copied[now] = True
-            self.used[target] += count if target != clinic else 0
+            self._count_made(now, maybe_needless=len(holders) > 1 or self._knows_gone[clinic])
+            self._add(now, target)
+            self.used[target] -= count if target == clinic else 0  # its own take no offered space
             if self.used[target] >= NEARLY_FULL * self._offered:
                 self._replace_partner(target)
             sends[source] -= count
             receives[target] -= count
         return studies
+
+    def _count_made(self, studies: Int64s, *, maybe_needless: bool = True) -> None:
+        self._totals["copies_made"] += len(studies)
+        if maybe_needless:
+            enough = self.held.count(studies, self._everybody) >= self._wanted[studies]
+            self._totals["copies_needless"] += int(enough.sum())
+
+    def _add(self, studies: Int64s, clinics: Int64s | int) -> None:
+        self.held.add(studies, clinics)
+        self._copied[studies] = True
+        np.add.at(self.used, clinics, len(studies) if isinstance(clinics, int) else 1)
 
     def _remove_copies(self, hour: int) -> None:
         """Free space where it is short: of studies with most copies first, then the oldest."""

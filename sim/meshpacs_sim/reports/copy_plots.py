@@ -30,25 +30,27 @@ def hit_rates(summaries: Sequence[Summary], key: str) -> Iterator[Plot]:
     ):
         return
     if len({each.group.search for each in summaries}) > 1:
-        lines = _lines(summaries, lambda it: f"{it.search.partition(',')[0]}, {it.conditions}")
-        panels = [(_panel(title, lines, "messages", y), axis) for y, title, axis in PANELS[:2]]
+        lines = lines_of(summaries, lambda it: f"{it.search.partition(',')[0]}, {it.conditions}")
+        panels = [(panel_of(title, lines, "messages", y), axis) for y, title, axis in PANELS[:2]]
         if len(lines) <= SERIES:
             title = "Hit rates of rare and popular studies against messages"
             yield curve_grid("hit-rates", title, panels, PANELS[2][2])
     swept = [each for each in summaries if each.group.values.get(key) is not None]
-    if 0 < len(lines := _lines(swept, lambda group: group.name_without(key))) <= SERIES:
-        panels = [(_panel(title, lines, key, y), axis) for y, title, axis in PANELS]
+    if 0 < len(lines := lines_of(swept, lambda group: group.name_without(key))) <= SERIES:
+        panels = [(panel_of(title, lines, key, y), axis) for y, title, axis in PANELS]
         word = key.rsplit(".", 1)[-1]
         label = "TTL (hops)" if word == "ttl" else key
         title = f"Hit rates of rare and popular studies, by {label}"
         yield curve_grid(f"by-{word.replace('_', '-')}-hit-rates", title, panels, Axis(label))
 
 
-def _lines(summaries: Sequence[Summary], line_of: Callable[[Group], str]) -> Policies:
+def lines_of(summaries: Sequence[Summary], line_of: Callable[[Group], str]) -> Policies:
     """The points of each curve. It is named by its policy, if no other curve has that."""
     lines: Policies = {}
     for each in summaries:
         lines.setdefault(line_of(each.group), []).append(each)
+    if not all(each.estimate("holders") for each in summaries):
+        return lines
     names = [_label(line) for line in lines.values()]
     short = [name.partition(" (")[0] for name in names]
     named = zip(names, short, lines.items(), strict=True)
@@ -70,13 +72,14 @@ def _at(summary: Summary, key: str) -> float:
     return found.value if found else float(summary.group.values[key])
 
 
-def _panel(title: str, lines: Policies, x: str, y: str, minus: Group | None = None) -> Panel:
+def panel_of(title: str, lines: Policies, x: str, y: str, minus: Group | None = None) -> Panel:
+    """Curves of the measure `y`, or of its paired difference, over a measure or swept key."""
     series = []
     for name, line in lines.items():
         points = [
             (_at(each, x), found)
             for each in sorted(line, key=lambda each: _at(each, x))
-            if (found := difference([each], minus, y) if minus else each.estimate(y))
+            if (found := difference([([each], minus)], y) if minus else each.estimate(y))
         ]
         series.append(Curve(name, [at for at, _ in points], [found for _, found in points]))
     return Panel(title, series)
@@ -90,9 +93,9 @@ def served_by_bytes(summaries: Sequence[Summary]) -> Iterator[Plot]:
     panels = []
     for words, (base, lines) in by_conditions([e for e in summaries if e.estimate(x)]).items():
         panels += [
-            (_panel(f"{words}\nRare studies served", lines, x, "served_rare"), axis),
-            (_panel("Popular studies served", lines, x, "served_popular"), axis),
-            (_panel("All: paired difference", lines, x, "served_elsewhere", base), axis),
+            (panel_of(f"{words}\nRare studies served", lines, x, "served_rare"), axis),
+            (panel_of("Popular studies served", lines, x, "served_popular"), axis),
+            (panel_of("All: paired difference", lines, x, "served_elsewhere", base), axis),
         ]
     for number, first in enumerate(range(0, len(panels), 3 * ROWS), 1):
         title, some = "Requests served against bytes stored", panels[first : first + 3 * ROWS]

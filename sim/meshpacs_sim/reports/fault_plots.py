@@ -31,9 +31,9 @@ def fault_plots(groups: Sequence[Group], unit_us: float, unit: str) -> Iterator[
                 if row["until_us"] - row["from_us"] == interval_us:
                     rate = row["messages"] * SECOND / interval_us / run.size
                     rates[row["purpose"]][(row["from_us"] + interval_us / 2) / unit_us].append(rate)
-        found += [_curve(group, shares)] if shares else []
+        found += [time_curve(group, shares)] if shares else []
         for purpose, by_time in rates.items():
-            traffic[purpose].append(_curve(group, by_time))
+            traffic[purpose].append(time_curve(group, by_time))
     x_axis, shade = Axis(f"simulated time ({unit})"), None
     if len({(each.kind, each.at_s, each.for_s) for each in faults}) == 1 and found:
         fault = faults.pop()
@@ -49,12 +49,12 @@ def fault_plots(groups: Sequence[Group], unit_us: float, unit: str) -> Iterator[
         yield curves("faults-traffic", "Traffic over time", panels, x_axis, y_axis, shade)
 
 
-def _curve(group: Group, by_time: Mapping[float, list[float]]) -> Curve:
-    """The mean of the runs at each time; with fewer than five runs, without an interval."""
+def time_curve(group: Group, by_time: Mapping[float, list[float]], least: int = 5) -> Curve:
+    """The mean of the runs at each time; with fewer than `least` runs, without an interval."""
     times, means = sorted(by_time), []
     for values in map(by_time.__getitem__, times):
         mean = sum(values) / len(values)
-        if len(values) < 5:
+        if len(values) < least:
             means.append(Estimate(mean, mean, mean, len(values)))
         else:
             means.append(mean_of(values, group.scenario.measure.confidence))

@@ -1,6 +1,7 @@
 """Compares the replication policies of a sweep with that of real nodes, paired by seed."""
 
 from collections.abc import Sequence
+from statistics import fmean
 
 import numpy as np
 
@@ -13,7 +14,10 @@ from meshpacs_sim.reports.summaries import COPY_SHARES, Summary, copy_measures
 from meshpacs_sim.statistics.intervals import Estimate
 from meshpacs_sim.statistics.replications import mean_of_runs
 
-POLICY_KEYS = tuple(f"copies.{key}" for key in ("strategy", "even", "least", "most", "cache"))
+LIMIT_KEYS = ("copies.least", "copies.most", "copies.cache_gb")
+"""Keys of a policy that are conditions where a grid varies them for all strategies."""
+
+POLICY_KEYS = ("copies.strategy", "copies.even_copies", *LIMIT_KEYS)
 """The beginnings of the keys that make a policy. All other swept keys are conditions."""
 
 HEADS = {
@@ -28,6 +32,10 @@ Policies = dict[str, list[Summary]]
 """By the name of a policy, its points: they differ in its parameters."""
 
 
+Pairs = list[tuple[list[Summary], Group]]
+"""For some conditions, the points of a policy and the base to compare them with."""
+
+
 def name_of(table: CopiesTable) -> str:
     """How copies are kept, in a few words."""
     if (name := table.policy_name) != "meshpacs":
@@ -39,9 +47,12 @@ def name_of(table: CopiesTable) -> str:
 def by_conditions(summaries: Sequence[Summary]) -> dict[str, tuple[Group, Policies]]:
     """For each condition with several policies, the point to compare with, and all policies."""
     found: dict[str, Policies] = {}
+    keys = {key: key.startswith(POLICY_KEYS) for each in summaries for key in each.group.values}
+    for key in keys.keys() & LIMIT_KEYS if "copies.strategy" in keys else ():
+        keys[key] = any(each.group.values[key] is None for each in summaries)
     for each in summaries:
         values, table = each.group.values, each.group.scenario.copies
-        words = short_values(values, [key for key in values if not key.startswith(POLICY_KEYS)])
+        words = short_values(values, [key for key, of_policy in keys.items() if not of_policy])
         if table.days:
             found.setdefault(words, {}).setdefault(name_of(table), []).append(each)
     return {
@@ -57,40 +68,46 @@ def _likeness(group: Group) -> tuple[bool, ...]:
     return table.strategy in ("meshpacs", Meshpacs()), table.least < table.most, table.cache_gb > 0
 
 
-def difference(points: Sequence[Summary], base: Group, key: str) -> Estimate | None:
-    """A measure of a policy minus that of `base`, paired by seed.
+def difference(pairs: Pairs, key: str) -> Estimate | None:
+    """A measure of a policy minus that of the base, paired by seed; the mean of all conditions.
 
-    Several points are interpolated at the bytes of `base`, for the seeds where they enclose them.
+    Several points are interpolated at the bytes of the base, for the seeds where they enclose them.
     """
-    runs, found = [run for each in points for run in each.group.runs], []
-    for other in base.runs:
-        ours = [copy_measures(run) for run in runs if run.scenario.seed == other.scenario.seed]
-        theirs = copy_measures(other)
-        if ours and all(key in each for each in (*ours, theirs)):
-            x, y = np.array(sorted((each.get("stored_gb", 0), each[key]) for each in ours)).T
-            at = theirs.get("stored_gb", -1)
-            if len(points) == 1 or x[0] <= at <= x[-1]:
-                found.append(float(np.interp(at, x, y)) - theirs[key])
-    return mean_of_runs(found, base.scenario.measure.confidence)
+    found: dict[int, list[float]] = {}
+    for points, base in pairs:
+        runs = [run for each in points for run in each.group.runs]
+        for seed, theirs in ((run.scenario.seed, copy_measures(run)) for run in base.runs):
+            ours = [copy_measures(run) for run in runs if run.scenario.seed == seed]
+            if ours and all(key in each for each in (*ours, theirs)):
+                x, y = np.array(sorted((each.get("stored_gb", 0), each[key]) for each in ours)).T
+                if x[0] <= (at := theirs.get("stored_gb", -1)) <= x[-1] or len(points) == 1:
+                    found.setdefault(seed, []).append(float(np.interp(at, x, y)) - theirs[key])
+    return mean_of_runs([*map(fmean, found.values())], base.scenario.measure.confidence)
 
 
 def policy_differences(summaries: Sequence[Summary]) -> Table | None:
     """The differences between the policies of a sweep, if it has several."""
-    rows, caption = [], ""
+    compared: dict[tuple[str, str], Pairs] = {}
+    overall: dict[tuple[str, str], Pairs] = {}
     for words, (base, policies) in by_conditions(summaries).items():
-        caption = f"Each policy minus {name_of(base.scenario.copies)}, paired by seed"
         for name, points in policies.items():
             if any(each.group is base for each in points):
                 continue
-            compared = {f"{name}, same bytes" if points[1:] else name: points}
-            if not difference(points, base, "holders"):  # no points enclose the bytes of `base`
-                compared = {each.group.name: [each] for each in points}
-            for label, some in compared.items():
-                found = {key: difference(some, base, key) for key in HEADS}
-                seeds = max(each.n if each else 0 for each in found.values())
-                rows.append([words, label, str(seeds), *map(_signed, found, found.values())])
-    caption += "; hit rate and requests served in percentage points"
-    return Table(caption, ["", "policy", "seeds", *HEADS.values()], rows) if rows else None
+            if difference([(points, base)], "holders"):
+                label = f"{name}, same bytes" if points[1:] else name
+                compared[words, label] = [(points, base)]
+                overall.setdefault(("mean of all", label), []).append((points, base))
+            else:  # the points do not enclose the bytes of the base
+                compared |= {(words, each.group.name): [([each], base)] for each in points}
+    if not compared:
+        return None
+    rows, keys = [], [key for key in HEADS if any(each.estimate(key) for each in summaries)]
+    for names, pairs in (compared | {at: its for at, its in overall.items() if its[1:]}).items():
+        found = [difference(pairs, key) for key in keys]
+        seeds = max(each.n if each else 0 for each in found)
+        rows.append([*names, str(seeds), *map(_signed, keys, found)])
+    caption = f"Each policy minus {name_of(base.scenario.copies)}, paired by seed; shares in points"
+    return Table(caption, ["", "policy", "seeds", *(HEADS[key] for key in keys)], rows)
 
 
 def _signed(key: str, found: Estimate | None) -> str:

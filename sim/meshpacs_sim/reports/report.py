@@ -1,7 +1,6 @@
 """Writes the HTML page of `meshpacs-sim report`: warnings, plots, tables, methods, manifest."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from html import escape
 from pathlib import Path
 
@@ -38,57 +37,49 @@ HEADS = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Source:
-    """A statistical method and its publication."""
-
-    what: str
-    name: str
-    address: str
-
-
 SOURCES = (
-    Source(
+    (
         "Shares have Wilson's score interval; correlated trials count as fewer.",
         "Wilson 1927, J. Am. Stat. Assoc. 22:209",
         "https://doi.org/10.1080/01621459.1927.10502953",
     ),
-    Source(
+    (
         "With five or more seeds each run is one observation, and means have Student's interval.",
         "Student 1908, Biometrika 6:1",
         "https://doi.org/10.1093/biomet/6.1.1",
     ),
-    Source(
+    (
         "Fewer seeds count as one long run; its interval comes from 10 to 30 batch means.",
         "Schmeiser 1982, Operations Research 30:556",
         "https://doi.org/10.1287/opre.30.3.556",
     ),
-    Source(
+    (
         "Batches are long enough when von Neumann's ratio finds their means uncorrelated.",
         "Fishman 1978, Management Science 24:510",
         "https://doi.org/10.1287/mnsc.24.5.510",
     ),
-    Source(
+    (
         "MSER-5 finds out whether the warm-up was long enough.",
         "White 1997, Simulation 69:323",
         "https://doi.org/10.1177/003754979706900601",
     ),
-    Source(
+    (
         "Intervals of medians and 99th percentiles lie between two observations, by their ranks.",
         "Woodruff 1952, J. Am. Stat. Assoc. 47:635",
         "https://doi.org/10.1080/01621459.1952.10483443",
     ),
-    Source(
+    (
         "The Gini coefficient of load is over all nodes: 0 is equal, 1 is all on one node.",
         "Damgaard & Weiner 2000, Ecology 81:1139",
         "https://doi.org/10.1890/0012-9658(2000)081[1139:DIIPSO]2.0.CO;2",
     ),
-    Source(
+    (
         "Strategies are compared in pairs, on the same meshes with the same queries.",
         "Law 2015, Simulation Modeling and Analysis, 11.2",
         "https://www.worldcat.org/isbn/9780073401324",
     ),
 )
+"""Each statistical method, its publication, and the address of that."""
 
 
 def report(results: Path, out: Path, *, manifest: bool = True) -> None:
@@ -250,8 +241,8 @@ def _scenario(folder: ResultFolder) -> str:
 
 def _methods() -> str:
     items = "".join(
-        f"<li>{escape(source.what)} {html_page.link(source.address, source.name)}.</li>\n"
-        for source in SOURCES
+        f"<li>{escape(what)} {html_page.link(address, name)}.</li>\n"
+        for what, name, address in SOURCES
     )
     return f"<ul>\n{items}</ul>\n"
 

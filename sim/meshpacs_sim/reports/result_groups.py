@@ -122,6 +122,11 @@ class Observations:
         """Number of contents that somebody holds."""
         return int(self.totals.get("contents", self.scenario.content.contents))
 
+    def relative(self, name: str) -> Floats:
+        """One column of the availability samples, per copy, node or content."""
+        wholes = {"copies_up": self.over_time("copies"), "nodes_up": np.array(self.size)}
+        return self.over_time(name) / np.maximum(1, wholes.get(name, self.contents))
+
     def over_time(self, name: str) -> Floats:
         """One column of the availability samples."""
         values: Floats = self.results.availability[name].to_numpy().astype(np.float64)

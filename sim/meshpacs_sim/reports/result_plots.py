@@ -1,6 +1,8 @@
 """Draws the plots of a folder of results, for `meshpacs-sim plot` and for the report."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import reduce
 from pathlib import Path
 from typing import Any, Literal
 
@@ -12,12 +14,18 @@ from meshpacs_sim.figures.figure import SERIES, Plot
 from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, Shade, curves
 from meshpacs_sim.figures.table_plots import Column, Marks, dot_plot
 from meshpacs_sim.figures.tradeoff_plot import StrategyPoint, TradeoffPanel, tradeoff
-from meshpacs_sim.reports.copy_plots import copies_kept, hit_rates, served_by_bytes
-from meshpacs_sim.reports.fault_plots import fault_plots
+from meshpacs_sim.reports.copy_plots import (
+    copies_kept,
+    hit_rates,
+    lines_of,
+    panel_of,
+    served_by_bytes,
+)
+from meshpacs_sim.reports.fault_plots import fault_plots, time_curve
 from meshpacs_sim.reports.policy_comparisons import policy_differences
-from meshpacs_sim.reports.result_groups import Group, Int64s, Observations, ResultFolder
+from meshpacs_sim.reports.result_groups import Group, ResultFolder
 from meshpacs_sim.reports.summaries import MILLISECOND_US, ByCopies, Summary, summary_of
-from meshpacs_sim.statistics.intervals import Estimate, Floats, mean_of
+from meshpacs_sim.statistics.intervals import Estimate
 from meshpacs_sim.units import HOUR_US
 
 Form = Literal["svg", "png"]
@@ -211,19 +219,12 @@ def _sweeps(summaries: Sequence[Summary]) -> Iterator[Plot]:
     words = key.rsplit(".", 1)[-1].replace("_", " ")
     steep = numbers[0] > 0 and numbers[-1] >= 10 * numbers[0]
     for measure, label, file in SWEPT_MEASURES:
-        series: dict[str, list[tuple[float, Estimate]]] = {}
-        for summary in summaries:
-            estimate = summary.estimate(measure)
-            if estimate is not None and summary.group.values[key] is not None:
-                at = float(summary.group.values[key])
-                series.setdefault(summary.group.name_without(key), []).append((at, estimate))
-        if not series or len(series) > SERIES:
+        swept = [
+            it for it in summaries if it.estimate(measure) and it.group.values[key] is not None
+        ]
+        lines = panel_of("", lines_of(swept, lambda it: it.name_without(key)), key, measure).series
+        if not 0 < len(lines) <= SERIES:
             continue
-        lines = []
-        for name, points in series.items():
-            points.sort(key=lambda point: point[0])
-            x, y = zip(*points, strict=True)
-            lines.append(Curve(name, x, y))
         share = summaries[0].findings[measure].share
         values = [each.value for line in lines for each in line.y]
         wide = min(values) > 0 and max(values) >= 10 * min(values)
@@ -288,25 +289,19 @@ def availability_plots(groups: Sequence[Group]) -> Iterator[Plot]:
     """Shares of copies and contents online over time, for each group where they differ."""
     series: list[Curve] = []
     scale, unit = _unit(groups)
-    seen: dict[str, None] = {}
     for group in groups[: SERIES // 2]:
-        sample_times = _common_sample_times(group)
-        if len(sample_times) < 2:
-            continue
-        online = _shares_over_time(group, sample_times, "contents_available")
-        copies = _shares_over_time(group, sample_times, "copies_up")
-        if all(each.value == 1 for each in copies):
+        online, copies = (
+            _over_time(group, each, scale) for each in ("contents_available", "copies_up")
+        )
+        if len(online.x) < 2 or all(each.value == 1 for each in copies.y):
             continue  # no node ever went offline
-        if repr(online) in seen:
+        if any(each.y == online.y for each in series[::2]):
             continue  # another strategy on the same mesh
-        seen[repr(online)] = None
-        x = [float(when) / HOUR_US / scale for when in sample_times]
         name = group.conditions + ": " if group.conditions else ""
         labels = "contents with a copy online", "copies online"
         if group.scenario.viewers.count:
             labels = "all browsers together", "each browser"
-        series.append(Curve(f"{name}{labels[0]}", x, online))
-        series.append(Curve(f"{name}{labels[1]}", x, copies))
+        series += [replace(online, name=name + labels[0]), replace(copies, name=name + labels[1])]
     if series:
         shade = _warm_up(groups, scale)
         x_axis, y_axis = Axis(f"simulated time ({unit})"), Axis("share", share=True)
@@ -316,51 +311,22 @@ def availability_plots(groups: Sequence[Group]) -> Iterator[Plot]:
 
 def _unit(groups: Sequence[Group]) -> tuple[float, str]:
     """The unit of time for the longest run: its length in hours, and its name."""
-    ends = [
-        float(run.sample_times[-1])
-        for group in groups
-        for run in group.runs
-        if len(run.sample_times)
-    ]
-    hours = max(ends, default=0.0) / HOUR_US
+    hours = max(run.sample_times.max(initial=0) for each in groups for run in each.runs) / HOUR_US
     for name, scale, least in UNITS:
         if hours >= least:
             return scale, name
     return 1 / 3_600, "seconds"
 
 
-def _common_sample_times(group: Group) -> Int64s:
-    """Times at which all runs of a group were sampled."""
-    common = group.runs[0].sample_times
-    for run in group.runs[1:]:
-        common = np.intersect1d(common, run.sample_times)
-    return common
-
-
-def _shares_over_time(group: Group, sample_times: Int64s, column: str) -> list[Estimate]:
-    """The share at each time: of one run as it is, of several runs their mean."""
-    rows = np.array(
-        [_shares(run, column)[np.isin(run.sample_times, sample_times)] for run in group.runs]
-    )
-    if len(rows) == 1:
-        return [Estimate(value, value, value, 1) for value in rows[0].tolist()]
-    return [mean_of(each, group.scenario.measure.confidence) for each in rows.T]
-
-
-def _shares(run: Observations, column: str) -> Floats:
-    if column == "copies_up":
-        return run.over_time(column) / np.maximum(1, run.over_time("copies"))
-    return run.over_time(column) / run.contents
+def _over_time(group: Group, column: str, scale: float) -> Curve:
+    """A share at the times at which all runs of a group were sampled."""
+    times = reduce(np.intersect1d, (run.sample_times for run in group.runs))
+    rows = np.array([run.relative(column)[np.isin(run.sample_times, times)] for run in group.runs])
+    return time_curve(group, dict(zip(times / HOUR_US / scale, rows.T.tolist(), strict=True)), 2)
 
 
 def _warm_up(groups: Sequence[Group], scale: float) -> Shade | None:
     """The time until the last query of the warm-up."""
-    ends = [
-        float(run.column("asked_us")[~run.counted].max())
-        for group in groups
-        for run in group.runs
-        if (~run.counted).any()
-    ]
-    if not ends:
-        return None
-    return Shade(0.0, max(ends) / HOUR_US / scale, "warm-up, not counted")
+    runs = [run for group in groups for run in group.runs]
+    end = max(run.column("asked_us")[~run.counted].max(initial=0) for run in runs)
+    return Shade(0.0, end / HOUR_US / scale, "warm-up, not counted") if end else None

@@ -3,15 +3,17 @@
 docs/simulator.md, *Reports and plots*, explains the measures.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
+from typing import SupportsFloat
 
 import numpy as np
 
 from meshpacs.common.ids import SECOND
 from meshpacs_sim.lab.viewers_run import complete_us
-from meshpacs_sim.reports.result_groups import Bools, Group, Observations
+from meshpacs_sim.reports.result_groups import Group, Observations
 from meshpacs_sim.statistics.batch_means import RunEstimate
 from meshpacs_sim.statistics.intervals import Estimate, Floats, gini_of
 from meshpacs_sim.statistics.replications import mean_of_runs, mean_over, quantile_over, share_over
@@ -84,23 +86,23 @@ class Summary:
 def summary_of(group: Group) -> Summary:
     """Compute every measure of one group."""
     runs, confidence = group.runs, group.scenario.measure.confidence
-    found = [
-        *_success(runs, confidence),
-        *_cost(runs, confidence),
-        *_speed(runs, confidence),
-        *_disclosure(runs, confidence),
-        *_loads(runs, confidence),
-        *_upkeep(runs, confidence),
-        *_availability(runs, confidence),
-        *_copies(runs, confidence),
-        *_viewers(runs, confidence),
-    ]
-    findings = {each.key: replace(each, estimate=_from_0(each.estimate)) for each in found}
+    findings = {}
+    for measures in (_queries, _loads, _availability, _copies, _viewers):
+        for key, label, estimator, values in measures(runs):
+            known = [each for each in values if each is not None]
+            found, correlated = estimator(known, confidence=confidence) if known else None, False
+            if isinstance(found, RunEstimate):
+                correlated, found = found.correlated, found.estimate
+            share = estimator is share_over or key in MEAN_SHARES
+            findings[key] = Finding(key, label, _from_0(found), share, correlated)
     by_copies, kinds = _by_copies(runs, confidence), _kinds(runs, confidence)
     return Summary(group, findings, tuple(by_copies), tuple(kinds))
 
 
 Runs = Sequence[Observations]
+
+Measures = Iterator[tuple[str, str, Callable[..., RunEstimate | Estimate | None], Sequence[object]]]
+"""Key, label, the function that estimates the measure, and the observations of each run or None."""
 
 
 def _from_0(estimate: Estimate | None) -> Estimate | None:
@@ -110,177 +112,79 @@ def _from_0(estimate: Estimate | None) -> Estimate | None:
     return replace(estimate, low=0.0)
 
 
-def _finding(key: str, label: str, batched: RunEstimate | None, *, share: bool = False) -> Finding:
-    if batched is None:
-        return Finding(key, label, None, share)
-    return Finding(key, label, batched.estimate, share, batched.correlated)
+def _queries(runs: Runs) -> Measures:
+    def shares(column: str) -> list[Floats]:
+        return [run.share(column) for run in runs]
 
+    def cost(column: str) -> list[Floats]:
+        return [run.cost(column) for run in runs]
 
-def _success(runs: Runs, confidence: float) -> list[Finding]:
-    def share(key: str, label: str, column: str) -> Finding:
-        hits = [run.share(column) for run in runs]
-        return _finding(key, label, share_over(hits, confidence), share=True)
+    median, p99 = (partial(quantile_over, q=each) for each in (0.5, P99))
+    yield "discovered", "queries that discovered a holder", share_over, shares("discovered")
+    yield "retrievable", "queries that found a copy online", share_over, shares("retrievable")
+    up = [run.share("retrievable", run.column("copies_up") > 0) for run in runs]
+    yield "retrievable_if_up", "the same, of those for content with a copy online", share_over, up
+    yield "complete", "queries answered by everyone who was asked", share_over, shares("complete")
+    label = "queries never sent: nobody was online, or the origin was over its rate limit"
+    yield "not_asked", label, share_over, [~run.asked[run.counted] for run in runs]
 
-    if_up = [run.share("retrievable", run.column("copies_up") > 0) for run in runs]
-    not_sent = [~run.asked[run.counted] for run in runs]
-    return [
-        share("discovered", "queries that discovered a holder", "discovered"),
-        share("retrievable", "queries that found a copy online", "retrievable"),
-        _finding(
-            "retrievable_if_up",
-            "the same, of those for content with a copy online",
-            share_over(if_up, confidence),
-            share=True,
-        ),
-        share("complete", "queries answered by everyone who was asked", "complete"),
-        _finding(
-            "not_asked",
-            "queries never sent: nobody was online, or the origin was over its rate limit",
-            share_over(not_sent, confidence),
-            share=True,
-        ),
-    ]
+    yield "messages", "messages per query", mean_over, cost("messages")
+    yield "messages_p99", "messages per query: 99th percentile", p99, cost("messages")
+    yield "bytes", "bytes per query", mean_over, cost("bytes")
+    label = "copies per query that reached a node which had it"
+    yield "duplicates", label, mean_over, cost("duplicates")
+    yield "copies_found", "holders found per query", mean_over, cost("copies_found")
 
-
-def _mean_cost(
-    runs: Runs, confidence: float, key: str, label: str, *, share: bool = False
-) -> Finding:
-    return _finding(key, label, mean_over([run.cost(key) for run in runs], confidence), share=share)
-
-
-def _cost(runs: Runs, confidence: float) -> list[Finding]:
-    messages = [run.cost("messages") for run in runs]
-    return [
-        _mean_cost(runs, confidence, "messages", "messages per query"),
-        Finding(
-            "messages_p99",
-            "messages per query: 99th percentile",
-            quantile_over(messages, P99, confidence),
-        ),
-        _mean_cost(runs, confidence, "bytes", "bytes per query"),
-        _mean_cost(
-            runs, confidence, "duplicates", "copies per query that reached a node which had it"
-        ),
-        _mean_cost(runs, confidence, "copies_found", "holders found per query"),
-    ]
-
-
-def _speed(runs: Runs, confidence: float) -> list[Finding]:
-    label = "milliseconds to the first copy"
     hops = [run.found("hops") for run in runs]
+    yield "hops", "hops from the origin to the first copy", mean_over, hops
     latency = [run.found("latency_us") / MILLISECOND_US for run in runs]
+    yield "latency_ms", "milliseconds to the first copy: mean", mean_over, latency
+    yield "latency_p50_ms", "milliseconds to the first copy: median", median, latency
+    yield "latency_p99_ms", "milliseconds to the first copy: 99th percentile", p99, latency
     took = [run.found("took_us") / MILLISECOND_US for run in runs]
-    return [
-        _finding("hops", "hops from the origin to the first copy", mean_over(hops, confidence)),
-        _finding("latency_ms", f"{label}: mean", mean_over(latency, confidence)),
-        Finding("latency_p50_ms", f"{label}: median", quantile_over(latency, 0.5, confidence)),
-        Finding(
-            "latency_p99_ms", f"{label}: 99th percentile", quantile_over(latency, P99, confidence)
-        ),
-        _finding(
-            "took_ms",
-            "milliseconds until the origin knew that the search had ended",
-            mean_over(took, confidence),
-        ),
+    yield "took_ms", "milliseconds until the origin knew that the search had ended", mean_over, took
+
+    yield "reached", "other nodes that learnt of a query", mean_over, cost("reached")
+    yield "coverage", "their share of the nodes online", mean_over, cost("coverage")
+    label = "nodes that can know who holds a content without holding it"
+    yield "could_tell", label, mean_of_runs, [run.totals.get("could_tell") for run in runs]
+
+
+def _loads(runs: Runs) -> Measures:
+    received = "messages received by a node, for 1,000 queries of the mesh"
+    sent, sizes = received.replace("received", "sent"), received.replace("messages", "bytes")
+    p99 = partial(np.quantile, q=P99, method="inverted_cdf")
+    measures: list[tuple[str, str, Callable[[Floats], SupportsFloat]]] = [
+        ("received_mean", f"{received}: mean", np.mean),
+        ("received_p99", f"{received}: 99th percentile of the nodes", p99),
+        ("received_max", f"{received}: busiest node", np.max),
+        ("received_gini", "Gini coefficient of messages received", gini_of),
+        ("received_bytes_mean", f"{sizes}: mean", np.mean),
+        ("received_bytes_max", f"{sizes}: busiest node", np.max),
+        ("sent_mean", f"{sent}: mean", np.mean),
+        ("sent_max", f"{sent}: busiest node", np.max),
     ]
-
-
-def _disclosure(runs: Runs, confidence: float) -> list[Finding]:
-    could_tell = [run.totals["could_tell"] for run in runs if "could_tell" in run.totals]
-    return [
-        _mean_cost(runs, confidence, "reached", "other nodes that learnt of a query"),
-        _mean_cost(runs, confidence, "coverage", "their share of the nodes online", share=True),
-        Finding(
-            "could_tell",
-            "nodes that can know who holds a content without holding it",
-            mean_of_runs(could_tell, confidence),
-        ),
-    ]
-
-
-def _loads(runs: Runs, confidence: float) -> list[Finding]:
-    received, sent = (
-        f"messages {verb} by a node, for 1,000 queries of the mesh" for verb in ("received", "sent")
-    )
-    sizes = received.replace("messages", "bytes")
-    measures: list[tuple[str, str, str, Callable[[Floats], float]]] = [
-        ("received_mean", f"{received}: mean", "received", _mean),
-        ("received_p99", f"{received}: 99th percentile of the nodes", "received", _p99),
-        ("received_max", f"{received}: busiest node", "received", _max),
-        ("received_gini", "Gini coefficient of messages received", "received", gini_of),
-        ("received_bytes_mean", f"{sizes}: mean", "received_bytes", _mean),
-        ("received_bytes_max", f"{sizes}: busiest node", "received_bytes", _max),
-        ("sent_mean", f"{sent}: mean", "sent", _mean),
-        ("sent_max", f"{sent}: busiest node", "sent", _max),
-    ]
-    found = []
-    for key, label, column, measure in measures:
-        loads = [run.load(column) for run in runs]
-        values = [measure(load) for load in loads if load is not None]
-        found.append(Finding(key, label, mean_of_runs(values, confidence)))
-    return found
-
-
-def _mean(load: Floats) -> float:
-    return float(load.mean())
-
-
-def _max(load: Floats) -> float:
-    return float(load.max())
-
-
-def _p99(load: Floats) -> float:
-    return float(np.sort(load)[max(0, int(np.ceil(len(load) * P99)) - 1)])
-
-
-def _upkeep(runs: Runs, confidence: float) -> list[Finding]:
-    def hourly(column: int) -> Estimate | None:
+    for key, label, measure in measures:
+        loads = [run.load(key.rpartition("_")[0]) for run in runs]
+        yield key, label, mean_of_runs, [float(measure(load)) for load in loads if load is not None]
+    for key, unit, column in (("upkeep", "messages", 2), ("upkeep_bytes", "bytes", 3)):
         rates = []
         for run in runs:
             counts = [kind[column] for kind in run.kinds if kind[0] == "upkeep"]
             if run.hours and None not in counts:
-                total = sum(int(count or 0) for count in counts)
-                rates.append(total / run.hours / run.size)
-        return mean_of_runs(rates, confidence)
-
-    return [
-        Finding("upkeep", "messages of upkeep per node and hour", hourly(2)),
-        Finding("upkeep_bytes", "bytes of upkeep per node and hour", hourly(3)),
-    ]
+                rates.append(sum(int(count or 0) for count in counts) / run.hours / run.size)
+        yield key, f"{unit} of upkeep per node and hour", mean_of_runs, rates
 
 
-def _availability(runs: Runs, confidence: float) -> list[Finding]:
-    sampled = [run for run in runs if len(run.sample_times)]
-
-    def over_time(part: str, whole: Callable[[Observations], Floats | int]) -> Estimate | None:
-        shares = (run.over_time(part) / np.maximum(1, whole(run)) for run in sampled)
-        return mean_of_runs([float(each.mean()) for each in shares], confidence)
-
-    return [
-        Finding(
-            "available",
-            "contents with a copy online, over time",
-            over_time("contents_available", lambda run: run.contents),
-            share=True,
-        ),
-        Finding(
-            "copies_online",
-            "copies online, over time",
-            over_time("copies_up", lambda run: run.over_time("copies")),
-            share=True,
-        ),
-        Finding(
-            "nodes_online",
-            "nodes online, over time",
-            over_time("nodes_up", lambda run: run.size),
-            share=True,
-        ),
-        Finding(
-            "copies_held",
-            "copies of a content, online or not, over time",
-            over_time("copies", lambda run: run.contents),
-        ),
-    ]
+def _availability(runs: Runs) -> Measures:
+    for key, label, column in (
+        ("available", "contents with a copy online", "contents_available"),
+        ("copies_online", "copies online", "copies_up"),
+        ("nodes_online", "nodes online", "nodes_up"),
+        ("copies_held", "copies of a content, online or not", "copies"),
+    ):
+        means = [run.relative(column).mean() for run in runs if len(run.sample_times)]
+        yield key, f"{label}, over time", mean_of_runs, means
 
 
 COPY_SHARES = {
@@ -301,6 +205,10 @@ COPY_COUNTS = {
     "stored_gb": "GB stored at a clinic, on average over the days",
     "fullest": "studies at the fullest clinic, in times the mean",
 }
+
+
+MEAN_SHARES = {"coverage", "available", "copies_online", "nodes_online", "held", *COPY_SHARES}
+"""The means that are shares of 1."""
 
 
 def copy_measures(run: Observations) -> dict[str, float]:
@@ -331,98 +239,52 @@ def copy_measures(run: Observations) -> dict[str, float]:
     return {key: part / whole for key, (part, whole) in ratios.items() if whole > 0}
 
 
-def _copies(runs: Runs, confidence: float) -> list[Finding]:
+def _copies(runs: Runs) -> Measures:
     """The simulated days of `[copies]`, and searches for rare and popular studies."""
-    simulated = [run for run in runs if run.scenario.copies.days]
-    measured, findings = [copy_measures(run) for run in simulated], []
+    runs = [run for run in runs if run.scenario.copies.days]
+    measured = [copy_measures(run) for run in runs]
     for key, label in (COPY_SHARES | COPY_COUNTS).items():
-        mean = mean_of_runs([each[key] for each in measured if key in each], confidence)
-        findings.append(Finding(key, label, mean, share=key in COPY_SHARES))
-    simulated = [run for run in simulated if isinstance(run.scenario.workload, Workload)]
+        yield key, label, mean_of_runs, [each.get(key) for each in measured]
+    runs = [run for run in runs if isinstance(run.scenario.workload, Workload)]
     for at, kind in enumerate(("rare", "popular")):
-        among = [run.column("content") % 2 == at for run in simulated]
-        found = [
-            run.share("retrievable", these) for run, these in zip(simulated, among, strict=True)
-        ]
-        cost = [run.cost("messages", these) for run, these in zip(simulated, among, strict=True)]
+        found = [run.share("retrievable", run.column("content") % 2 == at) for run in runs]
         label = f"searches for {kind} studies that found a copy online"
-        findings += [
-            _finding(
-                f"found_{kind}", label, share_over(found, confidence) if found else None, share=True
-            ),
-            _finding(
-                f"messages_{kind}",
-                f"messages per search for {kind} studies",
-                mean_over(cost, confidence) if cost else None,
-            ),
-        ]
-    return findings
+        yield f"found_{kind}", label, share_over, found
+        cost = [run.cost("messages", run.column("content") % 2 == at) for run in runs]
+        yield f"messages_{kind}", f"messages per search for {kind} studies", mean_over, cost
 
 
-def _viewers(runs: Runs, confidence: float) -> list[Finding]:
+def _viewers(runs: Runs) -> Measures:
     """How the browsers of `[viewers]` have loaded their study."""
-    all_totals = [run.totals for run in runs if run.scenario.viewers.count]
-    complete = [complete_us(each) for each in all_totals if each["clinic_lost_us"] < 0]
-    lost = [totals for totals in all_totals if totals["clinic_lost_us"] >= 0]
-
-    def mean(key: str, label: str, values: list[float], *, share: bool = False) -> Finding:
-        return Finding(key, label, mean_of_runs(values, confidence), share=share)
-
-    return [
-        mean(
-            "clinic_sent",
-            "bytes sent by the clinic, in times the study",
-            [each["clinic_sent"] for each in all_totals],
-        ),
-        mean(
-            "first_complete_s",
-            "seconds until the first browser had the whole study",
-            [times[0] / SECOND for times in complete],
-        ),
-        mean(
-            "last_complete_s",
-            "seconds until the last one had it",
-            [times[-1] / SECOND for times in complete],
-        ),
-        mean(
-            "held",
-            "part of the study that a browser had without the clinic",
-            [each["leaves_held"] / each["contents"] for each in lost],
-            share=True,
-        ),
-        mean(
-            "exchanged_s",
-            "seconds until it had that, after the clinic went offline",
-            [(each["simulated_us"] - each["clinic_lost_us"]) / SECOND for each in lost],
-        ),
-    ]
+    totals = [run.totals for run in runs if run.scenario.viewers.count]
+    label = "bytes sent by the clinic, in times the study"
+    yield "clinic_sent", label, mean_of_runs, [each["clinic_sent"] for each in totals]
+    complete = [complete_us(each) for each in totals if each["clinic_lost_us"] < 0]
+    label = "seconds until the first browser had the whole study"
+    yield "first_complete_s", label, mean_of_runs, [times[0] / SECOND for times in complete]
+    label = "seconds until the last one had it"
+    yield "last_complete_s", label, mean_of_runs, [times[-1] / SECOND for times in complete]
+    lost = [each for each in totals if each["clinic_lost_us"] >= 0]
+    label = "part of the study that a browser had without the clinic"
+    yield "held", label, mean_of_runs, [each["leaves_held"] / each["contents"] for each in lost]
+    label = "seconds until it had that, after the clinic went offline"
+    seconds = [(each["simulated_us"] - each["clinic_lost_us"]) / SECOND for each in lost]
+    yield "exchanged_s", label, mean_of_runs, seconds
 
 
 def _by_copies(runs: Runs, confidence: float) -> list[ByCopies]:
-    def column(name: str, among: Sequence[Bools]) -> list[Floats]:
-        return [run.share(name, these) for run, these in zip(runs, among, strict=True)]
-
     rows = []
     for copies in sorted({int(n) for run in runs for n in run.column("copies")[run.counted]}):
-        among = [run.column("copies") == copies for run in runs]
-        hits = column("discovered", among)
-        discovered = share_over(hits, confidence)
-        retrievable = share_over(column("retrievable", among), confidence)
-        assert discovered is not None
-        assert retrievable is not None
-        cost = mean_over(
-            [run.cost("messages", these) for run, these in zip(runs, among, strict=True)],
-            confidence,
-        )
-        rows.append(
-            ByCopies(
-                copies,
-                sum(map(len, hits)),
-                discovered.estimate,
-                retrievable.estimate,
-                _from_0(cost.estimate) if cost else None,
+        among = [(run, run.column("copies") == copies) for run in runs]
+        hits = [run.share("discovered", these) for run, these in among]
+        known = share_over(hits, confidence)
+        online = share_over([run.share("retrievable", these) for run, these in among], confidence)
+        cost = mean_over([run.cost("messages", these) for run, these in among], confidence)
+        if known and online:
+            mean = _from_0(cost.estimate) if cost else None
+            rows.append(
+                ByCopies(copies, sum(map(len, hits)), known.estimate, online.estimate, mean)
             )
-        )
     return rows
 
 

@@ -87,13 +87,17 @@ def test_a_sweep_over_the_ttl_with_copies_draws_the_hit_rates_of_rare_studies(tm
         'fidelity = "kernel"\nmesh.size = 12\nsearch.strategy = "ball"\nmeasure.queries = 20\n'
         "copies = { days = 2, studies_a_day = 2, requests_a_day = 2 }\n"
         '[sweep.grid]\nsearch.ttl = [1, 2]\ncopies.strategy = ["none", "meshpacs"]\n'
+        '[[sweep.once]]\nfidelity = "engine"\nsearch = { strategy = "everyone" }\n'
     )
     out = tmp_path / "out"
     assert main.run(["sweep", str(tmp_path / "s.toml"), "--out", str(out), "--jobs", "1"]) == 0
     assert "by-ttl-hit-rates.svg" in capsys.readouterr().out
     assert (out / "pictures" / "by-ttl-hit-rates.svg").stat().st_size
     folder = ResultFolder.load(out)
-    drawn = next(plots_of(folder, [summary_of(group) for group in folder.groups]))
+    plots = plots_of(folder, [summary_of(group) for group in folder.groups])
+    by_messages, drawn = next(plots), next(plots)
+    assert "default search, square-root leases and cache, hit rate" in by_messages.description
+    assert "no replication, hit rate of rare studies by messages" in by_messages.description
     assert "no replication, hit rate of rare studies by TTL (hops)" in drawn.description
     for axes in drawn.figure.axes:
         assert len(axes.get_legend_handles_labels()[1]) == 2
