@@ -15,6 +15,7 @@ from meshpacs_sim.lab.description import WIDTH, described, tables
 from meshpacs_sim.lab.grid import Grid
 from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.lab.scenario import Scenario
+from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.table_files import writing
 
 _PACKAGE = Path(__file__).parents[1]
@@ -56,6 +57,8 @@ def describe(scenario: Path, *, toml: bool) -> None:
     """Describe a scenario in words."""
     grid = Grid.load(scenario)
     click.echo(grid.base.text if toml else described(grid), nl=False)
+    for warning in unused_keys(each.scenario for each in grid.points):
+        click.echo(f"warning: {warning}", err=True)
 
 
 @click.command()

@@ -35,6 +35,7 @@ from meshpacs_sim.lab.run_folders import (
 )
 from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.lab.scenario import Scenario, differences, read_toml
+from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.lab.viewers_run import ViewersRun, viewers_summary
 from meshpacs_sim.strategies.protocol import SearchProtocol
 from meshpacs_sim.units import Progress
@@ -101,6 +102,7 @@ def run(scenario: Scenario, *, progress: Progress = lambda *_: None) -> Run:
         "queries": len(recording.rows),
         "interrupted": interrupted,
         "warnings": warnings,
+        "unused_keys": unused_keys([scenario]),
         "started": started.isoformat(timespec="seconds"),
         "took_s": round(time.monotonic() - clock, 3),
         "machine": {
@@ -168,7 +170,8 @@ def summary(finished: Run) -> list[str]:
     """The main results in a few lines; `meshpacs-sim report` gives them with intervals."""
     table = finished.results.queries
     count = len(table)
-    limits = [f"warning: {each}" for each in finished.manifest.get("warnings", ())]
+    warnings = *unused_keys([finished.scenario]), *finished.manifest.get("warnings", ())
+    limits = [f"warning: {each}" for each in warnings]
     if finished.scenario.viewers.count:
         return [*limits, *viewers_summary(finished.scenario.viewers, finished.results.totals)]
     if finished.manifest["interrupted"]:

@@ -9,10 +9,13 @@ import multiprocessing
 import os
 import signal
 import traceback
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass, replace
+from filecmp import cmpfiles
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -23,9 +26,16 @@ from meshpacs_sim.lab import runner
 from meshpacs_sim.lab.grid import Grid, SweepTable, brief, in_short
 from meshpacs_sim.lab.results import Format
 from meshpacs_sim.lab.results import read as read_tables
-from meshpacs_sim.lab.run_folders import MANIFEST_FILE, files_of_run, read_manifest, write_files
+from meshpacs_sim.lab.run_folders import (
+    MANIFEST_FILE,
+    SCENARIO_FILE,
+    files_of_run,
+    read_manifest,
+    write_files,
+)
 from meshpacs_sim.lab.runner import Run, load, run
 from meshpacs_sim.lab.scenario import Scenario, differences, flat_values
+from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.table_files import writing
 
 FILE = "sweep.json"
@@ -115,7 +125,24 @@ class Sweep:
     def warnings(self) -> list[str]:
         """The warnings of all finished runs, each once."""
         manifests = (read_manifest(each.folder) or {} for each in self.done())
-        return list(dict.fromkeys(text for each in manifests for text in each.get("warnings", ())))
+        texts = dict.fromkeys(text for each in manifests for text in each.get("warnings", ()))
+        unused = (_read_index(self.folder) or {}).get("unused_keys", [])
+        for key in dict.fromkeys(key for each in self.runs for key in flat_values(each.values)):
+            if not any(text.startswith(f"{key} ") for text in unused) and self._is_idle(key):
+                unused.append(f"{key} had no effect: all its values gave identical tables.")
+        return [*unused, *texts]
+
+    def _is_idle(self, key: str) -> bool:
+        """Whether some runs differ only in this key, and all such runs have identical tables."""
+        alike = defaultdict(list)
+        for each in self.done():
+            others = sorted((flat_values(each.values) | {key: None}).items())
+            alike[each.seed, repr(others)].append(each.folder)
+        pairs = [pair for folders in alike.values() for pair in pairwise(folders)]
+        return bool(pairs) and not any(
+            any(cmpfiles(*pair, files_of_run(pair[0]) - {MANIFEST_FILE, SCENARIO_FILE}, False)[1:])
+            for pair in pairs
+        )
 
 
 def joined(labels: Sequence[Mapping[str, Any]], tables: Sequence[Any]) -> Any:
@@ -344,6 +371,7 @@ def _write_index(runs: Grid, run_folders: Sequence[Path], folder: Path) -> None:
         "name": base.name,
         "base": base.digest,
         "text": base.text,
+        "unused_keys": unused_keys(each.scenario for each in runs.points),
         "code": runner.program_version(),
         "runs": [
             {

@@ -7,6 +7,7 @@ from math import sqrt
 import numpy as np
 
 from meshpacs_sim.figures.figure import percent
+from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.reports.result_groups import Group, Observations, ResultFolder
 from meshpacs_sim.reports.summaries import Summary
 from meshpacs_sim.statistics.batch_means import run_mean, warm_up_of
@@ -101,6 +102,7 @@ def warnings_of(folder: ResultFolder, summaries: Sequence[Summary]) -> list[str]
 
 def _of_all_runs(folder: ResultFolder) -> Iterator[str]:
     manifests = folder.manifests
+    yield from unused_keys(group.scenario for group in folder.groups)
     if folder.missing:
         yield f"{folder.missing} runs of the sweep are missing."
     if cut := sum(bool(each.get("interrupted")) for each in manifests):

@@ -1,0 +1,115 @@
+"""Finds the keys of scenarios that have no effect, because of their other values."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import MISSING, fields, is_dataclass
+from fnmatch import fnmatchcase
+from typing import Any
+
+from meshpacs_sim.churn.models import NoChurn
+from meshpacs_sim.lab.scenario import Scenario, flat_values
+from meshpacs_sim.lab.toml_tables import join
+from meshpacs_sim.strategies.placement import PLACEMENTS
+
+_VACATIONS = "copies.holidays copies.vacation_days copies.announced_percent"
+_REQUESTS = "copies.elsewhere_percent copies.popular_percent copies.zipf"
+_HOURS = "churn.opens churn.closes churn.days churn.ragged_minutes churn.left_on_percent"
+_DIRECT = ("random_probing", "super_nodes", "central_index", "one_hop_dht", "log_dht")
+_NO_LEASES = ("none", "owner", "path", "random")
+
+RULES: tuple[tuple[str, tuple[Any, ...], str], ...] = (
+    ("fidelity", ("kernel",), "mesh.ping_s mesh.pruning churn.silent_percent"),
+    ("mesh.overlay", ("own",), "mesh.topology*"),
+    ("search.state", (False,), "search.both_ways"),
+    ("search.unaware", (0,), "search.time_out_us"),
+    ("search.repaired", (True,), "search.graft_us"),
+    ("content.replication.rule", ("none",), "content.earlier_searches"),
+    ("copies.days", (0,), "copies.*"),
+    ("copies.strategy", (*_NO_LEASES, "even", *PLACEMENTS), "copies.most copies.cache_gb"),
+    ("copies.strategy", _NO_LEASES, "copies.least"),
+    ("copies.strategy", ("none",), "copies.announced_percent"),
+    ("copies.requests_a_day", (0,), _REQUESTS),
+    ("copies.vacation_days", (0,), "copies.announced_percent"),
+    ("copies.outages", (0,), "copies.outage_hours"),
+    ("copies.lost_disks_percent", (0,), "copies.replaced_days"),
+    ("viewers.count", (0,), "viewers.*"),
+    ("viewers.strategy", ("alone",), "viewers.up_mbit viewers.connected_s"),
+    ("workload.circle", (1,), "workload.elsewhere_percent"),
+    ("workload.elsewhere_percent", (0,), "workload.circle"),
+    ("workload.recent_percent", (0,), "workload.recent_studies"),
+    ("churn.model", ("none",), _VACATIONS),
+    ("churn.stay_on_percent", (100,), f"{_HOURS} {_VACATIONS} churn.silent_percent"),
+    ("adversaries.percent", (0,), "adversaries.from_us adversaries.queries adversaries.every_us"),
+    ("measure.half_width", (0,), "measure.of"),
+)
+"""A key, some of its values, and patterns of the keys that have no effect then."""
+
+NEEDS = {
+    "mesh.pruning": ("search.strategy", "everyone"),
+    "content.copies": ("content.placement.by", "counted"),
+    "copies.even_copies": ("copies.strategy", "even"),
+    f"{_REQUESTS} copies.*_a_day copies.study_mb copies.popular_*": ("workload.kind", "steady"),
+}
+"""Patterns of keys that have an effect only if a key has this value."""
+
+
+def _unused(scenario: Scenario) -> Iterator[tuple[str, str]]:
+    """Patterns of keys without effect, and the reasons. Keys of own classes are not judged."""
+    values = flat_values(scenario.tree)
+    for table, key in (("search", "strategy"), ("workload", "kind"), ("churn", "model")):
+        if ":" in values[f"{table}.{key}"]:
+            values = {name: each for name, each in values.items() if not name.startswith(table)}
+    for key, causes, patterns in RULES:
+        if values.get(key) in causes:
+            yield patterns, f"{key} is {str(values[key]).lower()}"
+    for unused, (key, needed) in NEEDS.items():
+        if values.get(key) != needed:
+            yield unused, f"{key} is not {needed}"
+    search, copies, links = values.get("search.strategy"), scenario.copies, scenario.links
+    if scenario.viewers.count:
+        ends = "measure.queries measure.duration_s measure.half_width measure.of measure.batch"
+        yield f"{ends} measure.warm_up_* fidelity", "viewers.count replaces the searches"
+    if search in _DIRECT and values["content.replication.rule"] == "none":
+        yield "mesh.overlay mesh.topology.degree", f"{search} does not use the overlay"
+    if search == "digests" and scenario.mesh.repaired:
+        yield "search.stale", "offline nodes lose their links in this overlay"
+    if search and scenario.churn == NoChurn() and not scenario.faults:
+        repairs = "search.repaired search.republished search.graft_us"
+        yield f"{repairs} search.stale search.unaware search.time_out_us", "no node goes offline"
+    for key, replaced in (
+        ("copies.zipf", "copies.popular_percent"),
+        ("roads.sites_m", "roads.side_m"),
+    ):
+        if values.get(key):
+            yield replaced, f"{key} replaces it"
+    if not (links.loss_ppm or any(each.loss_ppm for each in links.roads)):
+        yield "links.rto_us", "no segment is lost"
+    if values.get("workload.kind") == "clinics" and not copies.days:
+        yield "workload.modalities workload.before_days", "copies.days is 0"
+    if scenario.fidelity == "engine" and not scenario.measure.half_width:
+        yield "measure.batch", "fidelity is engine and measure.half_width is 0"
+    if scenario.fidelity == "kernel" and copies.strategy in (*_NO_LEASES, *PLACEMENTS):
+        yield "copies.line_mbit", "the kernel makes the copies of this strategy at once"
+
+
+def _changed_keys(table: Any, path: str = "") -> Iterator[str]:
+    """The keys that do not have their defaults. Stored scenarios spell out all the others."""
+    for each in fields(table):
+        key, value = join(path, each.name), getattr(table, each.name)
+        default = each.default if each.default_factory is MISSING else each.default_factory()
+        if type(value) is not type(default) if is_dataclass(value) else value != default:
+            yield key
+        if is_dataclass(value):
+            yield from _changed_keys(value, key)
+
+
+def unused_keys(scenarios: Iterable[Scenario]) -> list[str]:
+    """A warning for each key that has an effect in none of the scenarios that set it."""
+    warnings, used = {}, set()
+    for scenario in scenarios:
+        rules = [(each, why) for patterns, why in _unused(scenario) for each in patterns.split()]
+        for key in _changed_keys(scenario):
+            if reasons := [why for each, why in rules if fnmatchcase(key, each)]:
+                warnings[key] = f"{key} has no effect, because {reasons[0]}."
+            else:
+                used.add(key)
+    return [text for key, text in warnings.items() if key not in used]
