@@ -16,6 +16,7 @@ end of the record.
 
 import re
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fractions import Fraction
@@ -145,47 +146,28 @@ def follow(world: World, churn: Churn, *, silent_percent: int = 0) -> None:
     """
     if not 0 <= silent_percent <= 100:
         raise ValueError(f"silent_percent: {silent_percent} is not between 0 and 100")
-    for host in world.hosts:
-        spans = churn.spans(world.seed, host.index)
-        _HostChurn(world, host.index, spans, silent_percent).begin()
+    spans = [churn.spans(world.seed, host.index) for host in world.hosts]
+    stops: Counter[int] = Counter()
 
-
-class _HostChurn:
-    """Switches one host on and off."""
-
-    def __init__(self, world: World, host: int, spans: Iterator[Span], silent_percent: int) -> None:
-        self._world = world
-        self._host = host
-        self._spans = spans
-        self._silent_percent = silent_percent
-        self._stops = 0
-
-    def begin(self) -> None:
-        """Bring the host into its present state."""
-        span = next(self._spans, NEVER)
-        while span.down_us <= self._world.now:
-            span = next(self._spans, NEVER)
-        if span.up_us <= self._world.now:
-            self._switch_on(span.down_us)
-        else:
-            self._switch_off(span)
-
-    def _switch_on(self, down_us: Micros) -> None:
-        if self._world.hosts[self._host].engine is None:
-            faults.restart(self._world, self._host)
-        if down_us < FOREVER:
-            self._world.at(down_us, lambda: self._switch_off(next(self._spans, NEVER)))
-
-    def _switch_off(self, following: Span) -> None:
-        world, host = self._world, self._world.hosts[self._host]
-        if host.engine is not None:
-            chance = draw(world.seed, self._host, _SILENT, self._stops) * 100 >> 64
-            self._stops += 1
-            faults.crash(world, self._host, power_cut=chance < self._silent_percent)
+    def switch(node: int, span: Span) -> None:
+        """Bring a host into its present state, and schedule its next change."""
+        host = world.hosts[node]
+        is_over = span.down_us <= world.now
+        span = next(spans[node], NEVER) if is_over else span
+        is_up = span.up_us <= world.now and not is_over
+        if is_up and host.engine is None:
+            faults.restart(world, node)
+        elif not is_up and host.engine is not None:
+            chance = draw(world.seed, node, _SILENT, stops[node]) * 100 >> 64
+            stops[node] += 1
+            faults.crash(world, node, power_cut=chance < silent_percent)
             # Its links are closed; from now on its kernel answers nobody.
             host.powered_off = True
-        if following is not NEVER:
-            world.at(following.up_us, partial(self._switch_on, following.down_us))
+        if (change := span.down_us if is_up else span.up_us) < FOREVER:
+            world.at(change, partial(switch, node, span))
+
+    for node, each in enumerate(spans):
+        switch(node, next((span for span in each if span.down_us > world.now), NEVER))
 
 
 # ---------------------------------------------------------------- CSV files

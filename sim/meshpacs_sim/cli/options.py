@@ -21,11 +21,12 @@ results: Decorator = click.argument(
     "results", type=click.Path(path_type=Path, file_okay=False), metavar="RESULTS"
 )
 
-out: Decorator = click.option(
-    "--out",
-    type=click.Path(path_type=Path, file_okay=False),
-    help="Folder of the results. Default: results/ and the file's name, with -sweep for a sweep.",
-)
+
+def out(text: str, *, is_file: bool = False, default: Path | None = None) -> Decorator:
+    """The option `--out`, for a folder or a file."""
+    path = click.Path(path_type=Path, file_okay=is_file, dir_okay=not is_file)
+    return click.option("--out", type=path, default=default, show_default=True, help=text)
+
 
 form: Decorator = click.option(
     "--format",

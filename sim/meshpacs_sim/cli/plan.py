@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Literal
 
 import click
 
+from meshpacs_sim.cli import options
 from meshpacs_sim.cli.options import copy_example, progress_of
 from meshpacs_sim.cli.scenario import shipped_files
 from meshpacs_sim.figures.html_page import Table
@@ -26,11 +27,7 @@ COLUMN_GAP = 2
 
 @click.command()
 @click.argument("clinics", type=click.Path(path_type=Path, dir_okay=False), metavar="CLINICS.TOML")
-@click.option(
-    "--out",
-    type=click.Path(path_type=Path, file_okay=False),
-    help="Also write a page, plan.html, and CSV tables into this folder.",
-)
+@options.out("Also write a page, plan.html, and CSV tables into this folder.")
 @click.option("--new", is_flag=True, help="Write an example to CLINICS.TOML.")
 @click.option(
     "--thorough",

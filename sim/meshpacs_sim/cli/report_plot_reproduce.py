@@ -16,11 +16,7 @@ from meshpacs_sim.table_files import writing
 
 @click.command()
 @options.results
-@click.option(
-    "--out",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="File of the page. Default: report.html in the folder of the results.",
-)
+@options.out("File of the page. Default: report.html in the folder of the results.", is_file=True)
 @click.option(
     "--no-manifest",
     is_flag=True,
@@ -39,11 +35,7 @@ def report(results: Path, out: Path | None, no_manifest: bool) -> None:
 
 @click.command()
 @options.results
-@click.option(
-    "--out",
-    type=click.Path(path_type=Path, file_okay=False),
-    help="Folder of the plots. Default: pictures/ in the folder of the results.",
-)
+@options.out("Folder of the plots. Default: pictures/ in the folder of the results.")
 @click.option(
     "--format",
     "form",
@@ -68,13 +60,7 @@ def plot(results: Path, out: Path | None, form: result_plots.Form, only: tuple[s
 
 @click.command(epilog=f"Names: {', '.join(NAMES)}.")
 @click.argument("names", nargs=-1, type=click.Choice(NAMES), metavar="[NAME]…")
-@click.option(
-    "--out",
-    type=click.Path(path_type=Path, file_okay=False),
-    default=Path("reproductions"),
-    show_default=True,
-    help="Folder of the page, the table and the plots.",
-)
+@options.out("Folder of the page, the table and the plots.", default=Path("reproductions"))
 def reproduce(names: tuple[str, ...], out: Path) -> int:
     """Recompute published and analytic results: all, or those named.
 

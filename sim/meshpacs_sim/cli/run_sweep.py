@@ -36,7 +36,7 @@ MEASURES = (
 
 @click.command()
 @options.scenario_file
-@options.out
+@options.out("Folder of the results. Default: results/ and the file's name.")
 @options.form
 @click.option("--seed", type=click.IntRange(0, (1 << 63) - 1), help="Use this seed.")
 @click.option("--anew", is_flag=True, help="Replace the folder's results; other files stay.")
@@ -66,7 +66,7 @@ def run(scenario: Path, out: Path | None, form: Format, seed: int | None, *, ane
 
 @click.command()
 @options.scenario_file
-@options.out
+@options.out("Folder of the results. Default: results/ and the file's name, with -sweep.")
 @options.form
 @click.option(
     "--jobs", type=click.IntRange(1, 1024), help="Number of processes. Default: one for each core."

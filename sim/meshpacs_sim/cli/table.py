@@ -35,10 +35,8 @@ SUMMARY = pa.schema(
 @click.argument(
     "name", type=click.Choice(["summary", *SCHEMAS]), default="summary", metavar="[TABLE]"
 )
-@click.option(
-    "--out",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="Write this file, as Parquet if its name ends with .parquet. Default: print CSV.",
+@options.out(
+    "Write this file, as Parquet if its name ends with .parquet. Default: print CSV.", is_file=True
 )
 def table(results: Path, name: str, out: Path | None) -> None:
     """Write the results of a whole sweep as one table, with a column for each swept key.

@@ -91,7 +91,7 @@ def traits_of(
     counts = np.bincount(csr.degrees)
     counted = tuple((d, int(counts[d])) for d in np.flatnonzero(counts).tolist())
     component_sizes = np.bincount(components(csr))
-    paths = _measure_paths(largest(csr), random, visits)
+    mean, error, longest, origins = _measure_paths(largest(csr), random, visits)
     exact = int((csr.degrees**2).sum()) <= exact_wedges
     clustering, transitivity = (
         _exact_clustering(csr) if exact else _sampled_clustering(csr, random, wedges)
@@ -109,11 +109,11 @@ def traits_of(
         assortativity=_assortativity(csr, counted),
         pieces=int((component_sizes > 0).sum()),
         largest_share=int(component_sizes.max()) / csr.size,
-        path_mean=paths.mean,
-        path_error=paths.error,
-        diameter=paths.longest,
-        path_origins=paths.origins,
-        paths_exact=paths.exact,
+        path_mean=mean,
+        path_error=error,
+        diameter=longest,
+        path_origins=origins,
+        paths_exact=origins == int(component_sizes.max()),
         clustering=clustering,
         transitivity=transitivity,
         clustering_exact=exact,
@@ -129,17 +129,11 @@ def _assortativity(csr: Csr, counted: tuple[tuple[int, int], ...]) -> float | No
     return (directed * products - squares**2) / spread if spread else None
 
 
-@dataclass(frozen=True, slots=True)
-class _PathSample:
-    mean: float
-    error: float
-    longest: int
-    origins: int
-    exact: bool
+def _measure_paths(csr: Csr, random: Prng, visits: int) -> tuple[float, float, int, int]:
+    """Measure shortest paths of a connected graph from all nodes, or from a sample.
 
-
-def _measure_paths(csr: Csr, random: Prng, visits: int) -> _PathSample:
-    """Measure shortest paths of a connected graph from all nodes, or from a sample."""
+    Returns their mean length, its error, the longest, and the number of origins.
+    """
     origins = max(ORIGINS, visits // csr.size)
     exact = origins >= csr.size
     chosen = range(csr.size) if exact else random.order("origins", csr.size)[:origins].tolist()
@@ -158,7 +152,7 @@ def _measure_paths(csr: Csr, random: Prng, visits: int) -> _PathSample:
     if not exact and count > 1:
         spread = count * sum(each**2 for each in hops) - sum(hops) ** 2
         error = math.sqrt(spread / (count**2 * (count - 1) * others**2))
-    return _PathSample(sum(hops) / (count * others), error, longest, count, exact)
+    return sum(hops) / (count * others), error, longest, count
 
 
 class Paths:

@@ -29,7 +29,7 @@ class Prng:
         counter = self._counters.get(purpose, 0)
         self._counters[purpose] = counter + count
         state = np.uint64(mix(mix(self._state) ^ word(purpose.encode())))
-        return _mixed(state ^ np.arange(counter, counter + count, dtype=np.uint64))
+        return mixed(state ^ np.arange(counter, counter + count, dtype=np.uint64))
 
     def below(self, purpose: str, bound: int, count: int) -> Int64s:
         """The next `count` numbers from 0 to bound - 1; `bound` up to 2^63."""
@@ -56,7 +56,7 @@ def scaled(bits: Words, bound: int | Int64s) -> Int64s:
     return numbers.astype(np.int64)
 
 
-def _mixed(state: Words) -> Words:
+def mixed(state: Words) -> Words:
     """SplitMix64's output function on each word; unsigned arithmetic wraps."""
     state += _GOLDEN
     state ^= state >> _30

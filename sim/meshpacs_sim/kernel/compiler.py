@@ -22,6 +22,7 @@ from numba.core import config as numba_config
 from platformdirs import user_cache_path
 
 from meshpacs.mesh.protocol.prng import word
+from meshpacs_sim.graphs.prng import mixed
 
 config: Any = numba_config  # its attributes are created from environment variables
 
@@ -103,27 +104,18 @@ def _files(text: str) -> Iterator[Path]:
 
 # Random numbers, equal to those of `meshpacs.mesh.protocol.prng`.
 
-_GOLDEN = np.uint64(0x9E3779B97F4A7C15)
-_FIRST = np.uint64(0xBF58476D1CE4E5B9)
-_SECOND = np.uint64(0x94D049BB133111EB)
-_30, _27, _31, _32 = np.uint64(30), np.uint64(27), np.uint64(31), np.uint64(32)
+_32 = np.uint64(32)
 _LOW = np.uint64(0xFFFFFFFF)
 
 
-@compiled
-def mix(state: np.uint64) -> np.uint64:
-    """SplitMix64's output function on one 64-bit word."""
-    state = state + _GOLDEN
-    state = (state ^ (state >> _30)) * _FIRST
-    state = (state ^ (state >> _27)) * _SECOND
-    return state ^ (state >> _31)
+mix: Callable[[Any], Any] = compiled(mixed)
 
 
 @compiled
 def draw(seed: Word, node: Word, purpose: Word, counter: Word) -> np.uint64:
     """64 random bits from four words, each taken modulo 2^64."""
     state = mix(np.uint64(seed)) ^ np.uint64(node)
-    return mix(mix(mix(state) ^ np.uint64(purpose)) ^ np.uint64(counter))
+    return np.uint64(mix(mix(mix(state) ^ np.uint64(purpose)) ^ np.uint64(counter)))
 
 
 @compiled

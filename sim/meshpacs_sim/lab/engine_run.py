@@ -23,12 +23,9 @@ from meshpacs_sim.simulation.fake_archive import (
     FAMILIES,
     GIVEN,
     MODALITIES,
-    MODALITIES_IN_STUDY,
-    PATIENT_ID,
-    PATIENT_NAME,
-    STUDY_DATE,
     STUDY_INSTANCE_UID,
     StudyArchive,
+    study_record,
 )
 from meshpacs_sim.simulation.network import OwnMessage, OwnQuery
 from meshpacs_sim.simulation.observers import Observer
@@ -343,10 +340,6 @@ def query_for(content: int) -> Query:
 def _record(content: int) -> Record:
     """The study's attributes, the same at every holder; only their size affects results."""
     family, given = FAMILIES[content % len(FAMILIES)], GIVEN[content // 8 % len(GIVEN)]
-    return {
-        STUDY_DATE: (f"2024{content % 12 + 1:02}{content % 28 + 1:02}",),
-        MODALITIES_IN_STUDY: (MODALITIES[content % len(MODALITIES)],),
-        PATIENT_NAME: (f"{family}^{given}",),
-        PATIENT_ID: (f"{content:08}",),
-        STUDY_INSTANCE_UID: (uid_of(content),),
-    }
+    date = f"2024{content % 12 + 1:02}{content % 28 + 1:02}"
+    modality = MODALITIES[content % len(MODALITIES)]
+    return study_record(content + 1, date, modality, f"{family}^{given}", f"{content:08}")

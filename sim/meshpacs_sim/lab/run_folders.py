@@ -7,7 +7,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from meshpacs.common.errors import LocalFault
+from meshpacs_sim.table_files import writing
 
 MANIFEST_FILE = "manifest.json"
 SCENARIO_FILE = "scenario.toml"
@@ -21,11 +21,15 @@ FIRST_TABLES = ("queries", "loads", "messages", "availability", "totals")
 
 def read_manifest(folder: Path) -> dict[str, Any] | None:
     """The manifest in a folder; None if it is missing, damaged or of another program."""
-    try:
-        manifest = json.loads((folder / MANIFEST_FILE).read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        return None
-    return manifest if isinstance(manifest, dict) and "code" in manifest else None
+    return read_json(folder / MANIFEST_FILE, "code")
+
+
+def read_json(file: Path, *keys: str) -> dict[str, Any] | None:
+    """The object in a file; None if it cannot be read or lacks one of these keys."""
+    with suppress(OSError, ValueError):
+        found = json.loads(file.read_text(encoding="utf-8"))
+        return found if isinstance(found, dict) and found.keys() >= {*keys} else None
+    return None
 
 
 def is_half_written(folder: Path) -> bool:
@@ -60,12 +64,13 @@ def write_files(files: dict[str, bytes], folder: Path) -> list[str]:
                 file.write(files[name])
                 file.flush()
                 os.fsync(file.fileno())
-    except OSError as error:
+    except OSError:
         for name in names:
             with suppress(OSError):
                 (folder / (name + PART)).unlink()
-        raise _unwritable(folder, error) from error
-    try:
+        with writing(folder):
+            raise
+    with writing(folder):
         for name in sorted(files_of_run(folder), key=lambda name: name != MANIFEST_FILE):
             (folder / name).unlink(missing_ok=True)
         for name in names:
@@ -74,9 +79,3 @@ def write_files(files: dict[str, bytes], folder: Path) -> list[str]:
                 (folder / name).rename(next(each for each in spare if not os.path.lexists(each)))
             (folder / (name + PART)).rename(folder / name)
         return sorted(each.name for each in folder.iterdir() if each.name not in files)
-    except OSError as error:
-        raise _unwritable(folder, error) from error
-
-
-def _unwritable(folder: Path, error: OSError) -> LocalFault:
-    return LocalFault(f"{folder} cannot be written: {error}.", "Name another --out.")

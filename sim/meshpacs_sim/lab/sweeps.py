@@ -30,6 +30,7 @@ from meshpacs_sim.lab.run_folders import (
     MANIFEST_FILE,
     SCENARIO_FILE,
     files_of_run,
+    read_json,
     read_manifest,
     write_files,
 )
@@ -390,11 +391,7 @@ def _write_index(runs: Grid, run_folders: Sequence[Path], folder: Path) -> None:
 
 
 def _read_index(folder: Path) -> dict[str, Any] | None:
-    try:
-        index = json.loads((folder / FILE).read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        return None
-    return index if isinstance(index, dict) and {"base", "runs"} <= set(index) else None
+    return read_json(folder / FILE, "base", "runs")
 
 
 def _is_finished(scenario: Scenario, run_folder: Path) -> bool:

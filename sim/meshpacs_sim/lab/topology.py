@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from fractions import Fraction
-from functools import partial
 from pathlib import Path
 from typing import Annotated, Protocol
 
@@ -17,7 +16,6 @@ from meshpacs_sim.graphs.csr import Csr, from_graph, largest
 from meshpacs_sim.graphs.graph import Graph, graph
 from meshpacs_sim.graphs.snap import read_snap
 from meshpacs_sim.kernel.overlay import OwnOverlay
-from meshpacs_sim.simulation import faults
 from meshpacs_sim.simulation.observers import Observer
 from meshpacs_sim.simulation.world import World
 
@@ -236,18 +234,12 @@ class _LinkObserver(Observer):
 
 
 def grow_overlay(
-    size: int,
-    seed: int,
-    *,
-    settings: Settings | None = None,
-    apart_us: Micros = 0,
-    patience_us: Micros = PATIENCE_US,
+    size: int, seed: int, *, settings: Settings | None = None, patience_us: Micros = PATIENCE_US
 ) -> Graph:
     """The overlay that the real protocol builds, once its links do not change any more.
 
-    Every node knows every member from the start, as after a power cut. With `apart_us` they start
-    one after another at this interval. A thousand nodes take five seconds to simulate, or forty if
-    they start a second apart.
+    Every node knows every member from the start, as after a power cut.
+    A thousand nodes take five seconds to simulate.
 
     Raises:
         ValueError: `settings` freeze the overlay, or it did not settle within `patience_us`.
@@ -256,18 +248,12 @@ def grow_overlay(
     if settings.frozen_overlay:
         raise ValueError("a frozen overlay does not grow")
     links = _LinkObserver()
-    apart = f"apart_us={apart_us}," if apart_us else ""
-    unlinked = graph(f"grown({size},{apart}seed={seed})", size, ())
+    unlinked = graph(f"grown({size},seed={seed})", size, ())
     world = World(seed, unlinked, settings=settings, observers=[links])
-    if apart_us:
-        for host in range(1, size):
-            faults.crash(world, host)
-            world.at(host * apart_us, partial(faults.restart, world, host))
-    started_us = (size - 1) * apart_us
-    while world.now < max(started_us, links.changed_at) + QUIET_US:
-        if world.now > started_us + patience_us:
+    while world.now < links.changed_at + QUIET_US:
+        if world.now > patience_us:
             raise ValueError(f"the links of {size} nodes did not settle (seed {seed})")
-        world.run(max(started_us, links.changed_at) + QUIET_US)
+        world.run(links.changed_at + QUIET_US)
     edges = [
         (host.index, peer)
         for host in world.hosts

@@ -48,20 +48,38 @@ class HourlyLoad:
         return self.queries + self.upkeep + self.fetched + self.copied + self.relayed
 
 
-@dataclass(frozen=True, slots=True)
 class BandwidthUse:
     """Upload or download of one site's internet connection."""
 
-    site: int
-    is_upload: bool
-    mbit: float
-    """The connection's speed in this direction, in Mbit/s."""
-    hours: tuple[HourlyLoad, ...]
-    """The load in each hour from Monday on; hours that were not simulated have none."""
-    open_hours: Fraction
-    """Simulated hours of a week in which the site is open."""
-    full_hours: Fraction
-    """Simulated hours of a week with a load above `FULL`."""
+    def __init__(
+        self, evaluation: Evaluation, variant: Variant, site: int, *, is_upload: bool
+    ) -> None:
+        plan, engine = evaluation.plan, evaluation.engine
+        messages = (engine.up if is_upload else engine.down)[site]
+        mbit = plan.site[site].up_mbit if is_upload else plan.site[site].down_mbit
+        full_bytes, full_hours = FULL * to_bps(mbit) * 3600 / 8, 0
+        sums = [[0] * 5 for _ in range(HOURS)]
+        counts = [0] * HOURS
+        for repetition in variant.repetitions:
+            images = (repetition.network.up if is_upload else repetition.network.down)[site]
+            for hour, (image, message) in enumerate(zip(images, messages, strict=True)):
+                upkeep = message.total - message.queries
+                sizes = (message.queries, upkeep, image.fetched, image.copied, image.relayed)
+                full_hours += sum(sizes) > full_bytes
+                counts[hour % HOURS] += 1
+                for kind, size in enumerate(sizes):
+                    sums[hour % HOURS][kind] += size
+        self.site, self.is_upload, self.mbit = site, is_upload, mbit
+        self.hours = tuple(
+            HourlyLoad(*(Fraction(size, count) for size in sizes)) if count else HourlyLoad()
+            for sizes, count in zip(sums, counts, strict=True)
+        )
+        """The load in each hour from Monday on; hours that were not simulated have none."""
+        week_days = min(plan.days, 7)
+        self.open_hours = Fraction(variant.week.open_minutes(site, 0, week_days * DAY), 60)
+        """Simulated hours of a week in which the site is open."""
+        self.full_hours = full_hours / Fraction(len(variant.repetitions) * plan.days, week_days)
+        """Simulated hours of a week with a load above `FULL`."""
 
     def share(self, hour: int) -> Fraction:
         """The share of the speed that is used in an hour of the week."""
@@ -98,57 +116,25 @@ class BandwidthUse:
 def bandwidth_uses(evaluation: Evaluation, variant: Variant) -> list[BandwidthUse]:
     """Upload and download of every site with the load of a variant."""
     return [
-        _bandwidth_use(evaluation, variant, site, is_upload=is_upload)
+        BandwidthUse(evaluation, variant, site, is_upload=is_upload)
         for site in range(len(evaluation.plan.site))
         for is_upload in (True, False)
     ]
 
 
-def _bandwidth_use(
-    evaluation: Evaluation, variant: Variant, site: int, *, is_upload: bool
-) -> BandwidthUse:
-    plan, engine = evaluation.plan, evaluation.engine
-    messages = (engine.up if is_upload else engine.down)[site]
-    mbit = plan.site[site].up_mbit if is_upload else plan.site[site].down_mbit
-    full_bytes, full_hours = FULL * to_bps(mbit) * 3600 / 8, 0
-    sums = [[0] * 5 for _ in range(HOURS)]
-    counts = [0] * HOURS
-    for repetition in variant.repetitions:
-        images = (repetition.network.up if is_upload else repetition.network.down)[site]
-        for hour, (image, message) in enumerate(zip(images, messages, strict=True)):
-            upkeep = message.total - message.queries
-            sizes = (message.queries, upkeep, image.fetched, image.copied, image.relayed)
-            full_hours += sum(sizes) > full_bytes
-            counts[hour % HOURS] += 1
-            for kind, size in enumerate(sizes):
-                sums[hour % HOURS][kind] += size
-    hours = tuple(
-        HourlyLoad(*(Fraction(size, count) for size in sizes)) if count else HourlyLoad()
-        for sizes, count in zip(sums, counts, strict=True)
-    )
-    week_days = min(plan.days, 7)
-    open_hours = Fraction(variant.week.open_minutes(site, 0, week_days * DAY), 60)
-    weeks = Fraction(len(variant.repetitions) * plan.days, week_days)
-    return BandwidthUse(site, is_upload, mbit, hours, open_hours, full_hours / weeks)
-
-
-@dataclass(frozen=True, slots=True)
 class TransferTimes:
     """How long some transfers took in all repetitions."""
 
-    minutes: tuple[int, ...]
-    """Durations of the finished transfers, sorted."""
-    unfinished: int
-    """Transfers that were not finished at the end of the simulated time."""
-    unsent_bytes: int
-    """Bytes that the unfinished transfers had still to send."""
-    late: int
-    """Transfers, finished or not, that took more than `LATE_MINUTES` with both sites open."""
-
-    @property
-    def count(self) -> int:
-        """Number of all transfers, finished or not."""
-        return len(self.minutes) + self.unfinished
+    def __init__(self, variant: Variant, selects: Callable[[Transfer], bool]) -> None:
+        networks = [repetition.network for repetition in variant.repetitions]
+        selected = [each for network in networks for each in network.transfers if selects(each)]
+        finished = [each for each in selected if each.done >= 0]
+        self.count, self.unfinished = len(selected), len(selected) - len(finished)
+        self.minutes = sorted(each.done + 1 - each.first_minute for each in finished)
+        """Durations of the finished transfers."""
+        self.unsent_bytes = sum(each.left for each in selected)
+        self.late = sum(_is_late(variant, each, networks[0].minute) for each in selected)
+        """Transfers, finished or not, that took more than `LATE_MINUTES` with both sites open."""
 
     def within(self, share: Fraction) -> int | None:
         """The minutes in which this share of all transfers finished; None if fewer did."""
@@ -158,28 +144,12 @@ class TransferTimes:
 
 def copies_from(variant: Variant, site: int) -> TransferTimes:
     """Copies that a site sends, from the time when a study is made."""
-    return _transfer_times(variant, lambda each: each.src == site and each.rank >= COPY)
+    return TransferTimes(variant, lambda each: each.src == site and each.rank >= COPY)
 
 
 def fetches_to(variant: Variant, site: int) -> TransferTimes:
     """Images that a site fetches, from the time when a holder answers."""
-    return _transfer_times(variant, lambda each: each.dst == site and each.rank == FETCH)
-
-
-def _transfer_times(variant: Variant, selects: Callable[[Transfer], bool]) -> TransferTimes:
-    selected = [
-        (transfer, repetition.network.minute)
-        for repetition in variant.repetitions
-        for transfer in repetition.network.transfers
-        if selects(transfer)
-    ]
-    unfinished = [transfer for transfer, _ in selected if transfer.done < 0]
-    return TransferTimes(
-        tuple(sorted(each.done + 1 - each.first_minute for each, _ in selected if each.done >= 0)),
-        len(unfinished),
-        sum(each.left for each in unfinished),
-        sum(_is_late(variant, each, end) for each, end in selected),
-    )
+    return TransferTimes(variant, lambda each: each.dst == site and each.rank == FETCH)
 
 
 def _is_late(variant: Variant, transfer: Transfer, end: int) -> bool:

@@ -6,7 +6,7 @@ Sets of sites are bit masks: bit i is site i.
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from fractions import Fraction
 from zoneinfo import ZoneInfo
@@ -46,38 +46,25 @@ def parse_hours(text: str) -> Spans:
         return ALL_WEEK
     if text.strip().lower() == "never":
         return ()
-    is_open = bytearray(WEEK)
+    spans = []
     text = weekly_hours.with_plain_dashes(text)
     days, position = weekly_hours.EVERY_DAY, 0
     for hours in weekly_hours.HOURS.finditer(text):
         days = weekly_hours.days_of(text[position : hours.start()]) or days
         begin, end = weekly_hours.minutes_of(hours)
-        for day in days:
-            for minute in range(begin, end):
-                is_open[(day * DAY + minute) % WEEK] = 1
+        spans += [(day * DAY + begin, day * DAY + end) for day in days]
         position = hours.end()
     rest = text[position:].strip(" ,;")
     if rest or not position:
         raise ValueError(f"{rest!r} has no hours")
-    return _to_spans(is_open)
+    return shifted(spans, 0)
 
 
-def _to_spans(is_open: bytearray) -> Spans:
-    edges = [
-        minute
-        for minute, (before, after) in enumerate(zip(b"\0" + is_open, is_open + b"\0", strict=True))
-        if before != after
-    ]
+def shifted(spans: Iterable[tuple[int, int]], minutes: int) -> Spans:
+    """The spans merged and shifted; those at the end of the week continue at its start."""
+    is_open = {(each + minutes) % WEEK for start, end in spans for each in range(start, end)}
+    edges = sorted(is_open ^ {each + 1 for each in is_open})
     return tuple(zip(edges[::2], edges[1::2], strict=True))
-
-
-def shifted(spans: Spans, minutes: int) -> Spans:
-    """The spans shifted by `minutes`; those at the end of the week continue at its start."""
-    is_open = bytearray(WEEK)
-    for start, end in spans:
-        for minute in range(start, end):
-            is_open[(minute + minutes) % WEEK] = 1
-    return _to_spans(is_open)
 
 
 def utc_offset_minutes(zone: str) -> int:

@@ -20,38 +20,6 @@ from meshpacs_sim.units import HOUR_US
 
 PAGE = "plan.html"
 
-SITE_COLUMNS = (
-    "variant",
-    "copies",
-    "site",
-    "priors_from_elsewhere",
-    "at_once",
-    "later_that_day",
-    "not",
-)
-HOUR_COLUMNS = (
-    "site",
-    "hour",
-    "name",
-    "open",
-    "reachable",
-    "looked_up",
-    "at_once",
-    "later_that_day",
-)
-BANDWIDTH_COLUMNS = (
-    "variant",
-    "site",
-    "way",
-    "hour",
-    "name",
-    "question_bytes",
-    "upkeep_bytes",
-    "fetched_bytes",
-    "copied_bytes",
-    "share_of_width",
-    "relayed_bytes",
-)
 TRANSFER_COLUMNS = (
     "variant",
     "repeat",
@@ -73,9 +41,9 @@ def write(evaluation: Evaluation, out: Path) -> list[Path]:
     files = {
         PAGE: html_of(evaluation),
         "plan.toml": toml_tables.to_toml(toml_tables.dump(evaluation.plan)).encode(),
-        "sites.csv": to_csv(SITE_COLUMNS, _site_rows(evaluation)),
-        "hours.csv": to_csv(HOUR_COLUMNS, _hour_rows(evaluation)),
-        "lines.csv": to_csv(BANDWIDTH_COLUMNS, _bandwidth_rows(evaluation)),
+        "sites.csv": _csv(_site_rows(evaluation)),
+        "hours.csv": _csv(_hour_rows(evaluation)),
+        "lines.csv": _csv(_bandwidth_rows(evaluation)),
         "transfers.csv": to_csv(TRANSFER_COLUMNS, _transfer_rows(evaluation)),
     }
     with writing(out):
@@ -159,17 +127,24 @@ def _plots(evaluation: Evaluation) -> list[Plot]:
     ]
 
 
-def _site_rows(evaluation: Evaluation) -> Iterable[Sequence[object]]:
+def _csv(rows: Iterable[dict[str, object]]) -> bytes:
+    rows = list(rows)
+    return to_csv(list(rows[0]), [list(row.values()) for row in rows])
+
+
+def _site_rows(evaluation: Evaluation) -> Iterable[dict[str, object]]:
     for variant in evaluation.variants:
         for number, site in enumerate(evaluation.plan.site):
             counts = [
                 sum(repetition.count(each, number) for repetition in variant.repetitions)
                 for each in PriorAvailability
             ]
-            yield variant.name, variant.copies, site.name, sum(counts), *counts
+            row = {"variant": variant.name, "copies": variant.copies, "site": site.name}
+            columns = "priors_from_elsewhere", "at_once", "later_that_day", "not"
+            yield row | dict(zip(columns, (sum(counts), *counts), strict=True))
 
 
-def _hour_rows(evaluation: Evaluation) -> Iterable[Sequence[object]]:
+def _hour_rows(evaluation: Evaluation) -> Iterable[dict[str, object]]:
     planned, reachability = evaluation.planned, evaluation.reachability
     counts = [[[0] * len(PriorAvailability) for _ in range(HOURS)] for _ in evaluation.plan.site]
     for repetition in planned.repetitions:
@@ -179,31 +154,35 @@ def _hour_rows(evaluation: Evaluation) -> Iterable[Sequence[object]]:
                 counts[result.lookup.site][hour][result.availability] += 1
     for number, site in enumerate(evaluation.plan.site):
         for hour, share in enumerate(reachability.available_by_hour(number)):
-            yield (
-                site.name,
-                hour,
-                hour_name(hour),
-                _decimal(planned.week.open_share(number, hour)),
-                "" if share is None else _decimal(share),
-                sum(counts[number][hour]),
-                *counts[number][hour][: PriorAvailability.NOT_THAT_DAY],
-            )
+            yield {
+                "site": site.name,
+                "hour": hour,
+                "name": hour_name(hour),
+                "open": _decimal(planned.week.open_share(number, hour)),
+                "reachable": "" if share is None else _decimal(share),
+                "looked_up": sum(counts[number][hour]),
+                "at_once": counts[number][hour][PriorAvailability.AT_ONCE],
+                "later_that_day": counts[number][hour][PriorAvailability.LATER],
+            }
 
 
-def _bandwidth_rows(evaluation: Evaluation) -> Iterable[Sequence[object]]:
+def _bandwidth_rows(evaluation: Evaluation) -> Iterable[dict[str, object]]:
     for variant in evaluation.variants:
         for use in bandwidth_uses(evaluation, variant):
             for hour, load in enumerate(use.hours):
-                yield (
-                    variant.name,
-                    evaluation.plan.site[use.site].name,
-                    "up" if use.is_upload else "down",
-                    hour,
-                    hour_name(hour),
-                    *map(round, (load.queries, load.upkeep, load.fetched, load.copied)),
-                    _decimal(use.share(hour)),
-                    round(load.relayed),
-                )
+                yield {
+                    "variant": variant.name,
+                    "site": evaluation.plan.site[use.site].name,
+                    "way": "up" if use.is_upload else "down",
+                    "hour": hour,
+                    "name": hour_name(hour),
+                    "question_bytes": round(load.queries),
+                    "upkeep_bytes": round(load.upkeep),
+                    "fetched_bytes": round(load.fetched),
+                    "copied_bytes": round(load.copied),
+                    "share_of_width": _decimal(use.share(hour)),
+                    "relayed_bytes": round(load.relayed),
+                }
 
 
 def _transfer_rows(evaluation: Evaluation) -> Iterable[Sequence[object]]:

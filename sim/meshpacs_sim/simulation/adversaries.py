@@ -8,7 +8,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Protocol
 
 from meshpacs.common.ids import SECOND
 from meshpacs.mesh.protocol.messages import Ask, Closed, Message, Part, Receipts
@@ -18,14 +17,6 @@ from meshpacs_sim.simulation.byzantine import Flooder, LyingMember
 from meshpacs_sim.simulation.network import OwnMessage
 from meshpacs_sim.simulation.world import World
 from meshpacs_sim.units import Bounded, NonNegative, Percent, Positive
-
-
-class Adversaries(Protocol):
-    """A kind of adversaries: a frozen dataclass whose fields are the keys of `[adversaries]`."""
-
-    def add_to(self, world: World, excluded: Collection[int] = ()) -> tuple[int, ...]:
-        """Choose members, but none of `excluded`, and schedule when they become malicious."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +93,8 @@ class Flooders(_Share):
             faults.flood(world, host, flooder, self.queries)
         world.at(world.now + self.every_us, partial(self._burst, world, host, flooder))
 
+
+Adversaries = NoAdversaries | _Share
 
 ADVERSARIES: dict[str, type[Droppers | Liars | Flooders]] = {
     "drop": Droppers,

@@ -100,6 +100,18 @@ def every_study() -> Query:
     return Query(Level.STUDY)
 
 
+def study_record(number: int, date: str, modality: str, name: str, patient_id: str) -> Record:
+    """The attributes of a study."""
+    return {
+        STUDY_DATE: (date,),
+        MODALITIES_IN_STUDY: (modality,),
+        PATIENT_NAME: (name,),
+        PATIENT_ID: (patient_id,),
+        # 2.25 is the root under which any UUID is a UID (PS3.5 B.2).
+        STUDY_INSTANCE_UID: (f"2.25.{number}",),
+    }
+
+
 def _study(seed: int, host: int, number: int) -> Record:
     bits = draw(seed, host, word(b"study"), number)
     family, bits = FAMILIES[bits % len(FAMILIES)], bits // len(FAMILIES)
@@ -107,16 +119,10 @@ def _study(seed: int, host: int, number: int) -> Record:
     modality, bits = MODALITIES[bits % len(MODALITIES)], bits // len(MODALITIES)
     month, bits = bits % 12 + 1, bits // 12
     day, bits = bits % 28 + 1, bits // 28
-    return {
-        STUDY_DATE: (f"2024{month:02}{day:02}",),
-        ACCESSION_NUMBER: (f"A{host}.{number}",),
-        MODALITIES_IN_STUDY: (modality,),
-        PATIENT_NAME: (f"{family}^{given}",),
-        PATIENT_ID: (f"{bits % 100_000:05}",),
-        ISSUER_OF_PATIENT_ID: (f"clinic {host}",),
-        # 2.25 is the root under which any UUID is a UID (PS3.5 B.2).
-        STUDY_INSTANCE_UID: (f"2.25.{(host << 32) + number}",),
-    }
+    patient = f"{family}^{given}", f"{bits % 100_000:05}"
+    record = study_record((host << 32) + number, f"2024{month:02}{day:02}", modality, *patient)
+    more = {ACCESSION_NUMBER: (f"A{host}.{number}",), ISSUER_OF_PATIENT_ID: (f"clinic {host}",)}
+    return dict(sorted({**record, **more}.items()))
 
 
 def _state(record: Record) -> StudyState:

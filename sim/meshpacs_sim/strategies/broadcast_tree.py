@@ -14,7 +14,7 @@ as long as it takes.
 
 from dataclasses import dataclass
 from heapq import heappop, heappush
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 import numpy as np
 from msgspec import Meta
@@ -66,15 +66,13 @@ class BroadcastTree(CompiledStrategy):
     (Plumtree, Leitao et al. 2007).
     """
 
-    name: ClassVar[str] = "broadcast_tree"
-
     repaired: bool = True
     """Whether the tree has been repaired since nodes went offline; otherwise each search repairs
     it."""
     graft_us: Annotated[int, Meta(ge=0, le=60_000_000)] = 1_000_000
     """How long a node that knows of a query waits for it before it requests it."""
 
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Broadcast each search."""
         online = arrays.up if self.repaired else np.ones_like(arrays.up)
         if len(arrays.origins):

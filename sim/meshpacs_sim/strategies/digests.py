@@ -14,7 +14,7 @@ Digests spread over links that have both ends online. Not modelled: digests that
 
 from dataclasses import dataclass
 from decimal import ROUND_CEILING, Decimal
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 import numpy as np
 from msgspec import Meta
@@ -72,8 +72,6 @@ class Digests(CompiledStrategy):
     query from within `ttl` hops (Bloom filters: Rhea and Kubiatowicz 2002; one hop: Gia, 2003).
     """
 
-    name: ClassVar[str] = "digests"
-
     radius: Annotated[int, Meta(ge=0, le=4)] = 1
     """Hops that a digest travels; 0: each node answers only for itself."""
     ttl: Annotated[int, Meta(ge=0, le=16)] = 1
@@ -84,7 +82,7 @@ class Digests(CompiledStrategy):
     stale: Share = 1.0
     """Share of copies at offline nodes whose digests are still kept."""
 
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """For each search flood with the TTL, then ask the nodes that were named."""
         false_positive, stale = probability(self.false_positives), probability(self.stale)
         floods = Floods(arrays, counts, resend=True, acknowledged=False, answers=NO_ANSWERS)

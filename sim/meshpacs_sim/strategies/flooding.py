@@ -18,7 +18,7 @@ Not modelled: the time to search an archive, and answers that wait for each othe
 
 from dataclasses import dataclass
 from heapq import heappop, heappush
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 import numpy as np
 from msgspec import Meta
@@ -55,9 +55,7 @@ class Everyone(CompiledStrategy):
     a match (PROTOCOL 4.3, 5.5).
     """
 
-    name: ClassVar[str] = "everyone"
-
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Flood the connected part of the mesh around each origin."""
         Floods(arrays, counts, resend=False, acknowledged=True, answers=ALL_ANSWER).search(
             (UNLIMITED,)
@@ -70,12 +68,10 @@ class Ball(CompiledStrategy):
     (PROTOCOL 4.3).
     """
 
-    name: ClassVar[str] = "ball"
-
     ttl: Ttl = 5
     """Maximum number of hops."""
 
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Flood once for each search."""
         Floods(arrays, counts, resend=True, acknowledged=True, answers=ALL_ANSWER).search(
             (self.ttl,)
@@ -91,8 +87,6 @@ class ExpandingRing(CompiledStrategy):
     of the previous ring are asked and answer again.
     """
 
-    name: ClassVar[str] = "expanding_ring"
-
     ttls: Annotated[tuple[Ttl, ...], Meta(min_length=1, max_length=MAX_TTL)] = (1, 2, 3, 5, 7)
     """Maximum number of hops of each successive query, rising."""
 
@@ -107,7 +101,7 @@ class ExpandingRing(CompiledStrategy):
         if not (self.ttls and rising and self.ttls[0] >= 1 and self.ttls[-1] <= MAX_TTL):
             raise ValueError(f"ttls are {list(self.ttls)}; they must rise, from 1 to {MAX_TTL}")
 
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Flood with one TTL after the other for each search."""
         Floods(arrays, counts, resend=True, acknowledged=True, answers=ALL_ANSWER).search(self.ttls)
 
@@ -122,12 +116,10 @@ class TtlFlood(CompiledStrategy):
     queries that clients dropped because of the limited rate of a link.
     """
 
-    name: ClassVar[str] = "ttl_flood"
-
     ttl: Annotated[int, Meta(ge=1, le=10_000)] = 7
     """Maximum number of hops."""
 
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Flood once for each search."""
         Floods(arrays, counts, resend=False, acknowledged=False, answers=HOLDERS_ANSWER).search(
             (self.ttl,)

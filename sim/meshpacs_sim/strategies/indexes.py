@@ -23,7 +23,7 @@ time-out. Not modelled: stabilisation while nobody joins or leaves.
 """
 
 from dataclasses import dataclass
-from typing import Annotated, ClassVar, NamedTuple
+from typing import Annotated, NamedTuple
 
 import numpy as np
 from msgspec import Meta
@@ -75,14 +75,12 @@ _LONGEST = 63
 class CentralIndex(CompiledStrategy):
     """One server knows who holds what; while it is offline nothing is found (Napster, 1999)."""
 
-    name: ClassVar[str] = "central_index"
-
     server: Annotated[int, Meta(ge=SEPARATE)] = SEPARATE
     """The node that is the server; -1: a separate host that is never offline."""
     stale: Share = 0.0
     """Share of copies at offline members that the server still names."""
 
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Ask the server for each search.
 
         Raises:
@@ -202,8 +200,6 @@ class OneHopDht(CompiledStrategy):
     Liskov and Rodrigues 2003).
     """
 
-    name: ClassVar[str] = "one_hop_dht"
-
     replicas: Replicas = 3
     """Number of nodes that keep each content's entries."""
     republished: bool = False
@@ -215,7 +211,7 @@ class OneHopDht(CompiledStrategy):
     time_out_us: TimeOut = 3_000_000
     """How long the origin waits for a node that is offline."""
 
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Ask the first node after the key that is online, or believed to be."""
         all_nodes, _ = ring(arrays.seed, arrays.up)
         _one_hop_lookups(
@@ -282,7 +278,6 @@ class LogDht(OneHopDht):
     (Chord, Stoica et al. 2001).
     """
 
-    name: ClassVar[str] = "log_dht"
     unaware: Share = 0.0
     """Probability that a finger to an offline node has not been repaired."""
     time_out_us: TimeOut = 3_000_000
@@ -290,7 +285,7 @@ class LogDht(OneHopDht):
     recursive: bool = True
     """Whether nodes forward the query; otherwise the origin asks each of them in turn."""
 
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Route each search around the ring to the first online node after the key."""
         all_nodes, online = ring(arrays.seed, arrays.up)
         ring_index = np.full(len(arrays.up), -1, np.int64)

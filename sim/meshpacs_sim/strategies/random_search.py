@@ -13,7 +13,7 @@ as in their model. Members that are offline are not asked. Not modelled: how thi
 """
 
 from dataclasses import dataclass
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 import numpy as np
 from msgspec import Meta
@@ -49,8 +49,6 @@ class RandomWalkers(CompiledStrategy):
     to continue (Lv et al. 2002).
     """
 
-    name: ClassVar[str] = "random_walkers"
-
     walkers: Annotated[int, Meta(ge=1, le=4_096)] = 32
     """Number of walkers. The paper uses 16 to 64."""
     check_every: Annotated[int, Meta(ge=0, le=1_000_000)] = 4
@@ -65,17 +63,9 @@ class RandomWalkers(CompiledStrategy):
     """Whether it also avoids neighbours from which walkers of the query came, which the paper does
     not. Takes effect with `state`."""
 
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Send all walkers of each search."""
-        walks = RandomWalks(
-            arrays,
-            counts,
-            self.walkers,
-            self.check_every,
-            self.steps,
-            state=self.state,
-            both_ways=self.both_ways,
-        )
+        walks = RandomWalks(arrays, counts, self)
         holds = np.full(len(arrays.up), -1, np.int32)
         for search, content in enumerate(arrays.contents.tolist()):
             holds[holders_of(arrays, content)] = search
@@ -89,23 +79,19 @@ class RandomWalks:
         self,
         arrays: SceneArrays,
         counts: SearchCounts,
-        walkers: int,
-        check_every: int,
-        steps: int,
+        rule: RandomWalkers,
         *,
-        state: bool,
-        both_ways: bool = False,
         record_paths: bool = False,
     ) -> None:
         """Prepare the buffers. The walks add to `counts`."""
         self._arrays = arrays
         self._counts = counts
-        self._options = (check_every, steps, both_ways)
-        self._used_links = np.full(len(arrays.ends) if state else 0, -1, np.int32)
+        self._options = (rule.check_every, rule.steps, rule.both_ways)
+        self._used_links = np.full(len(arrays.ends) if rule.state else 0, -1, np.int32)
         self.visited = np.full(len(arrays.up), -1, np.int32)
         """For each node the last search whose walkers visited it."""
-        self._walkers = np.empty((3, walkers), np.int64)
-        self._paths = np.empty((walkers if record_paths else 0, steps + 1), np.int32)
+        self._walkers = np.empty((3, rule.walkers), np.int64)
+        self._paths = np.empty((rule.walkers if record_paths else 0, rule.steps + 1), np.int32)
 
     def walk(self, search: int, holds: Int32s) -> Int32s:
         """Send the walkers of one search. `holds` has its number at each holder, and is changed.
@@ -243,14 +229,12 @@ class RandomProbing(CompiledStrategy):
     2002).
     """
 
-    name: ClassVar[str] = "random_probing"
-
     probes: Annotated[int, Meta(ge=1, le=1_000_000_000)] = 1_000_000_000
     """Maximum number of members asked."""
     again: bool = False
     """Whether a member may be asked more than once."""
 
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Ask members for each search until one has a copy."""
         _probe(arrays, counts, self.probes, self.again)
 

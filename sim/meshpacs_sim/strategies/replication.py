@@ -24,7 +24,7 @@ from msgspec import Meta
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs.mesh.replication.policy import Policy, Study
 from meshpacs_sim.choices import wrong_result
-from meshpacs_sim.strategies.random_search import RandomWalks
+from meshpacs_sim.strategies.random_search import RandomWalkers, RandomWalks
 from meshpacs_sim.strategies.scene_arrays import new_counts, scene_arrays
 from meshpacs_sim.strategies.strategy import (
     Bools,
@@ -94,15 +94,8 @@ class Replication(Parameters, Policy, ABC):
     def replicate(self, scene: Scene, searches: Searches) -> Copies:
         """Do all searches one after another; returns the copies that there are then."""
         arrays = scene_arrays(scene, searches)
-        walks = RandomWalks(
-            arrays,
-            new_counts(arrays),
-            self.walkers,
-            self.check_every,
-            self.steps,
-            state=True,
-            record_paths=True,
-        )
+        rule = RandomWalkers(self.walkers, self.check_every, self.steps)
+        walks = RandomWalks(arrays, new_counts(arrays), rule, record_paths=True)
         storage = NodeStorage(scene, self.room)
         holds = np.full(len(arrays.up), -1, np.int32)
         for search, content in enumerate(arrays.contents.tolist()):

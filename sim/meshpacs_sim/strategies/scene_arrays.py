@@ -4,8 +4,9 @@ Compiled code cannot use dataclasses. So a `CompiledStrategy` gets `SceneArrays`
 happens in `SearchCounts`.
 """
 
+import re
 from abc import ABC, abstractmethod
-from typing import NamedTuple
+from typing import ClassVar, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -114,15 +115,21 @@ def new_counts(arrays: SceneArrays) -> SearchCounts:
 class CompiledStrategy(Parameters, ABC):
     """Base of the strategies that count their messages in compiled code."""
 
+    name: ClassVar[str]
+    """The name in scenarios, such as `ttl_flood` for `TtlFlood`."""
+
+    def __init_subclass__(cls) -> None:
+        cls.name = vars(cls).get("name") or re.sub(r"\B(?=[A-Z])", "_", cls.__name__).lower()
+
     def search(self, scene: Scene, searches: Searches) -> Outcomes:
         """Do all searches, independently of each other."""
         arrays = scene_arrays(scene, searches)
         counts = new_counts(arrays)
-        self.count(arrays, counts)
+        self.count_searches(arrays, counts)
         return outcomes(counts)
 
     @abstractmethod
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Enter the finds and messages of all searches."""
 
 

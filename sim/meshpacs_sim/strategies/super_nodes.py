@@ -10,7 +10,7 @@ limits.
 """
 
 from dataclasses import dataclass
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 import numpy as np
 from msgspec import Meta
@@ -63,8 +63,6 @@ class SuperNodes(CompiledStrategy):
     Liang, Kumar and Ross 2006; Gnutella2).
     """
 
-    name: ClassVar[str] = "super_nodes"
-
     share: Annotated[float, Meta(gt=0, le=1)] = 0.02
     """Share of nodes that are super-nodes. Kazaa had about one in 100 to 150."""
     caches: Annotated[int, Meta(ge=1, le=64)] = 2
@@ -78,7 +76,7 @@ class SuperNodes(CompiledStrategy):
     stale: Share = 0.0
     """Share of copies at offline leaves that super-nodes still name."""
 
-    def count(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """Ask a super-node for each search, which floods the query to others."""
         caches, links = self.layout(arrays.seed, arrays.up)
         entries = _first_online(caches[arrays.origins], arrays.up)

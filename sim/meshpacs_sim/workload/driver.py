@@ -10,12 +10,11 @@ from meshpacs.query.query import Query, Scope
 from meshpacs_sim.simulation.fake_archive import (
     FAMILIES,
     GIVEN,
-    MODALITIES_IN_STUDY,
     PATIENT_ID,
     PATIENT_NAME,
     STUDY_DATE,
-    STUDY_INSTANCE_UID,
     GrowingArchive,
+    study_record,
 )
 from meshpacs_sim.simulation.hosts import SimulatedQuery
 from meshpacs_sim.simulation.world import World
@@ -103,14 +102,9 @@ def query_of(arrival: Arrival) -> Query:
 
 def record_of(arrival: Arrival, clinics: Clinics) -> Record:
     """The index record of a new study."""
-    return {
-        STUDY_DATE: (_date(clinics.day(arrival.when)),),
-        MODALITIES_IN_STUDY: (MODALITIES[arrival.modality].code,),
-        PATIENT_NAME: (f"{_family(arrival.content)}^{_given(arrival.content)}",),
-        PATIENT_ID: (_patient_id(arrival.content),),
-        # 2.25 is the root under which any UUID is a UID (PS3.5 B.2).
-        STUDY_INSTANCE_UID: (f"2.25.{(1 << 64) + arrival.study}",),
-    }
+    day, modality = _date(clinics.day(arrival.when)), MODALITIES[arrival.modality].code
+    patient = f"{_family(arrival.content)}^{_given(arrival.content)}", _patient_id(arrival.content)
+    return study_record((1 << 64) + arrival.study, day, modality, *patient)
 
 
 def _patient_id(patient: int) -> str:

@@ -42,6 +42,10 @@ def test_a_changed_constant_in_another_file_compiles_a_function_again(
     for folder in (kernel.parent, kernel):
         (folder / "__init__.py").touch()
     (kernel / "compiler.py").write_bytes(here.read_bytes())
+    (kernel.parent / "graphs").mkdir()
+    (kernel.parent / "graphs/prng.py").write_bytes(
+        (here.parents[1] / "graphs/prng.py").read_bytes()
+    )
     (kernel / "one.py").write_text("FACTOR = 2\n")
     (kernel / "two.py").write_text(
         "from meshpacs_sim.kernel.compiler import compiled\n"

@@ -9,17 +9,16 @@ from meshpacs_sim.lab.topology import grow_overlay
 pytestmark = pytest.mark.expensive
 
 
-@pytest.mark.parametrize("apart_us", [0, SECOND])
-def test_degrees_of_a_grown_overlay_stay_within_the_engines_limits(apart_us: int) -> None:
-    overlay, settings = grow_overlay(30, 3, apart_us=apart_us), Settings()
+def test_degrees_of_a_grown_overlay_stay_within_the_engines_limits() -> None:
+    overlay, settings = grow_overlay(30, 3), Settings()
     degrees = [overlay.degree(node) for node in range(30)]
     assert overlay.connected
     assert min(degrees) >= settings.neighbours
     # A node dials even if it would accept no more links.
     assert max(degrees) <= settings.neighbours_most + settings.neighbours
     assert len(set(degrees)) > 3
-    assert grow_overlay(30, 3, apart_us=apart_us) == overlay
-    assert grow_overlay(30, 4, apart_us=apart_us).edges != overlay.edges
+    assert grow_overlay(30, 3) == overlay
+    assert grow_overlay(30, 4).edges != overlay.edges
 
 
 def test_small_overlays_are_complete_graphs() -> None:
