@@ -66,13 +66,13 @@ class DiskMonitor:
     def __init__(self, executor: ArchiveExecutor) -> None:
         """Assume that the disk is fine until the first check."""
         self._executor = executor
-        self._state = DiskState.FINE
+        self.state = DiskState.FINE
         self.worker = Worker("disk_monitor", self.check, CHECK_INTERVAL_S)
 
     @property
     def is_failing(self) -> bool:
         """Whether the last check has found a disk on which background work must fail."""
-        return self._state not in (DiskState.FINE, DiskState.LOW, DiskState.SLOW)
+        return self.state not in (DiskState.FINE, DiskState.LOW, DiskState.SLOW)
 
     async def check(self) -> Disk:
         """Check the disk now."""
@@ -80,8 +80,8 @@ class DiskMonitor:
         disk = _no_answer(archive)
         with trio.move_on_after(STUCK_S):
             disk = await self._executor.check_disk(lambda: _check(archive))
-        if disk.state is not self._state:
-            self._state = disk.state
+        if disk.state is not self.state:
+            self.state = disk.state
             free_mib = disk.free_bytes // MIB
             if disk.problem is None:
                 log.info("disk_fine", free_mib=free_mib)

@@ -2,7 +2,7 @@
 
 import json
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 
 import click
@@ -12,7 +12,7 @@ from rich.text import Text
 from meshpacs.cli.client import Client
 from meshpacs.cli.output import Json, console, is_for_script, text
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import clock, count_studies, size
+from meshpacs.cli.wording import clock, count_studies, size, verdict_words
 from meshpacs.web.page.texts import texts_in
 
 REFRESH_S = 2.0
@@ -22,21 +22,21 @@ EVENTS = 8
 BLOCKS = "▁▂▃▄▅▆▇█"
 
 
-def watch_mesh(client: Client, colours: Mapping[str, str]) -> None:
+def watch_mesh(client: Client) -> None:
     """Redraw a terminal. Anything else gets the report again when a state or an event changes."""
     out, as_json = console(), is_for_script()
     with suppress(KeyboardInterrupt):
         if out.is_terminal and not as_json:
             with Live(console=out, auto_refresh=False) as live:
                 for reading in _readings(client):
-                    live.update(report(reading, colours, out.width), refresh=True)
+                    live.update(report(reading, out.width), refresh=True)
         shown = None
         for reading in _readings(client):
-            news = [peer["state"] for peer in reading["peers"]], reading["events"][:1]
+            news = [peer["verdict"] for peer in reading["peers"]], reading["events"][:1]
             if as_json:
                 click.echo(json.dumps(reading, ensure_ascii=False))
             elif news != shown:
-                out.print(report(reading, colours, out.width), end="\n\n", soft_wrap=True)
+                out.print(report(reading, out.width), end="\n\n", soft_wrap=True)
             shown = news
 
 
@@ -46,16 +46,16 @@ def _readings(client: Client) -> Iterator[Json]:
         time.sleep(REFRESH_S)
 
 
-def report(reading: Json, colours: Mapping[str, str], width: int) -> Text:
+def report(reading: Json, width: int) -> Text:
     """The members, then their absences, copies and space in words, then the events."""
-    states = {peer["node"]: peer["state"] for peer in reading["peers"]}
+    states = {peer["node"]: text(*verdict_words(peer)) for peer in reading["peers"]}
     members = [member for member in reading["members"] if member["node"] in states]
-    listing = Table("Clinic", "State", "In", "Out", "Last 30 days", right=("In", "Out"))
+    listing = Table("Clinic", "Verdict", "In", "Out", "Last 30 days", right=("In", "Out"))
     for member in members:
         state = states[member["node"]]
         rates = (f"{size(member[key])}/s" for key in ("bytes_in_per_s", "bytes_out_per_s"))
         strip = Text().join(map(_block, member["days"]))
-        listing.add_row(member["name"], text(state, colours.get(state, "")), *rates, strip)
+        listing.add_row(member["name"], state, *rates, strip)
     words = texts_in("en").event
     events = [
         f"{clock(each['at_us'])}  {words(each['name'], each['fields'], each['user'])}"

@@ -3,6 +3,7 @@
 from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 
 def clock(unix_us: int, *, now: datetime | None = None) -> str:
@@ -71,3 +72,10 @@ def labels(section: str) -> dict[str, str]:
 
     file = Path(__file__).parents[1] / "web" / "page" / "text" / "en" / f"{section}.toml"
     return tomllib.loads(file.read_text("utf-8"))
+
+
+def verdict_words(member: dict[str, Any]) -> tuple[str, str]:
+    """The verdict on a member, and its colour."""
+    fine = "green" if member["verdict"] in ("online", "relayed") else ""
+    colour = fine if member["finding"]["level"] == "fine" else "red"
+    return labels("verdicts")[member["verdict"]], colour

@@ -48,6 +48,8 @@ MAX_OUTBOX_BYTES = 16 * MIB
 
 MAX_INVITE_CHARACTERS = 300
 MAX_MEMBERS = 10_000
+MAX_MONITORED_MEMBERS = 100
+"""Largest mesh in which a node checks non-neighbours by itself: each change costs it one dial."""
 MAX_NAME_CHARACTERS = 64
 MAX_VERSION_CHARACTERS = 32
 MAX_WEB_ADDRESS_CHARACTERS = 200

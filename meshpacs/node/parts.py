@@ -52,6 +52,7 @@ from meshpacs.node.health.alerts import Notifier
 from meshpacs.node.health.disks import databases_on_share
 from meshpacs.node.health.health_checks import HealthReporter
 from meshpacs.node.health.history import MeshHistory
+from meshpacs.node.health.member_monitor import MemberMonitor
 from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.membership import last_heard
@@ -292,9 +293,11 @@ class NodeParts:
         network, membership = self._network, self.membership
         self._relays = RelayLinks(context, membership, network.acceptor, network.relay, relay_times)
         self._disk_monitor = DiskMonitor(context.executor)
+        self.monitor = MemberMonitor(context, self._disk_monitor)
         self.status = StatusReporter(
-            context, membership, self._disk_monitor, self._relays, self.commitments
-        )
+            context, membership, self._disk_monitor, self._relays, self.commitments, self.monitor,
+            self.copies.absent_hours,
+        )  # fmt: skip
         self.health = HealthReporter(context, self.status, self.copies, self.erasures)
         self.history = MeshHistory(context, self.status, self.copies)
         self.query_path = QueryPath(context)
@@ -419,7 +422,7 @@ class NodeParts:
             self.corrections, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             ImageChecks(context, self._fetcher), self.access_changes, self._restored,
-            self.backup_schedule, self.activity,
+            self.backup_schedule, self.activity, self.monitor,
         ):  # fmt: skip
             yield part.worker
         yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)
@@ -480,4 +483,5 @@ class NodeParts:
                         log.warning("ledger_unsettled", what=error.what)
                     with suppress(MeshError):  # an error has ended the node's tasks
                         await last_heard.write_last_heard(context)
-                nursery.cancel_scope.cancel()
+            await context.connections.say_goodbye()  # not after an error: that is no stop in order
+            nursery.cancel_scope.cancel()

@@ -119,11 +119,7 @@ def collect(
         labels = problem.identity, problem.what, problem.mend
         troubles.add_metric(labels, int(problem.level))
     yield troubles
-    reachable = Gauge("meshpacs_member_up", "Whether it answers", labels=("name",))
-    for peer in peers:
-        down = peer.state in (PeerState.UNREACHABLE, PeerState.SUSPENDED)
-        reachable.add_metric((peer.name,), int(not down))
-    yield reachable
+    yield from _members(peers)
     traffic = Counter(
         "meshpacs_traffic_bytes", "Sent and received", labels=("purpose", "direction")
     )
@@ -135,6 +131,19 @@ def collect(
     for key, size in sums.items():
         traffic.add_metric(key, size)
     yield traffic
+
+
+def _members(peers: Iterable[PeerView]) -> Iterator[Gauge]:
+    prefix, name = "meshpacs_member", ("name",)
+    up = Gauge(f"{prefix}_up", "Whether it answers", labels=name)
+    verdict = Gauge(f"{prefix}_verdict", "1 for its present verdict", labels=(*name, "verdict"))
+    since = Gauge(f"{prefix}_verdict_since_seconds", "Unix time; 0 if unknown", labels=name)
+    for peer in peers:
+        down = peer.state in (PeerState.UNREACHABLE, PeerState.SUSPENDED)
+        up.add_metric((peer.name,), int(not down))
+        verdict.add_metric((peer.name, peer.verdict), 1)
+        since.add_metric((peer.name,), peer.since_us // 1_000_000)
+    yield from (up, verdict, since)
 
 
 def _popular(studies: Sequence[PopularStudyView]) -> Iterator[Gauge]:

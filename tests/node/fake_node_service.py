@@ -31,6 +31,7 @@ from meshpacs.node.erasure.local_deletion import StudyDeletion
 from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.erasure.views import ErasedPatient, EraseView, ExpiredErasure
 from meshpacs.node.health.health_checks import HealthReporter
+from meshpacs.node.health.overlay import overlay_of
 from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored
 from meshpacs.node.membership.membership import Membership
@@ -357,6 +358,7 @@ class FakeNodeService:
 
         self.status = part(
             StatusReporter, report=STATUS, peers=(PEER,), counters=(COUNTER,),
+            overlay=overlay_of(NORD, "Nord", (PEER,), {NORD: ()}),
             trails=lambda start: tuple(t for t in TRAILS if t.query_id.hex().startswith(start)),
         )  # fmt: skip
         self.health = part(HealthReporter, report=HEALTH)

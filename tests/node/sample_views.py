@@ -28,6 +28,7 @@ from meshpacs.node.health.views import (
     QueryTraceView,
     RosterView,
     StatusView,
+    Verdict,
 )
 from meshpacs.node.membership.views import DepartureView, InviteView
 from meshpacs.node.replication.views import (
@@ -131,6 +132,9 @@ PEER = PeerView(
     node=SUED,
     name="Süd",
     role=Role.MEMBER,
+    verdict=Verdict.SILENT,
+    since_us=1_700_000_000_000_000,
+    finding=Problem(Health.DEGRADED, "Süd: connection refused", "Is it up?"),
     state=PeerState.UNREACHABLE,
     address="192.0.2.7:7117",
     addresses=("192.0.2.7:7117",),

@@ -161,7 +161,8 @@ def popular_lines(view: Json) -> Lines:
         )
     texts = labels("popular")
     yield listing
-    yield texts["what"].format(n=view["half_life_days"]) if listing else texts["none"]
+    none = texts["none_heard" if view["unheard"] or view["outdated"] else "none"]
+    yield texts["what"].format(n=view["half_life_days"]) if listing else none
     for key in ("unheard", "outdated"):
         if view[key]:
             yield Line(texts[key].format(names=", ".join(view[key])), "yellow")

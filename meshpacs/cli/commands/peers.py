@@ -6,12 +6,10 @@ from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Line, Lines, text
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import clock, day, milliseconds, size
+from meshpacs.cli.wording import clock, labels, milliseconds, plural, size, verdict_words
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"peers": "List the other clinics, and whether they can be reached."}}
-
-STATE_COLOURS = {"linked": "green", "unreachable": "red", "suspended": "red", "dialling": "yellow"}
 
 
 @node_command()
@@ -27,17 +25,25 @@ STATE_COLOURS = {"linked": "green", "unreachable": "red", "suspended": "red", "d
     is_flag=True,
     help="Keep showing transfer rates, 30 days of availability and events, until Ctrl-C.",
 )
-def peers(moved: tuple[str, str] | None, *, watch: bool, home: Home) -> Output:
+@click.option(
+    "--all",
+    "everyone",
+    is_flag=True,
+    help="Check every member now, and show who is linked with whom.",
+)
+def peers(moved: tuple[str, str] | None, *, watch: bool, everyone: bool, home: Home) -> Output:
     """List the other clinics, whether they can be reached, and what is wrong.
 
-    Exits with 1 if one cannot be reached.
+    Exits with 1 if one cannot be reached or has a problem, or if --all finds the mesh split.
     """
     if watch and moved:
         raise click.UsageError("Give either --watch or --address.")
+    if everyone and (watch or moved):
+        raise click.UsageError("Give --all without --watch and --address.")
     if watch:
         from meshpacs.cli.mesh_watch import watch_mesh
 
-        watch_mesh(Client(home), STATE_COLOURS)
+        watch_mesh(Client(home))
         click.get_current_context().exit()  # it has printed many documents, not one answer
     if moved:
         who, address = moved
@@ -45,10 +51,13 @@ def peers(moved: tuple[str, str] | None, *, watch: bool, home: Home) -> Output:
         yield Answer(member)
         yield f"{member['name']} is dialled at {address}."
         return
-    document = Client(home).get("/v1/peers")
-    states = {peer["state"] for peer in document["peers"]}
-    yield Answer(document, incomplete=states & {"unreachable", "suspended"})
-    yield from peer_lines(document["peers"])
+    document = Client(home).get(
+        "/v1/peers/all" if everyone else "/v1/peers", may_take_long=everyone
+    )
+    entries = document["peers"]
+    is_unwell = any(p["state"] == "unreachable" or p["finding"]["level"] != "fine" for p in entries)
+    yield Answer(document, incomplete=is_unwell or (everyone and document["split"]))
+    yield from overlay_lines(document) if everyone and entries else peer_lines(entries)
 
 
 def peer_lines(entries: list[Json]) -> Lines:
@@ -57,32 +66,67 @@ def peer_lines(entries: list[Json]) -> Lines:
         yield "No other clinic yet. Make an invite for one with `meshpacs invite`."
         return
     listing = Table(
-        "Clinic", "State", "Round trip", "Last seen", "Address", "Version", "In", "Out", "Clock",
-        right=("Round trip", "In", "Out", "Clock"),
-    )  # fmt: skip
+        "Clinic", "Verdict", "Link", "Address", "Traffic", "Clock offset", right=("Clock offset",)
+    )
     for peer in entries:
-        offset_us = peer["clock_offset_us"]
-        called = peer["relays"] and peer["state"] != "linked"
+        offset_us, is_linked = peer["clock_offset_us"], peer["state"] == "linked"
+        words, colour = verdict_words(peer)
+        since = f"\nsince {clock(peer['since_us'])}" if peer["since_us"] else ""
+        ping, seen = milliseconds(peer["round_trip_us"]), clock(peer["last_seen_us"])
+        address = "by a relay" if peer["relays"] and not is_linked else peer["address"]
         listing.add_row(
             f"{peer['name']}\n{peer['node'][:8]}, {peer['role']}",
-            text(peer["state"], STATE_COLOURS.get(peer["state"], "")),
-            milliseconds(peer["round_trip_us"]),
-            clock(peer["last_seen_us"]),
-            "by a relay" if called else peer["address"],
-            peer["version"],
-            f"{size(peer['bytes_in'])}\n{peer['messages_in']}",
-            f"{size(peer['bytes_out'])}\n{peer['messages_out']}",
-            "–" if offset_us is None else f"{offset_us / 1e6:+.1f} s",
+            text(words + since, colour),
+            f"{peer['state']}\n" + (f"ping {ping}" if is_linked else f"seen {seen}"),
+            f"{address}\nversion {peer['version'] or 'unknown'}",
+            f"{size(peer['bytes_in'])} in\n{size(peer['bytes_out'])} out",
+            "–" if offset_us is None else f"{offset_us / 1e6:+z.1f} s",
         )
     yield listing
+    yield from _findings(entries)
+
+
+def _findings(entries: list[Json]) -> Lines:
     for peer in entries:
-        if peer["away_until_us"]:
-            yield f"{peer['name']} is away until {day(peer['away_until_us'])}."
-        if peer["relays"]:
-            yield f"{peer['name']} is reached through {' and '.join(peer['relays'])}."
-        if peer["last_error"]:
+        finding = peer["finding"]
+        if peer["verdict"] not in ("online", "unknown", "closed"):
+            yield Line(finding["what"], "" if finding["level"] == "fine" else "yellow")
+            yield f"  {finding['mend']}"
+        if peer["last_error"] and peer["state"] not in ("unreachable", "suspended"):
             yield Line(f"{peer['name']}: {peer['last_error']}", "yellow")
             if peer["mend"]:
                 yield f"  {peer['mend']}"
         if dropped := peer["messages_dropped"]:
             yield f"{peer['name']}: {dropped} messages dropped, the connection is slow."
+
+
+def overlay_lines(view: Json) -> Lines:
+    """Yield each member's neighbours, then the components, one-sided links and problems."""
+    names, texts = {each["node"]: each["name"] for each in view["members"]}, labels("mesh")
+    verdicts = {peer["node"]: text(*verdict_words(peer)) for peer in view["peers"]}
+
+    def listed(nodes: list[str]) -> str:
+        return ", ".join(names[node] for node in nodes)
+
+    listing = Table("Clinic", "Verdict", "Its neighbours")
+    for member in view["members"]:
+        neighbours = "unknown" if member["neighbours"] is None else listed(member["neighbours"])
+        listing.add_row(
+            member["name"], verdicts.get(member["node"], "this node"), neighbours or "none"
+        )
+    yield listing
+    components = view["components"]
+    members, links = plural(sum(map(len, components)), "member"), plural(len(view["links"]), "link")
+    yield f"{members} with {links}, in {plural(len(components), 'connected component')}."
+    if len(components) > 1:
+        for number, nodes in enumerate(components, 1):
+            yield "  " + texts["component"].format(n=number, names=listed(nodes))
+    if view["split"]:
+        yield Line(texts["split"], "yellow")
+    for node, other in view["one_sided"]:
+        yield Line(f"Only {names[node]} sees its link with {names[other]}.", "yellow")
+    if view["one_sided"]:
+        yield "  Such a link ends within a minute. If it returns, check the firewalls of both."
+    if view["unlisted"]:
+        yield texts["unlisted"].format(names=listed(view["unlisted"]))
+    yield from _findings(view["peers"])

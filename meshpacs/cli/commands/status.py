@@ -6,7 +6,7 @@ from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import LEVEL_COLOURS, Json, Line, Lines, text
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import clock, count_studies, duration, milliseconds, plural, size
+from meshpacs.cli.wording import clock, count_studies, duration, labels, milliseconds, plural, size
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.node.core.home import Home
 
@@ -65,6 +65,11 @@ def _details(view: Json) -> Iterator[tuple[str, str]]:
     yield "mesh", f"{view['mesh_name']} ({view['mesh'][:8]})"
     yield "node", f"{view['node'][:8]}, {view['role']}{founder}"
     yield "members", f"{roster['members']} with this one; connected with {view['neighbours']}"
+    for verdict, words in labels("verdicts").items():
+        if names := [
+            each["name"] for each in view.get("members", ()) if each["verdict"] == verdict
+        ]:
+            yield "", f"{words}: {', '.join(names)}"
     for reach in view["reach"]:
         yield LISTENER_TITLES[reach["purpose"]], f"{reach['address']}: {reach['words']}"
     yield "advertised", ", ".join(view["advertised"]) or "nothing"

@@ -174,6 +174,63 @@ class Cancel(Message, tag=133):
     query_id: QueryId
 
 
+# ---------------------------------------------------------------- monitoring (PROTOCOL 2.7)
+
+
+class Condition(IntEnum):
+    """The condition of a member. Fields have it as `int`, so that later releases can add some."""
+
+    FINE = 0
+    SILENT = 1
+    STOPPED = 2
+    HUNG = 3
+    DISK_FULL = 4
+    DISK_FAILED = 5
+    WRONG_CLOCK = 6
+
+
+class Hint(Frozen):
+    """The sender's view of one member, or of itself."""
+
+    node: NodeId
+    condition: int
+    age_ms: int | None
+    """Time since the condition began, if that is known."""
+    witness: NodeId | None = None
+    """A neighbour of the member."""
+
+
+class Hints(Message, tag=140):
+    """Tells a neighbour which members it should check, if it has another view of them."""
+
+    hints: tuple[Hint, ...]
+
+
+class Goodbye(Message, tag=179):
+    """The last message of a control link that is closed on purpose."""
+
+    stops: bool
+    """Whether the sender's node stops. Otherwise it only needs this link no more."""
+
+
+class AskCondition(Message, tag=46):
+    """Checks a member; the only request on its bulk link."""
+
+    ping: NodeId | None = None
+    """A neighbour of the receiver that the sender cannot dial."""
+
+
+class OwnCondition(Message, tag=178):
+    """Answers `AskCondition`."""
+
+    condition: int
+    age_ms: int
+    wall_us: Micros
+    neighbours: tuple[NodeId, ...]
+    hears: bool = False
+    """Whether the neighbour `ping` has just answered."""
+
+
 # ---------------------------------------------------------------- roster (PROTOCOL 1.7)
 
 

@@ -25,7 +25,17 @@ from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.compression.speed import FASTEST_BYTES_S, Speed
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
-from meshpacs.mesh.protocol.messages import Closed, LinkPurpose, Message, Part, Ping, Pong
+from meshpacs.mesh.protocol.messages import (
+    Closed,
+    Goodbye,
+    Hints,
+    LinkPurpose,
+    Message,
+    Part,
+    Ping,
+    Pong,
+)
+from meshpacs.mesh.transport.dialer import RelayBusy
 from meshpacs.mesh.transport.duplicate_nodes import DuplicateNodes
 from meshpacs.mesh.transport.link import Link, Precedence
 from meshpacs.mesh.transport.metrics import Meters, is_logged
@@ -51,6 +61,9 @@ REPLACED = "replaced by a newer link"
 CLOSE_S = 1.0
 """Seconds that closing a socket may take when the node stops."""
 
+GOODBYE_S = 0.3
+"""Seconds that a stop waits until its `Goodbye` has been sent."""
+
 
 class DialFunction(Protocol):
     """Connects to a member, handshake and `Hello` included."""
@@ -71,6 +84,19 @@ class Driver(Protocol):
         """Call the engine."""
 
 
+class Watcher(Protocol):
+    """Follows the condition of members (PROTOCOL 2.7). No method waits."""
+
+    def links_changed(self) -> None:
+        """A link was established, or a dial has failed."""
+
+    def neighbour_lost(self, peer: NodeId, *, stopped: bool) -> None:
+        """A control link has failed, or its peer has said that it stops."""
+
+    def receive_hints(self, peer: NodeId, hints: Hints) -> None:
+        """A neighbour has sent hints."""
+
+
 class ManagedLink(Mutable):
     """A link and its state here."""
 
@@ -84,6 +110,11 @@ class ManagedLink(Mutable):
     """The peer broke the protocol, so its other messages are ignored."""
     incomplete: dict[int, None] = field(default_factory=dict)
     """Tokens of `Part` messages that were dropped, until their `Closed`."""
+    pings: int = 0
+    """Pings that were sent since the peer's last message."""
+    goodbye: Goodbye | None = None
+    """Why either side has closed a control link on purpose."""
+    removed: trio.Event = field(default_factory=trio.Event)
 
 
 class ConnectionManager:
@@ -107,6 +138,7 @@ class ConnectionManager:
         self._on_bulk = on_bulk
         self.pacer = pacer
         self.duplicates = DuplicateNodes(precedence.node, meters.wall)
+        self.watcher: Watcher | None = None
         self._driver: Driver
         self._nursery: trio.Nursery
         self._links: dict[NodeId, list[ManagedLink]] = {}
@@ -140,6 +172,21 @@ class ConnectionManager:
     def control(self, peer: NodeId) -> Link | None:
         managed = self._control.get(peer)
         return None if managed is None else managed.link
+
+    def neighbours(self) -> tuple[NodeId, ...]:
+        return tuple(self._control)
+
+    async def say_goodbye(self) -> None:
+        """Tell the neighbours that this node stops in order, and close their links."""
+        links = list(self._control.values())
+        for managed in links:
+            _say_goodbye(managed, stops=True)
+            managed.ended = True
+            managed.link.close("this node stops")
+        self.watcher = None
+        with trio.move_on_after(GOODBYE_S):
+            for managed in links:
+                await managed.removed.wait()
 
     # ------------------------------------------------------------ calls of the engine driver
 
@@ -176,7 +223,10 @@ class ConnectionManager:
         links = self._links.get(peer, [])
         if not everything:
             links = [managed for managed in links if managed is self._control.get(peer)]
+        is_silent = any(managed.pings > 1 for managed in links)
         for managed in links:
+            if not (everything or is_silent):
+                _say_goodbye(managed, stops=False)
             managed.ended = True
             managed.link.close(reason)
             # Removed at once, because the engine may dial again before the link is closed.
@@ -185,6 +235,9 @@ class ConnectionManager:
                     del current[peer]
         if links:
             log.info("hung_up", peer=short(peer), links=len(links), reason=reason)
+        if is_silent:
+            self.meters.of(peer).unreached(trio.current_time())
+        if is_silent or (links and everything):
             mend = "" if everything else "It is dialled again by itself."
             self.meters.of(peer).set_error(f"Hung up: {reason}.", mend, self.meters.wall())
 
@@ -199,7 +252,7 @@ class ConnectionManager:
     def unreachable_since(self, node: NodeId) -> Micros | None:
         """When a member was last seen (0: never), if a dial has failed since; else None."""
         meter = self.meters.of(node)
-        is_off = meter.unreached_us > meter.last_seen_us and not self.links_with(node)
+        is_off = meter.is_unreached and not self.links_with(node)
         return meter.last_seen_us if is_off else None
 
     def runs_twice(self, node: NodeId) -> bool:
@@ -212,6 +265,7 @@ class ConnectionManager:
             del managed.incomplete[message.token]
             unreached = (self._precedence.node, *message.unreached)
             message = replace(message, unreached=unreached[:MAX_UNREACHED_HINTS])
+        managed.pings += isinstance(message, Ping)
         if managed.link.post(message):
             managed.active_s = trio.current_time()
             return
@@ -321,7 +375,7 @@ class ConnectionManager:
 
     async def _connect(self, peer: NodeId, purpose: LinkPurpose) -> Link:
         """Dial a member; log and store the error if that fails."""
-        member = self._members().get(peer)
+        member, began_s = self._members().get(peer), trio.current_time()
         try:
             if member is None:
                 raise Unavailable("{peer} is no member any more.").format(peer=short(peer))
@@ -335,8 +389,14 @@ class ConnectionManager:
                     "dial_failed", peer=short(peer), purpose=purpose.name.lower(), cause=error.what
                 )
             meter.set_error(error.what, error.mend, self.meters.wall())
-            meter.unreached_us = meter.last_error_us
+            if not isinstance(error, RelayBusy) and peer not in self._control:
+                meter.unreached(began_s)
+                self._note_change()
             raise
+
+    def _note_change(self) -> None:
+        if self.watcher is not None:
+            self.watcher.links_changed()
 
     # ------------------------------------------------------------ serving
 
@@ -369,6 +429,7 @@ class ConnectionManager:
         await self._driver.tell(
             lambda engine, now: engine.greeted(link.peer, link.roster, now, outbound=link.outbound)
         )
+        self._note_change()
 
     def _add(self, link: Link) -> ManagedLink:
         managed = ManagedLink(link, link.peer, trio.current_time())
@@ -411,7 +472,9 @@ class ConnectionManager:
         meter.messages_in += counts.messages_in
         meter.messages_out += counts.messages_out
         self.meters.counters.ended(managed.link)
-        meter.seen(self.meters.wall() if managed.active_s else 0)
+        if managed.link.purpose not in (LinkPurpose.CONTROL, LinkPurpose.DIRECT):  # see `_read`
+            meter.seen(self.meters.wall())
+        managed.removed.set()
         await managed.link.aclose()
 
     async def _serve_control(self, managed: ManagedLink) -> None:
@@ -435,11 +498,15 @@ class ConnectionManager:
             return effects + engine.linked(peer, now, outbound=managed.link.outbound)
 
         await self._driver.tell(linked)
+        self._note_change()
         try:
             await self._read(managed)
         finally:
             if self._control.get(peer) is managed:
                 del self._control[peer]
+        goodbye = managed.goodbye
+        if self.watcher and peer not in self._control and (goodbye is None or goodbye.stops):
+            self.watcher.neighbour_lost(peer, stopped=goodbye is not None)
         if not managed.ended:
             managed.ended = True
             await self._driver.tell(lambda engine, now: engine.unlinked(peer, now))
@@ -481,8 +548,10 @@ class ConnectionManager:
         async def deliver(message: Message) -> None:
             if self.duplicates.receive(peer, message):
                 return
-            managed.active_s = trio.current_time()
+            managed.active_s, managed.pings = trio.current_time(), 0
             self.meters.of(peer).seen(self.meters.wall())
+            if not direct and self._receive_monitoring(managed, message):
+                return
             if direct and isinstance(message, Pong) and self._is_called(peer):
                 self.meters.of(peer).clear_error()
 
@@ -503,8 +572,21 @@ class ConnectionManager:
             end_broken(error)
         except Unavailable as error:
             log.info("link_lost", peer=short(peer), cause=error.what)
-            if not direct:  # the dialer closes those that are idle
+            if not direct and managed.goodbye is None:  # the dialer closes idle direct links
                 self.meters.of(peer).set_error(error.what, error.mend, self.meters.wall())
+
+    def _receive_monitoring(self, managed: ManagedLink, message: Message) -> bool:
+        """Handle a message that is not for the engine; False for all others."""
+        if isinstance(message, Goodbye):
+            managed.goodbye = message
+        elif isinstance(message, Hints) and self.watcher is not None:
+            self.watcher.receive_hints(managed.peer, message)
+        return isinstance(message, Goodbye | Hints)
+
+
+def _say_goodbye(managed: ManagedLink, *, stops: bool) -> None:
+    managed.goodbye = Goodbye(stops)
+    managed.link.post(managed.goodbye)
 
 
 def _stays_open(managed: ManagedLink) -> bool:

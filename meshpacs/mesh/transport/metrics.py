@@ -5,6 +5,7 @@ all links of all nodes.
 """
 
 from collections.abc import Callable, Iterable
+from math import inf
 
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.limits import MAX_MEMBERS
@@ -105,8 +106,14 @@ class Meter(Mutable):
     last_error: str = ""
     last_error_us: Micros = 0
     mend: str = ""
-    unreached_us: Micros = 0
-    """When a dial to the peer last failed; 0 for never. A lost or closed link does not count."""
+    unreached_s: float = -inf
+    """When the last failed dial began, or keepalives failed, in trio's clock."""
+    is_unreached: bool = False
+    """Whether a dial has failed since the peer was last seen on a link."""
+
+    def unreached(self, at_s: float) -> None:
+        """Note that the peer did not answer at this time."""
+        self.unreached_s, self.is_unreached = max(self.unreached_s, at_s), True
 
     def set_error(self, what: str, mend: str, wall_us: Micros) -> None:
         """Store the last error with this peer, and the remedy."""
@@ -122,6 +129,7 @@ class Meter(Mutable):
     def seen(self, wall_us: Micros) -> None:
         """Note that a message came from this peer."""
         self.last_seen_us = max(self.last_seen_us, wall_us)
+        self.is_unreached = False
 
 
 class Meters:

@@ -9,7 +9,7 @@ import trio
 
 from meshpacs.common import workers
 from meshpacs.common.ids import Micros
-from meshpacs.common.phrases import phrase
+from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problems import Health, Problem
 
 CHECK_S = 2.0
@@ -92,3 +92,9 @@ def day_of(unix_us: Micros) -> str:
     year, month, day, _, _, _, weekday, *_ = time.localtime(unix_us // 1_000_000)
     template = "{weekday}, {year}-{month:02}-{day:02}"
     return phrase(template, weekday=WEEKDAYS[weekday], year=year, month=month, day=day)
+
+
+def time_of(unix_us: Micros, now_us: Micros) -> str:
+    """The hour and minute of a time, with its day if that is not today."""
+    day, minute = day_of(unix_us), time.strftime("%H:%M", time.localtime(unix_us // 1_000_000))
+    return minute if day == day_of(now_us) else joined(day, minute, by=", ")

@@ -1,7 +1,6 @@
 """`meshpacs health`: the problems of `status`, and risks to studies.
 
-`status` says whether this node works now, `health` whether an administrator must act: a member that
-is closed at night is no problem, a study without a copy is one.
+Both have the same verdicts on members. A study without a copy is a problem only here.
 """
 
 import math
@@ -16,23 +15,25 @@ from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.members import Role, version_number
-from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component
-from meshpacs.mesh.replication.presence import GONE_HOURS
 from meshpacs.node.core.checks import CHECK_S, day_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.checks import erasure_problems
 from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.erasure.views import ErasureView
-from meshpacs.node.health.status_report import StatusReporter, unreachable_problem
-from meshpacs.node.health.views import ArchiveView, HealthView, PeerState, PeerView, StatusView
+from meshpacs.node.health.status_report import StatusReporter
+from meshpacs.node.health.views import (
+    ArchiveView,
+    HealthView,
+    PeerState,
+    PeerView,
+    StatusView,
+    Verdict,
+)
 from meshpacs.node.replication.checks import copy_problems
 from meshpacs.node.replication.replicator import CopyService
-from meshpacs.node.replication.views import CopiesView, CopyMemberView
-
-OVERDUE_HOURS = 2
-"""Missed hours of usual online time before a member is reported: it may only be restarting."""
+from meshpacs.node.replication.views import CopiesView
 
 SETTLED_US = 3600 * SECOND
 """Time that a node has to make its first copies, after a start or a change of its configuration."""
@@ -93,7 +94,7 @@ def assess(
     now_us: Micros,
     erasures: Sequence[ErasureView] = (),
 ) -> HealthView:
-    """Judge a node. `status` is a report without the members that cannot be reached."""
+    """Judge a node."""
     configured_us = now_us - status.config.in_force_since_us
     settled = min(status.uptime_us, configured_us) > SETTLED_US
     absent = {peer.node for peer in peers if peer.state is PeerState.UNREACHABLE}
@@ -102,7 +103,7 @@ def assess(
     has_copies = status.role is Role.MEMBER
     of_mesh = [
         *(of_copies if has_copies else ()),
-        *_member_problems(copies, peers),
+        *_member_notes(copies, peers),
         *erasure_problems(erasures, status.node, away, now_us, is_founder=status.founder),
         *_version_problems(status.version, peers),
     ]
@@ -118,57 +119,34 @@ def assess(
         troubles=tuple(problem for problem in found if problem.level is not Health.FINE),
         notes=tuple(problem for problem in found if problem.level is Health.FINE),
         uncopied=has_copies and copies.least > 1 and bool(copies.owed or copies.arriving),
+        members=status.members,
     )
 
 
 # ---------------------------------------------------------------- members
 
 
-def _member_problems(copies: CopiesView, peers: Sequence[PeerView]) -> Iterator[Problem]:
+def _member_notes(copies: CopiesView, peers: Sequence[PeerView]) -> Iterator[Problem]:
     if copies.away_until_us:
         yield Problem(
             Health.FINE,
             "This node has announced that it is away until {day}.",
             "`meshpacs away --off` withdraws this.",
         ).format(day=day_of(copies.away_until_us))
-    members = {member.node: member for member in copies.members}
-    expected = [peer for peer in peers if peer.expected]
-    nobody = all(peer.state is PeerState.UNREACHABLE for peer in expected)
-    for peer in peers:
-        if peer.away_until_us:
-            yield Problem(Health.FINE, "{name} is away until {day}.").format(
-                name=peer.name, day=day_of(peer.away_until_us)
-            )
-        else:
-            yield from _absence(peer, members.get(peer.node), nobody=nobody)
-
-
-def _absence(peer: PeerView, member: CopyMemberView | None, *, nobody: bool) -> Iterator[Problem]:
-    """Report a member that should be online. `nobody`: no member that should be online is."""
-    if member is not None and member.absent_hours >= OVERDUE_HOURS:
-        what = "{name} has been absent for {hours} hours in which it is usually online. {copies}"
-        if member.gone:
-            copies = phrase("Its copies are being replaced at other clinics.")
-            remedy = "Ask that clinic. If it does not return, the founder can revoke it."
-        else:
-            copies = phrase("After {hours} such hours its copies are replaced.", hours=GONE_HOURS)
-            remedy = "Ask that clinic. If it is closed, `meshpacs away --until DAY` announces that."
-        yield Problem(Health.DEGRADED, what, remedy).format(
-            name=peer.name, hours=member.absent_hours, copies=copies
-        )
-    elif (
-        peer.state is PeerState.UNREACHABLE
-        and peer.expected
-        and (nobody or member is None or not member.takes_part)
-    ):
-        yield unreachable_problem(peer)
+    for peer in peers:  # the problems among the verdicts are those of `status`
+        if peer.finding.level is Health.FINE and peer.verdict not in (
+            Verdict.ONLINE,
+            Verdict.UNKNOWN,
+        ):
+            yield peer.finding
 
 
 def _version_problems(own: str, peers: Sequence[PeerView]) -> Iterator[Problem]:
     older = [
         peer.name
         for peer in peers
-        if peer.version and version_number(peer.version) < version_number(own)
+        if peer.verdict is not Verdict.TOO_OLD
+        and () < version_number(peer.version) < version_number(own)
     ]
     newer = [peer.name for peer in peers if version_number(peer.version) > version_number(own)]
     if older:

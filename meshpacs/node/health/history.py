@@ -21,7 +21,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.recent_events import SHOWN, recent_events
 from meshpacs.node.health import history_views
 from meshpacs.node.health.status_report import StatusReporter
-from meshpacs.node.health.views import PeerState, PeerView, StatusView
+from meshpacs.node.health.views import PeerState, PeerView, StatusView, Verdict
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.replication.views import CopiesView
 
@@ -64,7 +64,6 @@ class MeshHistory:
         self._has_new_events = False
         self._counted_s = -inf
         self._missed = Counter[NodeId]()
-        self._seen_us: dict[NodeId, int] = {}
         self._traffic: deque[tuple[float, dict[NodeId, tuple[int, int]]]] = deque(maxlen=2)
         """The last two readings of all members' bytes in and out."""
         self._file = JsonFile(context.home.history, _History)
@@ -115,34 +114,22 @@ class MeshHistory:
     def note_minute(self, peers: Sequence[PeerView]) -> None:
         """Count a minute for each member whose state is known."""
         self._rates(peers)
-        online = {peer: state for peer in peers if (state := self._is_online(peer)) is not None}
+        known = [each for each in peers if each.verdict not in (Verdict.UNKNOWN, Verdict.SUSPENDED)]
+        online = {peer: peer.state is not PeerState.UNREACHABLE for peer in known}
         if sum(peer.expected for peer in online) > 1 and not any(online.values()):
             online = {}  # more likely this node is cut off than all others
         day = self._history.members.setdefault(self._today().isoformat(), {})
         _forget_old(self._history.members)
         _count(day, self._context.node, "online")
         for peer, is_online in online.items():
-            _count(day, peer.node, "online" if is_online else ("closed", "missed")[peer.expected])
+            is_missed = peer.expected and peer.verdict in (Verdict.SILENT, Verdict.STOPPED)
+            _count(day, peer.node, "online" if is_online else ("closed", "missed")[is_missed])
             if is_online and self._missed.pop(peer.node, 0) >= OUTAGE_MINUTES:
                 log.info("member_back", peer=short(peer.node))
-            elif not is_online and peer.expected:
+            elif is_missed:
                 self._missed[peer.node] += 1
                 if self._missed[peer.node] == OUTAGE_MINUTES:
                     log.info("member_missed", peer=short(peer.node))
-
-    def _is_online(self, peer: PeerView) -> bool | None:
-        """Whether a member is online; None if unknown, as non-neighbours are rarely heard."""
-        before_us = self._seen_us.get(peer.node, peer.last_seen_us)
-        self._seen_us[peer.node] = peer.last_seen_us
-        match peer.state:
-            case PeerState.LINKED:
-                return True
-            case PeerState.UNREACHABLE:
-                return False
-            case _ if peer.last_seen_us > before_us:
-                return True
-            case _:  # a dial to a host that is off takes long
-                return False if peer.state is PeerState.DIALLING and peer.last_error else None
 
     async def _count_storage(self, older_s: float) -> None:
         if trio.current_time() - self._counted_s >= older_s:

@@ -21,6 +21,11 @@ ROUTES.call("GET /v1/counters", "status", StatusReporter.counters, "counters")
 ROUTES.call("POST /v1/trails/test", "query_path", QueryPath.test)
 
 
+@ROUTES.add("GET /v1/peers/all")
+async def _overlay(status: StatusReporter) -> object:
+    return await status.overlay()
+
+
 @ROUTES.add("GET /v1/trails")
 async def _traces(status: StatusReporter, names: Names, *, query: str = "") -> object:
     return {"trails": [trace_json(trace, names()) for trace in await status.trails(query)]}

@@ -1,7 +1,7 @@
 """`StatusReporter`: the reports of `meshpacs status`, `peers` and `trails`."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 import trio
@@ -12,19 +12,24 @@ from meshpacs.archive.index.reader import Counts
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.members import Member, Role
-from meshpacs.common.phrases import joined, phrase
+from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.query_traces import Trail
 from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, is_usual, unpack_hours
+from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.checks import CHECK_S, Report
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.own_addresses import only_loopback, reach
+from meshpacs.node.health.member_monitor import MemberMonitor
+from meshpacs.node.health.overlay import overlay_of
+from meshpacs.node.health.verdicts import ABSENT, Observation, judge
 from meshpacs.node.health.views import (
     ArchiveView,
+    OverlayView,
     PeerState,
     PeerView,
     QueryCopyView,
@@ -32,13 +37,14 @@ from meshpacs.node.health.views import (
     RosterView,
     StatusView,
     TextIndexView,
+    VerdictView,
 )
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.relay_links import RelayLinks
 from meshpacs.node.storage_commitment import GIVEN_UP, CommitmentStore, CommitmentsView
 
-CLOCK_OFFSET_US = 60_000_000
-"""Offset of a peer's clock from which `status` warns. From five minutes on queries are refused."""
+SURVEY_S = 30.0
+"""Seconds that `peers --all` waits for the members."""
 
 RELAYS_FOUND_US = 60_000_000
 """The time after a start that a node has to find the relays that it needs."""
@@ -50,16 +56,6 @@ SHOWN_LOSSES = 10
 """Maximum studies with lost instances that `status` names."""
 
 
-class PeerTimes(Frozen):
-    """The engine's times for one member."""
-
-    last_heard_us: Micros
-    """Unix microseconds; 0 for never."""
-    round_trip_us: Micros | None = None
-    offset_us: Micros | None = None
-    outbound: bool = False
-
-
 class StatusReporter(Component):
     """Collects the state of this node, of its peers and links, and query traces."""
 
@@ -68,6 +64,8 @@ class StatusReporter(Component):
     _disk_monitor: DiskMonitor
     _relay_links: RelayLinks
     _commitment_store: CommitmentStore
+    _monitor: MemberMonitor
+    _absent_hours: Callable[[NodeId], int]
 
     async def trails(self, start: str = "") -> tuple[QueryTraceView, ...]:
         """The last queries that passed this node, the oldest first.
@@ -102,53 +100,35 @@ class StatusReporter(Component):
             members[node] = Member(node, short(node), Role.OBSERVER)
         names = context.names()
         members = {node: replace(m, name=names.get(node, m.name)) for node, m in members.items()}
-        times = await context.engine_driver.call(
-            lambda engine, now: (self._peer_times(engine, now, members), [])
-        )
+        seen = await self._monitor.observe()
         views = [
-            self._peer_view(member, times[node], suspended=node in state.suspended)
+            self._peer_view(
+                member, seen.get(node, Observation(None)), suspended=node in state.suspended
+            )
             for node, member in members.items()
         ]
         return tuple(sorted(views, key=lambda view: (view.name.casefold(), view.node)))
 
-    def _peer_times(
-        self, engine: Engine, now: Micros, members: Iterable[NodeId]
-    ) -> dict[NodeId, PeerTimes]:
-        wall = self._context.clock.wall()
-        times: dict[NodeId, PeerTimes] = {}
-        for node in members:
-            heard = engine.failure_detector.last_heard(node)
-            last_heard_us = 0 if heard is None else heard - now + wall
-            peer = engine.peers.get(node)
-            if peer is None:
-                times[node] = PeerTimes(last_heard_us)
-            elif not peer.rtt_us:  # not measured yet
-                times[node] = PeerTimes(last_heard_us, outbound=peer.outbound)
-            else:
-                times[node] = PeerTimes(last_heard_us, peer.rtt_us, peer.offset_us, peer.outbound)
-        return times
+    async def overlay(self, valid_s: float = 0, wait_s: float = SURVEY_S) -> OverlayView:
+        """Ask all members for their neighbours, unless the answers are younger than `valid_s`."""
+        context, named = self._context, await self._monitor.survey(valid_s, wait_s)
+        return overlay_of(context.node, context.config.config.name, await self.peers(), named)
 
-    def _peer_view(self, member: Member, times: PeerTimes, *, suspended: bool) -> PeerView:
+    def _peer_view(self, member: Member, seen: Observation, *, suspended: bool) -> PeerView:
         context = self._context
         connections, node = context.connections, member.node
         meter = connections.meters.of(node)
         control = connections.control(node)
         open_links = [link.meter for link in connections.links_with(node)]
-        seen_us = max(meter.last_seen_us, times.last_heard_us)
+        seen_us = max(meter.last_seen_us, seen.heard_us)
         if suspended:
             state = PeerState.SUSPENDED
+        elif seen.condition in ABSENT:
+            state = PeerState.UNREACHABLE
         elif control is not None:
             state = PeerState.LINKED
-        elif connections.dialling(node):
-            state = PeerState.DIALLING
-        elif meter.unreached_us > seen_us:
-            state = PeerState.UNREACHABLE
         else:
-            state = PeerState.IDLE
-        if control is not None:
-            address = control.address
-        else:
-            address = member.addresses[0] if member.addresses else ""
+            state = PeerState.DIALLING if connections.dialling(node) else PeerState.IDLE
         names = context.names()
         wall_s, away_until_s = context.clock.wall_s(), member.away_until_s
         hours = unpack_hours(member.hours) if member.hours else ALWAYS
@@ -158,29 +138,37 @@ class StatusReporter(Component):
         if suspended:
             error = context.roster.exclusion_reason(node)
             remedy = "Revoke the one that was not invited, and send the other a new invite."
+        relays = tuple(names[relay] for relay in member.relays if relay in names)
+        verdict, finding = judge(
+            member, seen, context.clock.wall(), error=(error, remedy), relays=relays,
+            absent_hours=self._absent_hours(node), suspended=suspended,
+        )  # fmt: skip
         return PeerView(
             node=node,
             name=member.name,
+            verdict=verdict,
+            since_us=seen.since_us,
+            finding=finding,
             role=member.role,
             state=state,
-            address=address,
+            address=_address(member, control),
             addresses=member.addresses,
-            outbound=times.outbound,
+            outbound=control is not None and control.outbound,
             version=control.version if control is not None else member.version,
-            round_trip_us=times.round_trip_us,
+            round_trip_us=seen.round_trip_us,
             last_seen_us=seen_us,
             bytes_in=meter.bytes_in + sum(link.bytes_in for link in open_links),
             bytes_out=meter.bytes_out + sum(link.bytes_out for link in open_links),
             messages_in=meter.messages_in + sum(link.messages_in for link in open_links),
             messages_out=meter.messages_out + sum(link.messages_out for link in open_links),
             messages_dropped=meter.dropped,
-            clock_offset_us=times.offset_us,
+            clock_offset_us=seen.offset_us,
             last_error=error,
             mend=remedy,
             blamed=meter.blamed,
             away_until_us=away_until_s * 1_000_000 if away_until_s > wall_s else 0,
             expected=away_until_s <= wall_s and is_usual(hours, wall_s // HOUR_S),
-            relays=tuple(names[relay] for relay in member.relays if relay in names),
+            relays=relays,
         )
 
     # ------------------------------------------------------------ this node
@@ -188,8 +176,8 @@ class StatusReporter(Component):
     async def report(self, *, for_health: bool = False) -> StatusView:
         """Everything that `meshpacs status` shows. Errors are part of the report.
 
-        `health` judges members that cannot be reached and missing studies itself. It needs no
-        counts of the archive, which take a while with millions of instances.
+        `health` judges missing studies itself. It needs no counts of the archive, which take a
+        while with millions of instances.
         """
         context = self._context
         peers = await self.peers()
@@ -197,7 +185,7 @@ class StatusReporter(Component):
         commitments, commitment_problems = await self._commitments()
         own = context.roster.members().get(context.node)
         problems = [*archive_problems, *commitment_problems]
-        problems += self._problems(peers, unreachable=not for_health)
+        problems += self._problems(peers)
         problems += await context.checks.run(Report.HEALTH if for_health else Report.STATUS)
         problems.sort(key=lambda problem: -problem.level)
         founder = context.stored_identity.founder
@@ -231,6 +219,9 @@ class StatusReporter(Component):
             commitments=commitments,
             copies_least=context.config.config.copies_least,
             reached=self._relay_links.view(),
+            members=tuple(
+                VerdictView(p.node, p.name, p.verdict, p.since_us, p.finding) for p in peers
+            ),
         )
 
     def _server_addresses(self, purpose: str) -> tuple[str, ...]:
@@ -356,7 +347,7 @@ class StatusReporter(Component):
             )
         return view, problems
 
-    def _problems(self, peers: tuple[PeerView, ...], *, unreachable: bool) -> Iterator[Problem]:
+    def _problems(self, peers: tuple[PeerView, ...]) -> Iterator[Problem]:
         context = self._context
         why = context.roster.exclusion_reason(context.node)
         if why:
@@ -394,10 +385,8 @@ class StatusReporter(Component):
             ).format(listed=listed)
         yield from self._duplicates()
         yield from self._reach_problems(peers)
-        for peer in peers:
-            if unreachable and peer.state is PeerState.UNREACHABLE and not peer.away_until_us:
-                yield unreachable_problem(peer)
-            yield from self._peer_problems(peer)
+        if context.node not in context.roster.state.revoked:
+            yield from (peer.finding for peer in peers if peer.finding.level is not Health.FINE)
 
     def _duplicates(self) -> Iterator[Problem]:
         """Name homes that run twice."""
@@ -440,31 +429,13 @@ class StatusReporter(Component):
                 "{remedy} Or let a relay join: `meshpacs invite --role relay`.",
             ).format(remedy=remedy)
 
-    def _peer_problems(self, peer: PeerView) -> Iterator[Problem]:
-        if peer.state is PeerState.SUSPENDED:
-            yield Problem(Health.DEGRADED, "{name} is suspended. {error}", peer.mend).format(
-                name=peer.name, error=peer.last_error
-            )
-        offset = peer.clock_offset_us
-        if offset is not None and abs(offset) > CLOCK_OFFSET_US:
-            direction = phrase("ahead of") if offset > 0 else phrase("behind")
-            yield Problem(
-                Health.DEGRADED,
-                "The clock of {name} is {n} s {direction} this one.",
-                "Set the clocks of both hosts by NTP.",
-            ).format(name=peer.name, n=abs(offset) // 1000000, direction=direction)
 
-
-def unreachable_problem(peer: PeerView) -> Problem:
-    """The problem that a member cannot be reached."""
-    moved = (
-        "If the clinic has moved, `meshpacs peers --address {name!r} HOST:PORT` tells its new "
-        "address."
-    )
-    remedy = joined(peer.mend, phrase(moved, name=peer.name))
-    return Problem(Health.DEGRADED, "{name} cannot be reached. {error}", remedy).format(
-        name=peer.name, error=peer.last_error
-    )
+def _address(member: Member, control: Link | None) -> str:
+    """Where a member listens. An inbound link has only its host: the port is a source port."""
+    if control is not None and control.outbound:
+        return control.address
+    host = control.address.rpartition(":")[0] if control else None
+    return min(member.addresses, key=lambda each: each.rpartition(":")[0] != host, default="")
 
 
 def _trace_view(trace: Trail, heard_us: Micros) -> QueryTraceView:

@@ -15,6 +15,36 @@ from meshpacs.node.membership.views import ReachView
 from meshpacs.node.storage_commitment import CommitmentsView
 
 
+class Verdict(StrEnum):
+    """How a member is, as `verdicts.judge` decides; `docs/monitoring.md` explains each."""
+
+    ONLINE = "online"
+    RELAYED = "relayed"
+    TOO_OLD = "too_old"
+    CLOSED = "closed"
+    AWAY = "away"
+    STOPPED = "stopped"
+    SILENT = "silent"
+    HUNG = "hung"
+    DISK_FULL = "disk_full"
+    DISK_FAILED = "disk_failed"
+    WRONG_CLOCK = "wrong_clock"
+    SUSPENDED = "suspended"
+    UNKNOWN = "unknown"
+
+
+class VerdictView(Frozen):
+    """The verdict on another member."""
+
+    node: NodeId
+    name: str
+    verdict: Verdict
+    since_us: Micros
+    """Since when the member is online, absent or unwell, as far as is known; otherwise 0."""
+    finding: Problem
+    """The verdict as a sentence, with its level and remedy."""
+
+
 class HealthView(Frozen):
     """The report of `meshpacs health`."""
 
@@ -26,6 +56,7 @@ class HealthView(Frozen):
     """Information that changes no exit code."""
     uncopied: bool = False
     """Whether studies lack copies. For some days that is only a note."""
+    members: tuple[VerdictView, ...] = ()
 
 
 class PeerState(StrEnum):
@@ -35,22 +66,20 @@ class PeerState(StrEnum):
     """There is a control link: the member is a neighbour."""
     DIALLING = "dialling"
     UNREACHABLE = "unreachable"
-    """The last attempt failed, see `last_error`."""
+    """A dial, keepalives or a query have failed, and the member has not been heard since."""
     IDLE = "idle"
     """No link is needed now. Queries reach this member through others."""
     SUSPENDED = "suspended"
     """Its invite was used twice, so it is neither queried nor answered."""
 
 
-class PeerView(Frozen):
+class PeerView(VerdictView):
     """Another member, as seen by this node."""
 
-    node: NodeId
-    name: str
     role: Role
     state: PeerState
     address: str
-    """`host:port` of the current link, otherwise the first advertised one, or empty."""
+    """`host:port` that this node has dialled, otherwise an advertised one, or empty."""
     addresses: tuple[str, ...]
     outbound: bool
     """Whether this node opened the control link."""
@@ -76,6 +105,31 @@ class PeerView(Frozen):
     """Whether it is usually online at this hour, and not away."""
     relays: tuple[str, ...] = ()
     """Names of the members through which it is called, because nobody can dial it."""
+
+
+class OverlayMemberView(Frozen):
+    """A member and the neighbours that it names; None if it has not answered."""
+
+    node: NodeId
+    name: str
+    neighbours: tuple[NodeId, ...] | None
+
+
+class OverlayView(Frozen):
+    """The report of `meshpacs peers --all`."""
+
+    peers: tuple[PeerView, ...]
+    members: tuple[OverlayMemberView, ...]
+    """All members, this node first."""
+    links: tuple[tuple[NodeId, NodeId], ...]
+    one_sided: tuple[tuple[NodeId, NodeId], ...]
+    """Links that the first member names, while the second does not or cannot be reached."""
+    components: tuple[tuple[NodeId, ...], ...]
+    """The groups that `links` connect, this node's first."""
+    unlisted: tuple[NodeId, ...]
+    """Members that are not absent and have named no neighbours. Links between two are missing."""
+    split: bool
+    """Whether there are several components, and missing links cannot explain that."""
 
 
 class QueryCopyView(Frozen):
@@ -180,3 +234,4 @@ class StatusView(Frozen):
     copies_least: int = 0
     """How many clinics shall hold each study; 0: replication is off."""
     reached: ReachView = field(default_factory=ReachView)
+    members: tuple[VerdictView, ...] = ()

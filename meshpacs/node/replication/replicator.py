@@ -344,6 +344,11 @@ class CopyService:
         await self._catch_up(parts)
         return await parts.report.leases(study_uid)
 
+    def absent_hours(self, node: NodeId) -> int:
+        """The usual hours that a member has missed since it was last online."""
+        known = self._parts.contacts.attendance.get(node) if self._parts else None
+        return known.absent_hours if known else 0
+
     def _working_parts(self) -> _Parts:
         if self._parts is None:
             raise LocalFault(

@@ -6,8 +6,10 @@ import trio
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from meshpacs.common.limits import MAX_MONITORED_MEMBERS
+from meshpacs.common.problems import Health
 from meshpacs.node.health.history_views import MemberHistoryView
-from meshpacs.node.health.views import PeerState, PeerView, StatusView
+from meshpacs.node.health.views import PeerState, PeerView, StatusView, Verdict
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.web.page.members import EXPIRY_S
 from meshpacs.web.page.mesh_drawing import Clinic, draw
@@ -17,6 +19,8 @@ from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, get, post, t
 COUNT_S = 30.0
 """Seconds for which the number of problems is kept, since each view shows it."""
 
+OVERLAY_S, OVERLAY_WAIT_S = 120.0, 2.0
+"""Seconds for which the members' lists of neighbours are kept, and that the view waits for them."""
 
 BUSY_BYTES_PER_S = 2_000
 """The rate above which a link carries more than its maintenance traffic."""
@@ -62,14 +66,17 @@ class MeshViews(Views):
         """Send a query for no study, and show its path."""
         path = await self._node.query_path.test()
         values = await self._values(request)
-        clinics = values["members"]
-        values |= {"drawing": draw(clinics, path), "names": {c.node: c.name for c in clinics}}
+        values["drawing"] = draw(values["members"], path)
         return self._writer.page(request, "mesh_test.html", query=path, **values)
 
     async def _values(self, request: Request) -> dict[str, Any]:
         node, texts = self._node, texts_of(request)
+        peers, overlay = await node.status.peers(), None
+        if len(peers) < MAX_MONITORED_MEMBERS:
+            overlay = await node.status.overlay(OVERLAY_S, OVERLAY_WAIT_S)
+            peers = overlay.peers
         health, status = await node.health.report(), await node.status.report()
-        peers, copies = await node.status.peers(), await node.copies.overview()
+        copies = await node.copies.overview()
         self._note_count(len(health.troubles) + bool(status.archive.conflicts))
         node.history.note_storage(status, copies)
         history = await node.history.view()
@@ -79,6 +86,7 @@ class MeshViews(Views):
             own_clinic(texts, status, copies),
             *(other_clinic(texts, p, members.get(p.node), seen.get(p.node)) for p in peers),
         ]
+        names = {clinic.node: clinic.name for clinic in clinics}
         return {
             "health": health,
             "conflicts": status.archive.conflicts,
@@ -87,7 +95,10 @@ class MeshViews(Views):
             "history": history,
             "seen": seen,
             "members": clinics,
-            "drawing": draw(clinics),
+            "names": names,
+            "named": lambda nodes: ", ".join(names[each] for each in nodes),
+            "overlay": overlay,
+            "drawing": overlay and draw(clinics, overlay),
         }
 
 
@@ -112,32 +123,23 @@ def other_clinic(
     texts: Texts, peer: PeerView, member: CopyMemberView | None, history: MemberHistoryView | None
 ) -> Clinic:
     """Another member, in words that need no knowledge of networks."""
-    seen = texts.moment(peer.last_seen_us)
-    match peer.state:
-        case PeerState.SUSPENDED:
-            state, words = "off", texts("mesh.suspended")
-        case PeerState.UNREACHABLE if peer.away_until_us:
-            state, words = "slow", texts("mesh.away", until=texts.moment(peer.away_until_us))
-        case PeerState.UNREACHABLE if not peer.expected:
-            state, words = "slow", texts("mesh.closed", seen=seen)
-        case PeerState.UNREACHABLE:
-            state, words = "off", texts("mesh.unreachable", seen=seen)
-        case _ if peer.relays and peer.state is not PeerState.LINKED:
-            state, words = "on", texts("mesh.relayed", relays=", ".join(peer.relays))
-        case _:
-            state, words = "on", texts("mesh.online")
-    label = (
-        f"{texts.number(max(1, round(peer.round_trip_us / 1000)))} ms" if peer.round_trip_us else ""
-    )
-    words += f", {label}" if label else ""
-    link = {PeerState.LINKED: "direct", PeerState.UNREACHABLE: "down"}.get(peer.state, "")
-    facts = [] if peer.state is PeerState.LINKED else [(texts("mesh.last_seen"), seen)]
+    words = verdict = texts(f"verdicts.{peer.verdict}")
+    if peer.since_us and peer.verdict not in (Verdict.AWAY, Verdict.RELAYED, Verdict.TOO_OLD):
+        words = texts("mesh.since", verdict=verdict, time=texts.moment(peer.since_us))
+    is_off = peer.state in (PeerState.UNREACHABLE, PeerState.SUSPENDED)
+    if peer.finding.level is not Health.FINE:
+        state = "off" if is_off else "slow"
+    else:
+        state = "idle" if is_off or peer.verdict is Verdict.UNKNOWN else "on"
+    if peer.state is PeerState.LINKED and peer.round_trip_us:
+        facts = [(texts("mesh.ping"), f"{texts.number(max(1, peer.round_trip_us // 1000))} ms")]
+    else:
+        facts = [(texts("mesh.last_seen"), texts.moment(peer.last_seen_us))]
+    rates = ""
     if history and max(history.bytes_in_per_s, history.bytes_out_per_s) >= BUSY_BYTES_PER_S:
-        label = (
-            f"↓ {texts.size(history.bytes_in_per_s)}/s ↑ {texts.size(history.bytes_out_per_s)}/s"
-        )
-        link = "busy" if link == "direct" else link
-        facts.append((texts("mesh.transfer"), label))
+        received, sent = texts.size(history.bytes_in_per_s), texts.size(history.bytes_out_per_s)
+        rates = texts("mesh.rates", received=received, sent=sent)
+        facts.append((texts("mesh.transfer"), rates))
     if member is not None and member.takes_part:
         free = max(0, member.offered_bytes - member.used_bytes)
         facts += [
@@ -146,4 +148,8 @@ def other_clinic(
         ]
         if member.online:
             facts.append((texts("mesh.space"), texts.size(free)))
-    return Clinic(peer.node, peer.name, state, words, tuple(facts), link, label, peer.relays)
+    is_online = peer.verdict is Verdict.ONLINE
+    return Clinic(
+        peer.node, peer.name, state, words, tuple(facts), rates, peer.relays,
+        "" if is_online else verdict, None if is_online else peer.finding,
+    )  # fmt: skip

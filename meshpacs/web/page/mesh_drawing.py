@@ -5,13 +5,15 @@ clinics lie on one ellipse: then no link passes through a third one.
 """
 
 from collections.abc import Mapping, Sequence
-from math import cos, sin, tau
+from math import asin, copysign, cos, sin, sqrt, tau
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.problems import Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.node.health.history_views import QueryPathView
+from meshpacs.node.health.views import OverlayView
 
-MOST_LABELLED, MOST_NAMED, MOST_DRAWN = 8, 24, 200
+MOST_LABELLED, MOST_NAMED, MOST_DRAWN = 8, 40, 200
 """The maximum clinics for labelled links, for named clinics, and for any drawing."""
 
 NAME_CHARACTERS = 20
@@ -23,16 +25,18 @@ class Clinic(Frozen):
     node: NodeId
     name: str
     state: str
-    """`on`, `slow` or `off`, which is also the colour of its dot."""
+    """`on`, `idle`, `slow` or `off`, which is also the colour of its dot."""
     words: str
     """Its state in words."""
     facts: tuple[tuple[str, str], ...]
     """Names and values."""
-    link: str = ""
-    """From this node: `direct`, `busy` (with a transfer), `down`, or none."""
-    link_label: str = ""
+    rates: str = ""
+    """The speed of a running transfer with this node."""
     relays: tuple[str, ...] = ()
     """The names of the members through which it is reached."""
+    verdict: str = ""
+    finding: Problem | None = None
+    """Like `verdict`, only for a member that is not simply online."""
 
 
 class Spot(Frozen):
@@ -42,6 +46,8 @@ class Spot(Frozen):
     x: float
     y: float
     label: str
+    side: str
+    """Where the label is: `above`, `below`, `left` or `right`."""
 
 
 class Line(Frozen):
@@ -63,12 +69,12 @@ class Drawing(Frozen):
     lines: tuple[Line, ...]
 
 
-def draw(clinics: Sequence[Clinic], path: QueryPathView | None = None) -> Drawing | None:
-    """The links of the first clinic, which is this one; or all links and the path of a query."""
+def draw(clinics: Sequence[Clinic], view: OverlayView | QueryPathView) -> Drawing | None:
+    """The overlay, or the path of a query over it. The first clinic is this one."""
     if not 1 < len(clinics) <= MOST_DRAWN:
         return None
     spots = {each.node: _spot(each, place, len(clinics)) for place, each in enumerate(clinics)}
-    lines = _own_links(list(spots.values())) if path is None else _query_links(spots, path)
+    lines = _links(spots, view) if isinstance(view, OverlayView) else _query_links(spots, view)
     return Drawing(tuple(spots.values()), tuple(lines))
 
 
@@ -76,20 +82,32 @@ def _spot(clinic: Clinic, place: int, count: int) -> Spot:
     angle = tau * (place / count + (0.5 if count == 2 else 0.75))  # this clinic: left, or on top
     name = clinic.name if count <= MOST_NAMED or not place else ""
     label = name if len(name) <= NAME_CHARACTERS else f"{name[: NAME_CHARACTERS - 1]}…"
-    return Spot(clinic, round(50 + 36 * cos(angle), 1), round(52 + 37 * sin(angle), 1), label)
+    x, y = cos(angle), sin(angle)
+    side, width, height = "above" if y < -0.2 else "below", 36, 36
+    if count > MOST_LABELLED:
+        # Nearly equal steps in height give each name a line of its own, beside the ellipse.
+        y = 0.7 * asin(y) / (tau / 4) + 0.3 * y
+        x, width, height = copysign(sqrt(1 - y * y), x), 28, 43
+        if abs(x) > 0.01:
+            side = "right" if x > 0 else "left"
+    return Spot(clinic, round(50 + width * x, 1), round(50 + height * y, 1), label, side)
 
 
-def _own_links(spots: Sequence[Spot]) -> list[Line]:
-    own, *others = spots
-    by_name, lines = {spot.clinic.name: spot for spot in spots}, []
-    for spot in others:
-        clinic = spot.clinic
-        label = clinic.link_label if len(spots) <= MOST_LABELLED else ""
-        if clinic.link:
-            lines.append(Line(own, spot, clinic.link, label))
-        elif relay := next(filter(None, map(by_name.get, clinic.relays)), None):
-            lines.append(Line(relay, spot, "relayed", label))
-    return lines
+def _links(spots: Mapping[NodeId, Spot], overlay: OverlayView) -> list[Line]:
+    own, *others = spots.values()
+    by_name = {spot.clinic.name: node for node, spot in spots.items()}
+    kinds = {frozenset(pair): "direct" for pair in overlay.links}
+    kinds |= {frozenset(pair): "one_sided" for pair in overlay.one_sided}
+    for clinic in (spot.clinic for spot in others if spot.clinic.state in ("on", "slow")):
+        relay = next(filter(None, map(by_name.get, clinic.relays)), clinic.node)
+        if relay != clinic.node:
+            kinds[frozenset((relay, clinic.node))] = "relayed"
+    lines = [Line(spots[min(pair)], spots[max(pair)], kind) for pair, kind in kinds.items()]
+    return lines + [
+        Line(own, spot, "busy", spot.clinic.rates if len(spots) <= MOST_LABELLED else "")
+        for spot in others
+        if spot.clinic.rates
+    ]
 
 
 def _query_links(spots: Mapping[NodeId, Spot], path: QueryPathView) -> list[Line]:

@@ -16,12 +16,14 @@ from meshpacs.cli.commands.away import parse_day
 from meshpacs.cli.output import print_lines
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import QueryId
-from meshpacs.common.members import Role
+from meshpacs.common.members import Member, Role
 from meshpacs.common.problems import Health
 from meshpacs.common.structs import replace
 from meshpacs.node.core.home import select
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.erasure.views import ExpiredView
+from meshpacs.node.health.verdicts import Observation, judge
+from meshpacs.node.health.views import PeerState, Verdict
 from meshpacs.node.membership.views import InviteView
 from meshpacs.node.study_state.views import ReceiptState
 from meshpacs.query.merge import Match, QueryResult
@@ -592,7 +594,13 @@ def test_peers_shows_problems_only_of_members_that_have_some(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     fine = replace(
-        PEER, last_error="", messages_dropped=0, clock_offset_us=None, round_trip_us=1500
+        PEER,
+        state=PeerState.LINKED,
+        verdict=Verdict.ONLINE,
+        last_error="",
+        messages_dropped=0,
+        clock_offset_us=None,
+        round_trip_us=1500,
     )
     print_lines(*peers.peer_lines([to_json(fine), to_json(replace(PEER, mend=""))]))
     out = capsys.readouterr().out
@@ -601,7 +609,9 @@ def test_peers_shows_problems_only_of_members_that_have_some(
 
 
 def test_peers_shows_who_is_away(capsys: pytest.CaptureFixture[str]) -> None:
-    print_lines(*peers.peer_lines([to_json(replace(PEER, away_until_us=1_799_323_200_000_000))]))
+    member = Member(PEER.node, PEER.name, PEER.role, away_until_s=1_799_323_200)
+    verdict, finding = judge(member, Observation(None), 0)
+    print_lines(*peers.peer_lines([to_json(replace(PEER, verdict=verdict, finding=finding))]))
     assert "Süd is away until Thursday, 2027-01-07." in capsys.readouterr().out
 
 

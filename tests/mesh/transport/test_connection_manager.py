@@ -283,7 +283,7 @@ async def test_after_an_error_a_member_that_nobody_can_dial_is_called(setup, mon
         link.say(Pong(0, 1))
         await trio.testing.wait_all_tasks_blocked()
     assert meter.last_error == ("" if there else "It is off.")
-    assert bool(meter.unreached_us) is not there
+    assert meter.is_unreached is not there
 
 
 @pytest.mark.parametrize(

@@ -259,34 +259,6 @@ def test_copies_without_proof_are_reported_with_their_clinic():
     assert "Süd could not prove that it still has its copies of 1 study." in words
 
 
-@pytest.mark.parametrize(
-    ("peer", "absent", "level", "words"),
-    [
-        (replace(PEER, expected=False), 0, Health.FINE, ""),
-        (replace(PEER, expected=False), 5, Health.DEGRADED, "absent for 5 hours in which"),
-        (replace(PEER, expected=False, away_until_us=DAY_US * 20_000), 9, Health.FINE, "is away"),
-        (PEER, 0, Health.DEGRADED, "Süd cannot be reached. connection refused"),
-        (PEER, 40, Health.DEGRADED, "being replaced at other clinics"),
-    ],
-)
-def test_a_clinic_is_missed_only_when_it_should_be_online(peer, absent, level, words):
-    member = replace(MEMBER, absent_hours=absent, gone=absent >= 36)
-    found = report(peer=peer, copies=replace(COPIES, members=(member,)))
-    assert found[0] is level
-    assert words in found[1]
-
-
-def test_a_short_absence_is_no_problem_while_others_are_online():
-    view = assess(FINE, [PEER, replace(LINKED, node=b"x" * 32)], COPIES, NO_GROWTH, NOW_US)
-    assert view.level is Health.FINE
-
-
-def test_a_clinic_of_unknown_hours_is_missed_at_once():
-    others = [PEER, replace(LINKED, node=b"x" * 32)]
-    copies = replace(COPIES, members=(replace(MEMBER, takes_part=False),))
-    assert assess(FINE, others, copies, NO_GROWTH, NOW_US).level is Health.DEGRADED
-
-
 def test_the_own_absence_is_shown_with_how_to_withdraw_it():
     level, words = report(copies=replace(COPIES, away_until_us=DAY_US * 20_000))
     assert level is Health.FINE

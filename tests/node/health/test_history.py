@@ -11,7 +11,7 @@ from meshpacs.node.core.view_json import to_json
 from meshpacs.node.health import history as module
 from meshpacs.node.health.history import DAYS, EVENTS_PER_NAME, OUTAGE_MINUTES
 from meshpacs.node.health.history_views import DayView
-from meshpacs.node.health.views import PeerState
+from meshpacs.node.health.views import PeerState, Verdict
 from tests.node.whole_nodes import local_mesh
 
 
@@ -38,12 +38,17 @@ async def nord(tmp_path):
 
 
 def _off(peer, *, expected=True):
-    return replace(peer, state=PeerState.UNREACHABLE, expected=expected)
+    return replace(
+        peer,
+        state=PeerState.UNREACHABLE,
+        expected=expected,
+        verdict=Verdict.SILENT if expected else Verdict.CLOSED,
+    )
 
 
 async def test_only_usual_hours_count_against_a_clinic(nord):
     history, peer = nord.service.history, nord.peer
-    unknown = replace(peer, state=PeerState.IDLE)
+    unknown = replace(peer, verdict=Verdict.UNKNOWN)
     for seen in (peer, peer, peer, _off(peer), _off(peer, expected=False), unknown):
         history.note_minute([seen])
     own, sued = (await history.view()).members
@@ -66,7 +71,7 @@ async def test_an_outage_is_one_event_and_its_end_another(nord):
         ("member_back", {"peer": "Sued"}),
         ("member_missed", {"peer": "Sued"}),
     ]
-    words = report(to_json(view) | {"peers": [to_json(peer)]}, {}, 80).plain
+    words = report(to_json(view) | {"peers": [to_json(peer)]}, 80).plain
     assert "Sued was online in 21 % of its usual hours, and off for 0 h 11 min" in words
     assert "Sued is reachable again." in words
 

@@ -87,12 +87,12 @@ def test_advice_links_to_the_form_only_for_who_may_use_it():
 
 def test_names_stay_text_and_commands_are_shown_as_code():
     text = phrase(
-        "{name} is suspended. {error}",
-        name="<b>[x](/y){error}",
-        error=phrase("Run `a <i>` [x](/y)"),
+        "The background worker {name} keeps failing. {cause}",
+        name="<b>[x](/y){cause}",
+        cause=phrase("Run `a <i>` [x](/y)"),
     )
     shown = advice_html("de", text, str)
-    assert shown.startswith("&lt;b&gt;[x](/y){error} ist suspendiert.")
+    assert " &lt;b&gt;[x](/y){cause} " in shown.partition("<span")[0]
     assert shown.endswith('<span lang="en">Run </span><code>a &lt;i&gt;</code> [x](/y)')
 
 

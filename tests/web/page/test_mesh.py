@@ -7,6 +7,7 @@ from meshpacs.query.query import Status
 from meshpacs.web.page.mesh_drawing import MOST_DRAWN, Clinic, draw
 from meshpacs.web.page.texts import languages, texts_in
 from meshpacs.web.users import UserRole
+from tests.node.health.test_overlay import overlay
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 
@@ -19,9 +20,12 @@ def _lines(drawing):
     return [(line.start.label + line.end.label, line.kind) for line in drawing.lines]
 
 
-def test_a_clinic_behind_a_router_hangs_on_its_relay():
-    clinics = [_clinic("A"), _clinic("B", link="busy"), _clinic("C", relays=("gone", "B"))]
-    assert _lines(draw([*clinics, _clinic("D")])) == [("AB", "busy"), ("BC", "relayed")]
+def test_the_links_of_all_clinics_are_drawn():
+    clinics = [_clinic("A"), _clinic("B", rates="1 MB/s in"), _clinic("C", relays=("gone", "B"))]
+    drawing = draw([*clinics, _clinic("D")], overlay(A="B", B="AD", C="D", D="B"))
+    assert _lines(drawing) == [
+        ("AB", "direct"), ("BD", "direct"), ("CD", "one_sided"), ("BC", "relayed"), ("AB", "busy"),
+    ]  # fmt: skip
 
 
 def test_the_path_of_a_query_lies_over_all_links():
@@ -37,7 +41,7 @@ def test_the_path_of_a_query_lies_over_all_links():
 
 @pytest.mark.parametrize("count", [1, MOST_DRAWN + 1])
 def test_one_clinic_and_very_many_are_not_drawn(count):
-    assert draw([_clinic(str(number)) for number in range(count)]) is None
+    assert draw([_clinic(str(number)) for number in range(count)], overlay()) is None
 
 
 def test_each_answer_has_its_text_and_an_event_may_lack_values():

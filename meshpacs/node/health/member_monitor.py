@@ -1,0 +1,435 @@
+"""`MemberMonitor`: knows the condition of all members, also of non-neighbours (PROTOCOL 2.7).
+
+Keepalives watch only neighbours. So a node tells its neighbours when its view of a member changes.
+A neighbour with another view checks that member itself, and tells its own neighbours if its view
+changes, too. Unlike in SWIM, a hint is never believed, so hints need no signatures and no order.
+Reports only read what is known here, and no decision about queries or copies depends on it.
+"""
+
+import random
+from collections.abc import Iterable
+from math import inf
+
+import trio
+
+from meshpacs.archive.disk_monitor import DiskMonitor, DiskState
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros, NodeId
+from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S, MAX_MONITORED_MEMBERS
+from meshpacs.common.members import Member, version_number
+from meshpacs.common.structs import Component, Mutable, field
+from meshpacs.common.workers import Worker
+from meshpacs.mesh.protocol.engine import Engine
+from meshpacs.mesh.protocol.messages import AskCondition, Condition, Hint, Hints, OwnCondition, Ping
+from meshpacs.mesh.transport.link import Link
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.member_requests import AT_ONCE, NoAnswer, ask_members, request
+from meshpacs.node.health.verdicts import ABSENT, Observation, is_due
+from meshpacs.query.query import MemberAnswer, Status
+
+CLOCK_OFFSET_US = 60 * SECOND
+"""Offset from which a clock is wrong. From five minutes on queries are refused."""
+
+LOOK_S = 15.0
+"""Seconds between two looks at this node's own condition, and at what queries have shown."""
+
+SOON_S, SWEEP_S, SPREAD_S = 1.0, 5.0, 0.05
+"""Seconds before a check of one member and of all, in which links may return; and the random delay
+for each member of the mesh, so that not all dial the same one at once."""
+
+PAUSE_S = 5.0
+"""Minimum seconds between two background checks of one member, however many hints come."""
+
+RECHECK_S = 300.0
+"""Seconds between two checks of a member with a problem: less than an alert waits."""
+
+SAMPLE_S = 900.0
+"""Mean seconds after which some node checks a member without a reason."""
+
+ANSWER_S, WITNESS_S = HANDSHAKE_TIMEOUT_S + 2.0, 2.0
+"""Seconds for a check, and for the ping of a witness."""
+
+STOPPING_US = 2 * SECOND
+"""A member that is heard this long after its `Goodbye` has started again."""
+
+_OF_DISK = {
+    DiskState.STUCK: Condition.HUNG,
+    DiskState.FULL: Condition.DISK_FULL,
+    DiskState.READ_ONLY: Condition.DISK_FAILED,
+    DiskState.FAILING: Condition.DISK_FAILED,
+    DiskState.MISSING: Condition.DISK_FAILED,
+}
+
+
+class _Record(Mutable):
+    """The knowledge of one member. Times in `_us` are the engine's, those in `_s` trio's."""
+
+    condition: Condition | None = None
+    since_us: Micros | None = None
+    is_overdue: bool = False
+    fault: tuple[Condition, Micros] | None = None
+    """A fault of its archive, and when that began."""
+    offset_us: Micros | None = None
+    pong_offset_us: Micros | None = None
+    reported: MemberAnswer | None = None
+    """Like `pong_offset_us`, the engine's last value. Only a change is newer than a check."""
+    stopped_us: Micros | None = None
+    left_us: Micros | None = None
+    """When others last heard it before an absence."""
+    neighbours: tuple[NodeId, ...] | None = None
+    was_dialled: bool = False
+    witness: NodeId | None = None
+    """A neighbour of the member, which is asked if this node has never been able to dial it."""
+    is_witnessed: bool = False
+    told: Condition = Condition.FINE
+    hinted: dict[NodeId, int] = field(default_factory=dict)
+    """The hints of neighbours since this node's last one."""
+    due_s: float = inf
+    checked_s: float = -inf
+    checking: trio.Event | None = None
+
+
+class MemberMonitor(Component):
+    """Collects the input of `verdicts.judge`."""
+
+    _context: NodeContext
+    _disk: DiskMonitor
+
+    def __post_init__(self) -> None:
+        self._records: dict[NodeId, _Record] = {}
+        self._own = Condition.FINE, 0
+        self._links: dict[NodeId, tuple[Link, Condition]] = {}
+        """Each control link, and this node's condition as it was told there."""
+        self._lost: set[NodeId] = set()
+        """Neighbours whose link has ended without a `Goodbye`, until their check has ended."""
+        self._sample_s = trio.current_time() + SAMPLE_S
+        self._surveyed_s = -inf
+        self._dials, self._calls = trio.CapacityLimiter(AT_ONCE), trio.CapacityLimiter(2)
+        self.worker = Worker("member_monitor", self._step, LOOK_S)
+        self._context.connections.watcher = self
+        self._context.requests.serve_opened(AskCondition, self._answer)
+
+    def _record(self, node: NodeId) -> _Record:
+        return self._records.get(node) or self._records.setdefault(node, _Record())
+
+    def _began_us(self, age_ms: int) -> Micros:
+        clock = self._context.clock
+        return clock.now() - min(age_ms * MILLISECOND, clock.wall() // 2)
+
+    def _age_ms(self, since_us: Micros) -> int:
+        return max(0, self._context.clock.now() - since_us) // MILLISECOND
+
+    # ------------------------------------------------------------ observations
+
+    async def observe(self) -> dict[NodeId, Observation]:
+        """The present knowledge of all other members. It waits for no member and no disk."""
+        return await self._context.engine_driver.call(
+            lambda engine, now: (self._observe_all(engine, now), [])
+        )
+
+    def _observe_all(self, engine: Engine, now: Micros) -> dict[NodeId, Observation]:
+        members, hung_us = self._context.roster.members(), engine.searches.hung_since
+        own = _OF_DISK.get(self._disk.state, Condition.FINE) if hung_us is None else Condition.HUNG
+        if own is not self._own[0]:
+            self._own = own, hung_us or now
+            self.worker.wake()
+        self._records = {node: self._record(node) for node in members if node != engine.node}
+        return {node: self._observe(members[node], engine, now) for node in self._records}
+
+    def _observe(self, member: Member, engine: Engine, now: Micros) -> Observation:
+        record, wall_us = self._records[member.node], self._context.clock.wall()
+        heard_us = engine.failure_detector.last_heard(member.node)
+        self._take_measurements(member.node, engine, now)
+        condition, since_us = self._condition(member.node, engine, now)
+        if condition is not record.condition:
+            if record.condition in ABSENT and condition not in ABSENT:
+                record.stopped_us, record.is_overdue = None, False
+                if record.fault or _is_wrong(record.offset_us):  # a restart may have fixed it
+                    self._schedule(member.node, SOON_S)
+            record.condition, record.since_us, self._surveyed_s = condition, since_us, -inf
+            self.worker.wake()
+
+        def unix(time_us: Micros | None) -> Micros:
+            return 0 if time_us is None else time_us - now + wall_us
+
+        if condition in ABSENT:
+            record.since_us, record.neighbours = since_us, None
+            record.is_overdue |= is_due(member, unix(since_us) // SECOND, wall_us // SECOND)
+        neighbour = engine.peers.get(member.node)
+        return Observation(
+            condition, unix(record.since_us), unix(heard_us), record.offset_us, record.is_overdue,
+            neighbour.rtt_us or None if neighbour else None,
+        )  # fmt: skip
+
+    def _take_measurements(self, node: NodeId, engine: Engine, now: Micros) -> None:
+        """Note what keepalives and answers to queries have shown since the last call."""
+        record, neighbour = self._records[node], engine.peers.get(node)
+        old, new = record.reported, engine.failure_detector.reported.get(node)
+        if new is not old:
+            record.reported = new
+            if old is not None and old.status is Status.SKEWED:
+                record.offset_us = None
+            elif old is not None and record.fault and record.fault[0] is Condition.HUNG:
+                record.fault = None
+            if new is None or record.condition is Condition.FINE:  # it may be over already
+                self._schedule(node, SOON_S)
+            if new is not None and new.status is Status.SKEWED:
+                record.offset_us = new.skew_us
+            elif new is not None:
+                age_us = max(0, self._context.clock.wall() - new.since_us) if new.since_us else 0
+                record.fault = Condition.HUNG, now - age_us
+        if neighbour and neighbour.rtt_us and neighbour.offset_us != record.pong_offset_us:
+            record.pong_offset_us = neighbour.offset_us
+            if new is old or new is None or new.status is not Status.SKEWED:
+                record.offset_us = neighbour.offset_us
+
+    def _condition(
+        self, node: NodeId, engine: Engine, now: Micros
+    ) -> tuple[Condition | None, Micros | None]:
+        """A member's condition, and when a new one has begun. Only an answer ends an absence."""
+        record, context = self._records[node], self._context
+        heard_us = engine.failure_detector.last_heard(node)
+        heard_s = -inf if heard_us is None else context.clock.when(heard_us)
+        has_failed = context.connections.meters.of(node).unreached_s > heard_s
+        if engine.failure_detector.silent(node) or (
+            has_failed and node not in engine.peers and not record.is_witnessed
+        ):
+            stopped_us = record.stopped_us
+            if stopped_us is not None and context.clock.when(stopped_us + STOPPING_US) > heard_s:
+                return Condition.STOPPED, stopped_us
+            times = (each for each in (heard_us, record.left_us) if each is not None)
+            return Condition.SILENT, max(times, default=None)
+        is_monitored = len(self._records) < MAX_MONITORED_MEMBERS
+        valid_s = context.clock.when(0 if is_monitored else max(0, now - int(SAMPLE_S * SECOND)))
+        if heard_s < valid_s and not record.is_witnessed:
+            return None, None
+        if record.fault:
+            return record.fault
+        return Condition.WRONG_CLOCK if _is_wrong(record.offset_us) else Condition.FINE, now
+
+    async def survey(self, valid_s: float, wait_s: float) -> dict[NodeId, tuple[NodeId, ...]]:
+        """Check all members, unless that was done lately; return the neighbours that they name.
+
+        Checks that take longer than `wait_s` go on in the background.
+        """
+        seen = await self.observe()
+        if trio.current_time() - self._surveyed_s >= valid_s:
+            asked = [n for n, each in seen.items() if not valid_s or each.condition not in ABSENT]
+            with trio.move_on_after(wait_s):
+                for done in [self._start_check(node) for node in asked]:
+                    await done.wait()
+            await self.observe()
+            self._surveyed_s = trio.current_time()
+        named = {n: r.neighbours for n, r in self._records.items() if r.neighbours is not None}
+        return named | {self._context.node: self._context.connections.neighbours()}
+
+    # ------------------------------------------------------------ calls of the connection manager
+
+    def links_changed(self) -> None:
+        self.worker.wake()
+
+    def neighbour_lost(self, peer: NodeId, *, stopped: bool) -> None:
+        if stopped:
+            self._record(peer).stopped_us = self._context.clock.now()
+        else:
+            self._lost.add(peer)
+        self._schedule(peer, SOON_S)
+
+    def receive_hints(self, peer: NodeId, hints: Hints) -> None:
+        connections, replies = self._context.connections, []
+        for hint in hints.hints[:MAX_MONITORED_MEMBERS]:
+            node = hint.node
+            if node == peer:
+                self._note_fault(peer, hint.condition, hint.age_ms or 0)
+            elif record := self._records.get(node):
+                self._note_hint(peer, record, hint)
+                # Tell a neighbour that finds a member silent why it is, or who still hears it.
+                if hint.condition == Condition.SILENT and record.told is not Condition.SILENT:
+                    is_heard = connections.control(node) is not None or record.is_witnessed
+                    if is_heard or record.told is Condition.STOPPED:
+                        replies.append(self._hint(node))
+        if replies:
+            connections.post(peer, Hints(tuple(replies)))
+        self.worker.wake()
+
+    def _note_hint(self, peer: NodeId, record: _Record, hint: Hint) -> None:
+        record.hinted[peer] = hint.condition
+        if hint.witness in self._records:
+            record.witness = hint.witness
+        if hint.condition in ABSENT and hint.age_ms is not None:
+            left_us = self._began_us(hint.age_ms)
+            record.left_us = max(left_us, record.left_us or left_us)
+            if hint.condition == Condition.STOPPED:
+                record.stopped_us = max(left_us, record.stopped_us or left_us)
+        if hint.condition != record.condition and {hint.condition, record.condition} != {*ABSENT}:
+            self._schedule(hint.node, SOON_S)
+
+    def _note_fault(self, node: NodeId, condition: int, age_ms: int) -> None:
+        is_known = condition in _OF_DISK.values()
+        fault = (Condition(condition), self._began_us(age_ms)) if is_known else None
+        self._record(node).fault = fault
+
+    # ------------------------------------------------------------ background work
+
+    async def _step(self) -> float:
+        await self.observe()
+        was_alone = not self._links
+        self._send_hints()
+        now_s, records = trio.current_time(), self._records
+        if len(records) < MAX_MONITORED_MEMBERS:
+            self._plan_checks(has_returned=was_alone and bool(self._links))
+        for node, record in records.items():
+            if record.due_s <= now_s and record.checking is None:
+                record.due_s = inf
+                if node not in self._links or record.condition is not Condition.FINE:
+                    self._start_check(node)
+        return min([LOOK_S, *(r.due_s - now_s for r in records.values() if r.checking is None)])
+
+    def _plan_checks(self, *, has_returned: bool) -> None:
+        now_s, records = trio.current_time(), self._records
+        checked = {
+            node: record
+            for node in self._lost
+            if (record := records.get(node)) and record.due_s == inf and record.checking is None
+        }
+        self._lost = (self._lost & records.keys()) - checked.keys()
+        # A power cut or a partition may also have taken members together with all their neighbours.
+        sweep = has_returned or any(record.is_overdue for record in checked.values())
+        for node, record in records.items():
+            if record.due_s < inf or record.checking is not None:
+                continue
+            is_unwell = record.is_overdue or record.condition not in (Condition.FINE, *ABSENT)
+            is_far = node not in self._links and node not in checked
+            if (is_far and (sweep or record.checked_s == -inf)) or (
+                is_unwell and now_s >= record.checked_s + RECHECK_S
+            ):
+                self._schedule(node, SWEEP_S)
+        if now_s >= self._sample_s and records:
+            # Older releases check nobody, so the others do their share.
+            members = self._context.roster.members().values()
+            share = sum(map(_is_monitoring, members)) / len(members)
+            self._sample_s = now_s + SAMPLE_S * max(share, 0.1)
+            self._schedule(random.choice(list(records)), SOON_S)  # noqa: S311
+
+    def _schedule(self, node: NodeId, delay_s: float) -> None:
+        record, count = self._record(node), min(len(self._records), MAX_MONITORED_MEMBERS)
+        due_s = trio.current_time() + delay_s + random.uniform(0, SPREAD_S * count)  # noqa: S311
+        record.due_s = min(record.due_s, max(due_s, record.checked_s + PAUSE_S))
+        self.worker.wake()
+
+    def _hint(self, node: NodeId) -> Hint:
+        record = self._records[node]
+        witness = record.witness if record.is_witnessed else None
+        age_ms = None if record.since_us is None else self._age_ms(record.since_us)
+        return Hint(
+            node, record.told, age_ms, self._context.node if node in self._links else witness
+        )
+
+    def _send_hints(self) -> None:
+        """Tell each neighbour the changes that it does not know, and this node's own condition."""
+        context, (own, since_us), before = self._context, self._own, self._links
+        links = filter(None, map(context.connections.control, context.connections.neighbours()))
+        self._links = {link.peer: (link, own) for link in links}
+        changes = []
+        for node, record in self._records.items():
+            if record.condition is not None and record.condition is not record.told:
+                record.told = record.condition
+                if len(self._records) < MAX_MONITORED_MEMBERS:
+                    changes.append((self._hint(node), record.hinted))
+                record.hinted = {}
+        for peer, (link, _) in self._links.items():
+            hints = [h for h, known in changes if h.node != peer and known.get(peer) != h.condition]
+            old_link, told = before.get(peer, (None, own))
+            if old_link is not link:
+                told = Condition.FINE
+                if self._record(peer).fault:
+                    self._schedule(peer, SOON_S)
+            if told is not own:
+                hints.append(Hint(context.node, own, self._age_ms(since_us)))
+            if hints and _is_monitoring(link):
+                context.connections.post(peer, Hints(tuple(hints)))
+
+    # ------------------------------------------------------------ checks
+
+    def _start_check(self, node: NodeId) -> trio.Event:
+        record = self._record(node)
+        if record.checking is None:
+            record.checking = trio.Event()
+            self.worker.start_soon(self._check, node, record, record.checking)
+        return record.checking
+
+    async def _check(self, node: NodeId, record: _Record, done: trio.Event) -> None:
+        try:
+            await self._ask(node, AskCondition())
+            is_witnessed = False
+            for witness in () if record.was_dialled else self._witnesses(node, record):
+                answer = await self._ask(witness, AskCondition(node))
+                if answer is not None and answer.hears:
+                    record.witness, is_witnessed = witness, True
+                    break
+            record.is_witnessed = is_witnessed
+        finally:
+            record.checking, record.checked_s = None, trio.current_time()
+            done.set()
+            self.worker.wake()
+
+    def _witnesses(self, node: NodeId, record: _Record) -> Iterable[NodeId]:
+        """Up to two neighbours of a member, for an indirect ping as in SWIM."""
+        named = (n for n, each in self._records.items() if node in (each.neighbours or ()))
+        return list(dict.fromkeys(filter(None, (record.witness, *named))))[:2]
+
+    async def _ask(self, node: NodeId, question: AskCondition) -> OwnCondition | None:
+        """Ask one member. The handshake alone shows that an older release is online."""
+        context, record = self._context, self._record(node)
+        member = context.roster.members().get(node)
+
+        async def work(link: Link) -> OwnCondition | None:
+            record.was_dialled = True
+            if not _is_monitoring(link):
+                return None
+            answer = await request(link, question, OwnCondition)
+            self._note_fault(node, answer.condition, answer.age_ms)
+            record.offset_us = answer.wall_us - context.clock.wall()
+            record.neighbours = answer.neighbours[: len(self._records)]
+            for other in record.neighbours if question.ping is None else ():
+                known = self._records.get(other)
+                if known and known.condition in ABSENT:  # now it has a witness
+                    self._schedule(other, SOON_S)
+            return answer
+
+        # Few calls at a time, because users' fetches need the connections of the same relays.
+        async with self._calls if member and member.relays else self._dials:
+            began_s = trio.current_time()
+            answers = await ask_members(
+                context.connections, [node], work, ANSWER_S, "check_unheard"
+            )
+        meter = context.connections.meters.of(node)
+        if trio.current_time() >= began_s + ANSWER_S:  # a cancelled dial leaves no error
+            meter.unreached(began_s)
+        elif answers[node] is NoAnswer.SILENT and meter.unreached_s < began_s:
+            # A relay that carries no more transfers still carries direct links.
+            context.connections.send_direct(node, Ping(0))
+        return answer if isinstance(answer := answers[node], OwnCondition) else None
+
+    async def _answer(self, link: Link) -> None:
+        context, question, hears = self._context, await link.receive(), False
+        assert isinstance(question, AskCondition)
+        if question.ping is not None and (control := context.connections.control(question.ping)):
+            asked_s = trio.current_time()
+            control.post(Ping(0))
+            await trio.sleep(WITNESS_S)
+            hears = control.meter.last_heard_s >= asked_s and not control.closing
+        await self.observe()
+        (own, since_us), neighbours = self._own, context.connections.neighbours()
+        with trio.move_on_after(ANSWER_S):
+            await link.send(
+                OwnCondition(own, self._age_ms(since_us), context.clock.wall(), neighbours, hears)
+            )
+
+
+def _is_wrong(offset_us: Micros | None) -> bool:
+    return abs(offset_us or 0) > CLOCK_OFFSET_US
+
+
+def _is_monitoring(peer: Member | Link) -> bool:
+    """Whether a member's release knows checks and hints."""
+    return version_number(peer.version) >= (0, 4)

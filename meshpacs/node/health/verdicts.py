@@ -1,0 +1,184 @@
+"""The one verdict on a member, with its time and remedy. All reports show it; none judges again."""
+
+from collections.abc import Callable
+
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.members import Member
+from meshpacs.common.phrases import joined, phrase
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Frozen
+from meshpacs.mesh.protocol.messages import Condition
+from meshpacs.mesh.replication import presence
+from meshpacs.node.core.checks import day_of, time_of
+from meshpacs.node.health.views import Verdict
+
+MARGIN_HOURS = 2
+"""Usual hours in which a clinic may open late or close early. Any minute makes an hour usual."""
+
+ABSENT = (Condition.SILENT, Condition.STOPPED)
+
+
+class Observation(Frozen):
+    """This node's knowledge of one member. Times are Unix microseconds; 0 is unknown."""
+
+    condition: Condition | None
+    """None until the member has been heard or dialled."""
+    since_us: Micros = 0
+    heard_us: Micros = 0
+    offset_us: Micros | None = None
+    """The member's clock minus this node's."""
+    is_overdue: bool = False
+    """Whether `is_due` was true at any time of the present absence."""
+    round_trip_us: Micros | None = None
+
+
+def is_due(member: Member, heard_s: int, now_s: int) -> bool:
+    """Whether the absence of a member is a problem now: it is neither away nor closed as usual."""
+    hours = presence.unpack_hours(member.hours) if member.hours else presence.ALWAYS
+    hour = now_s // presence.HOUR_S
+    if member.away_until_s > now_s or not presence.is_usual(hours, hour):
+        return False
+    days = {hours >> start & 0xFFFFFF for start in range(0, presence.WEEK, 24)}
+    if len(days) == 1 and days.pop().bit_count() <= 2 * MARGIN_HOURS:
+        return True  # a new node, which knows only its first hours
+    # The margin of the morning is only for a clinic that has not opened yet.
+    first = min(hour, max(hour - MARGIN_HOURS, heard_s // presence.HOUR_S))
+    return all(presence.is_usual(hours, each) for each in range(first, hour + MARGIN_HOURS + 1))
+
+
+def judge(
+    member: Member,
+    seen: Observation,
+    now_us: Micros,
+    *,
+    error: tuple[str, str] = ("", ""),
+    relays: tuple[str, ...] = (),
+    absent_hours: int = 0,
+    suspended: bool = False,
+) -> tuple[Verdict, Problem]:
+    """Return the verdict, and its sentence with level and remedy.
+
+    `error` is the last error of a link with its remedy, `absent_hours` the count of replication.
+    """
+    is_absent, away_until_us = seen.condition in ABSENT, member.away_until_s * SECOND
+    if suspended:
+        verdict = Verdict.SUSPENDED
+    elif seen.condition in _UNWELL:
+        verdict = _UNWELL[seen.condition]
+    elif away_until_us > now_us:
+        verdict = Verdict.AWAY
+    elif is_absent and not seen.is_overdue and absent_hours <= 2 * MARGIN_HOURS:
+        verdict = Verdict.CLOSED
+    elif is_absent:
+        verdict = Verdict.STOPPED if seen.condition is Condition.STOPPED else Verdict.SILENT
+    elif seen.condition is None:
+        verdict = Verdict.UNKNOWN
+    elif member.outdated:
+        verdict = Verdict.TOO_OLD
+    else:
+        verdict = Verdict.RELAYED if relays else Verdict.ONLINE
+    problem = _finding(verdict, member, seen, now_us, ", ".join(relays))
+    if verdict in (Verdict.SILENT, Verdict.SUSPENDED):
+        problem = _extended(problem, *error)
+    if verdict in (Verdict.SILENT, Verdict.STOPPED) and absent_hours >= MARGIN_HOURS:
+        problem = _extended(problem, *_of_copies(absent_hours))
+    return verdict, problem
+
+
+def _extended(problem: Problem, what: str, mend: str) -> Problem:
+    return Problem(problem.level, joined(problem.what, what), joined(problem.mend, mend))
+
+
+def _of_copies(hours: int) -> tuple[str, str]:
+    missed = phrase("It has been absent for {n} hours in which it is usually online.", n=hours)
+    if hours < presence.GONE_HOURS:
+        then = phrase(
+            "After {hours} such hours its copies are replaced.", hours=presence.GONE_HOURS
+        )
+        return joined(missed, then), ""
+    now = phrase("Its copies are being replaced at other clinics.")
+    return joined(missed, now), phrase("If it does not return, the founder can revoke it.")
+
+
+_LATEST_US = 2**33 * SECOND
+"""A time that every platform can still write as a date."""
+
+_UNWELL = {
+    Condition.HUNG: Verdict.HUNG,
+    Condition.DISK_FULL: Verdict.DISK_FULL,
+    Condition.DISK_FAILED: Verdict.DISK_FAILED,
+    Condition.WRONG_CLOCK: Verdict.WRONG_CLOCK,
+}
+
+
+def _finding(
+    verdict: Verdict, member: Member, seen: Observation, now_us: Micros, relays: str
+) -> Problem:
+    name, offset_us = member.name, seen.offset_us or 0
+    time = time_of(seen.since_us, now_us) if seen.since_us else phrase("an unknown time")
+    direction = phrase("ahead of") if offset_us > 0 else phrase("behind")
+    findings: dict[Verdict, Callable[[], Problem]] = {
+        Verdict.ONLINE: lambda: Problem(Health.FINE, "{name} has been online since {time}.").format(
+            name=name, time=time
+        ),
+        Verdict.UNKNOWN: lambda: Problem(
+            Health.FINE, "{name} has not been checked yet.", "`meshpacs peers --all` checks it now."
+        ).format(name=name),
+        Verdict.CLOSED: lambda: Problem(
+            Health.FINE,
+            "{name} is closed as usual, since {time}.",
+            "It is expected again in its usual hours.",
+        ).format(name=name, time=time),
+        Verdict.AWAY: lambda: Problem(
+            Health.FINE,
+            "{name} is away until {day}.",
+            "If it is back earlier, 'meshpacs away --off' there withdraws this.",
+        ).format(name=name, day=day_of(min(member.away_until_s * SECOND, _LATEST_US))),
+        Verdict.RELAYED: lambda: Problem(
+            Health.FINE,
+            "{name} is behind a relay: it is reached through {relays}.",
+            "Transfers would be faster if its router forwarded the mesh port.",
+        ).format(name=name, relays=relays),
+        Verdict.TOO_OLD: lambda: Problem(
+            Health.FINE,
+            "{name} runs version {version}, which is too old for some features.",
+            "Ask that clinic to update.",
+        ).format(name=name, version=member.version),
+        Verdict.STOPPED: lambda: Problem(
+            Health.DEGRADED,
+            "{name} cannot be reached: its node was stopped in order, and has been off "
+            "since {time}.",
+            "Ask that clinic to start it. Before a holiday, 'meshpacs away' there "
+            "announces the absence.",
+        ).format(name=name, time=time),
+        Verdict.SILENT: lambda: Problem(
+            Health.DEGRADED,
+            "{name} cannot be reached: it has been silent since {time}.",
+            "Ask that clinic to check its power, host and internet connection. If it has moved, "
+            "`meshpacs peers --address {name!r} HOST:PORT` tells its new address.",
+        ).format(name=name, time=time),
+        Verdict.HUNG: lambda: Problem(
+            Health.DEGRADED,
+            "{name} has been hung since {time}: it does not finish its searches.",
+            "Ask that clinic to check the disk or network share of its archive.",
+        ).format(name=name, time=time),
+        Verdict.DISK_FULL: lambda: Problem(
+            Health.DEGRADED,
+            "The disk of {name} has been full since {time}: it stores no images or copies.",
+            "Ask that clinic to free some space.",
+        ).format(name=name, time=time),
+        Verdict.DISK_FAILED: lambda: Problem(
+            Health.DEGRADED,
+            "The disk of {name} has been missing, read-only or failing since {time}.",
+            "Ask that clinic to check the disk or network share of its archive.",
+        ).format(name=name, time=time),
+        Verdict.WRONG_CLOCK: lambda: Problem(
+            Health.DEGRADED,
+            "The clock of {name} is {n} s {direction} this one, since {time}.",
+            "Set the clocks of both hosts by NTP. From 300 s on, searches between them fail.",
+        ).format(name=name, n=round(abs(offset_us) / SECOND), direction=direction, time=time),
+        Verdict.SUSPENDED: lambda: Problem(Health.DEGRADED, "{name} is suspended.").format(
+            name=name
+        ),
+    }
+    return findings[verdict]()
