@@ -260,7 +260,8 @@ def _default(each: "Field[Any]", hint: Any) -> str:
 def _kind(hint: Any) -> str:
     """Type and bounds of a field."""
     if choice := toml_tables.one_of(hint):
-        return "text or table" if choice.words else "table"
+        words = "".join(f'`"{each}"`, ' for each in choice.words)
+        return f"{words}or a table" if words else "table"
     if get_origin(hint) is Annotated:
         inner, *marks = get_args(hint)
         return _kind(inner) + "".join(map(_bounds, marks))
