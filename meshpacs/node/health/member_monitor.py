@@ -103,6 +103,7 @@ class MemberMonitor(Component):
         """Neighbours whose link has ended without a `Goodbye`, until their check has ended."""
         self._sample_s = trio.current_time() + SAMPLE_S
         self._surveyed_s = -inf
+        self._random = random.Random(self._context.node)  # noqa: S311
         self._dials, self._calls = trio.CapacityLimiter(AT_ONCE), trio.CapacityLimiter(2)
         self.worker = Worker("member_monitor", self._step, LOOK_S)
         self._context.connections.watcher = self
@@ -308,11 +309,11 @@ class MemberMonitor(Component):
             members = self._context.roster.members().values()
             share = sum(map(_is_monitoring, members)) / len(members)
             self._sample_s = now_s + SAMPLE_S * max(share, 0.1)
-            self._schedule(random.choice(list(records)), SOON_S)  # noqa: S311
+            self._schedule(self._random.choice(list(records)), SOON_S)
 
     def _schedule(self, node: NodeId, delay_s: float) -> None:
         record, count = self._record(node), min(len(self._records), MAX_MONITORED_MEMBERS)
-        due_s = trio.current_time() + delay_s + random.uniform(0, SPREAD_S * count)  # noqa: S311
+        due_s = trio.current_time() + delay_s + self._random.uniform(0, SPREAD_S * count)
         record.due_s = min(record.due_s, max(due_s, record.checked_s + PAUSE_S))
         self.worker.wake()
 
