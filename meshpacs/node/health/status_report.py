@@ -37,6 +37,7 @@ from meshpacs.node.health.views import (
     RosterView,
     StatusView,
     TextIndexView,
+    Verdict,
     VerdictView,
 )
 from meshpacs.node.membership.membership import Membership
@@ -186,6 +187,9 @@ class StatusReporter(Component):
         own = context.roster.members().get(context.node)
         problems = [*archive_problems, *commitment_problems]
         problems += self._problems(peers)
+        if not for_health:  # scripts rely on exit code 1 for any absence that was not announced
+            closed = (peer.finding for peer in peers if peer.verdict is Verdict.CLOSED)
+            problems += (Problem(Health.DEGRADED, each.what, each.mend) for each in closed)
         problems += await context.checks.run(Report.HEALTH if for_health else Report.STATUS)
         problems.sort(key=lambda problem: -problem.level)
         founder = context.stored_identity.founder

@@ -37,9 +37,10 @@ async def _assert_all_agree(browser, verdict, level):
     assert peer.finding.mend or verdict is Verdict.ONLINE
     words = texts_in("en")(f"verdicts.{verdict}")
     assert words in next(peer_lines([to_json(peer)])).fitted(120).plain
-    for view in (await node.status.report(), await node.health.report()):
-        assert (view.level, [each.verdict for each in view.members]) == (level, [verdict])
-        assert [each.identity for each in view.troubles] == [peer.finding.identity] * level
+    of_status = Health.DEGRADED if verdict is Verdict.CLOSED else level
+    for view, its in ((await node.status.report(), of_status), (await node.health.report(), level)):
+        assert (view.level, [each.verdict for each in view.members]) == (its, [verdict])
+        assert [each.identity for each in view.troubles] == [peer.finding.identity] * its
     assert f"<title>Sued: {words}" in unescape((await browser.get("/mesh")).body.decode())
     metrics = (await browser.get("/metrics")).body.decode()
     assert f'meshpacs_member_verdict{{name="Sued",verdict="{verdict}"}} 1.0' in metrics
