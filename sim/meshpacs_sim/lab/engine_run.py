@@ -30,7 +30,7 @@ from meshpacs_sim.simulation.fake_archive import (
 from meshpacs_sim.simulation.network import OwnMessage, OwnQuery
 from meshpacs_sim.simulation.observers import Observer
 from meshpacs_sim.simulation.world import World
-from meshpacs_sim.strategies.protocol import Node, SearchProtocol
+from meshpacs_sim.strategies.protocol import Node, SearchProtocol, call
 from meshpacs_sim.units import Progress
 
 RELINK_US: Micros = 2 * SECOND
@@ -55,6 +55,8 @@ class RunningQuery:
     """Index of the current TTL in the strategy's `ttls`."""
     hops: int = -1
     """Distance of the first holder found."""
+    node: Node | None = None
+    """With an own protocol, the origin. After a restart it is another object."""
 
 
 class EngineRun(Observer):
@@ -213,17 +215,20 @@ class EngineRun(Observer):
             self._world.at(now, lambda: self._send(query))
             return
         self._record_answer(query, metrics.holders)
+        self._end(query, metrics.holders)
 
     def _record_answer(self, query: RunningQuery, holders: dict[int, Micros]) -> None:
         row = query.row
-        row.ended = "answered"
         if holders:
             row.discovered, row.hops = True, query.hops
-            row.retrievable = any(self._world.hosts[node].engine is not None for node in holders)
+            row.retrievable |= any(self._world.hosts[node].engine is not None for node in holders)
             row.copies_found = len(holders)
             row.latency_us = min(holders.values()) - row.asked_us
+
+    def _end(self, query: RunningQuery, holders: dict[int, Micros]) -> None:
+        query.row.ended = "answered"
         if self._clinics and self._inputs.content_numbers:  # a clinic has searched for a patient
-            self._clinics.retrieve(row.origin, query.key, holders)
+            self._clinics.retrieve(query.row.origin, query.key, holders)
 
     def _settle(self, query_id: QueryKey) -> None:
         """Add the cost of a query to its row."""
@@ -236,7 +241,7 @@ class EngineRun(Observer):
         row.reached = max(row.reached, len(metrics.asked))
         row.coverage = min(1.0, row.reached / max(1, int(self._metrics.online.sum()) - 1))
         if self._unanswered.pop(query_id, None) is not None:
-            row.ended = "lost"
+            row.ended = "answered" if row.discovered else "lost"
 
     def _settled(self) -> list[QueryRow]:
         """Rows whose messages are counted."""
@@ -265,22 +270,21 @@ class ProtocolRun(EngineRun):
         self._nodes[host].after(0, self._protocol.start)
 
     def _receive(self, _now: Micros, host: int, message: OwnMessage) -> None:
-        self._protocol.receive(self._nodes[host], message)
+        call(self._protocol.receive, self._nodes[host], message)
 
     def _send(self, query: RunningQuery) -> None:
         row, node = query.row, self._nodes[query.row.origin]
         own = OwnQuery(row.query, row.origin, query.key)
         self._unanswered[own] = self._unsettled[own] = query
         self._metrics.queries[own] = metrics = QueryMetrics(row.origin)
-        row.complete = None
+        row.complete, row.took_us, query.node = None, self._budget_us, node
 
         def end(_: Node) -> None:
-            row.took_us = self._budget_us
-            self._record_answer(self._unanswered.pop(own), metrics.holders)
+            self._end(self._unanswered.pop(own), metrics.holders)
 
         node.after(self._protocol.budget_s, end)
         self._world.at(row.asked_us + self._budget_us + SETTLE_US, lambda: self._settle(own))
-        self._protocol.search(node, own)
+        call(self._protocol.search, node, own)
 
     def holds(self, node: int, content: int) -> bool:
         return node in self._holders_of(content)
@@ -298,14 +302,16 @@ class ProtocolRun(EngineRun):
 
     def note_holder(self, query: OwnQuery, holder: int, hops: int) -> None:
         if (
-            query in self._unanswered
+            (running := self._unanswered.get(query))
+            and running.node is self._nodes[query.origin]
             and holder != query.origin
             and self.holds(holder, query.content)
         ):
             holders = self._metrics.queries[query].holders
             if not holders:
-                self._unanswered[query].hops = hops
+                running.hops = hops
             holders.setdefault(holder, self._world.now)
+            self._record_answer(running, holders)  # now, as holder and origin may leave later
 
     def close(self) -> None:
         super().close()

@@ -17,7 +17,8 @@ import time
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import fields, is_dataclass
+from dataclasses import FrozenInstanceError, fields, is_dataclass
+from difflib import get_close_matches
 from functools import lru_cache
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
@@ -103,7 +104,20 @@ def naming_own_lines(table: Any) -> Iterator[None]:
         text = with_own_line(error, *(classes := list(_own_classes(table))))
         if not classes or text == f"{type(error).__name__}: {error}":
             raise
-        raise LocalFault(f"{text}.", "Correct your class.") from error
+        shared = "All nodes share your object. A search protocol keeps its state in node.state."
+        remedy = shared if isinstance(error, FrozenInstanceError) else "Correct your class."
+        raise LocalFault(f"{text}.", remedy) from error
+
+
+def misspelt_methods(table: Any) -> Iterator[str]:
+    """A warning for each own method that its class never uses, and that resembles one of ours."""
+    for kind in _own_classes(table):
+        ours = {name for base in kind.__mro__ if not _is_own(base.__module__) for name in dir(base)}
+        code = list(_definition(kind, set()))
+        for name, method in inspect.getmembers(kind, inspect.isfunction):
+            if name[0] != "_" and name not in ours and code.count(repr(name)) == 1:
+                for meant in get_close_matches(name, [it for it in ours if it[0] != "_"], n=1):
+                    yield f"{method.__qualname__}() is never called. Did you mean {meant}?"
 
 
 # ---- classes in modules

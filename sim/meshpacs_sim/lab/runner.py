@@ -21,10 +21,11 @@ from typing import Any
 
 import meshpacs
 from meshpacs.common.errors import LocalFault
+from meshpacs.mesh.replication.policy import Policy
 from meshpacs_sim.lab import results
 from meshpacs_sim.lab.engine_run import EngineRun, ProtocolRun
 from meshpacs_sim.lab.kernel_run import KernelRun
-from meshpacs_sim.lab.own_code import naming_own_lines
+from meshpacs_sim.lab.own_code import misspelt_methods, naming_own_lines
 from meshpacs_sim.lab.results import Format, Recording, Results
 from meshpacs_sim.lab.run_folders import (
     MANIFEST_FILE,
@@ -92,6 +93,10 @@ def run(scenario: Scenario, *, progress: Progress = lambda *_: None) -> Run:
             interrupted = True
         simulation.close()
     warnings = inputs.warnings(int(recording.totals["simulated_us"]))
+    warnings += misspelt_methods(scenario)
+    place = getattr(type(scenario.copies.policy), "place_copy", Policy.place_copy)
+    if recording.totals.get("copies_made") == 0 and place is not Policy.place_copy:
+        warnings.append(f"No copy was made. Does {place.__qualname__}() return a candidate?")
     if scenario.inputs != files:
         warnings.append("A file of the scenario changed during the run: run it again with --anew.")
     manifest = {
@@ -224,7 +229,7 @@ def _copies_summary(finished: Run) -> list[str]:
 {requests if totals["requests_all"] else "no study was requested"}
 {totals["disks_lost"]:.0f} disks were lost, with {lost:,.0f} copied studies and {lost_early:,.0f} \
 without a copy
-{totals["copies_made"]:,.0f} copies were made, {needed:,.0f} were needed
+{totals["copies_made"]:,.0f} copies were made, {needed:,.0f} of them were needed
 {totals["copies_held"] / max(1, totals["studies"]):.2f} clinics hold a study; the \
 fullest clinic holds {fullest:.2f} times the mean"""
     return text.splitlines()

@@ -5,7 +5,7 @@ meet the same latencies, bandwidths, churn and faults. docs/own-protocols.md is 
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine, Generator
 from copy import deepcopy
 from dataclasses import dataclass
 from random import Random
@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from typing import Any, Protocol
 
 from meshpacs.common.ids import SECOND
+from meshpacs_sim.choices import wrong_result
 from meshpacs_sim.simulation.network import OwnMessage, OwnQuery
 from meshpacs_sim.simulation.world import World
 from meshpacs_sim.strategies.catalogue import BUDGET_S, Budget
@@ -36,6 +37,12 @@ class SearchProtocol(Parameters, ABC):
     @abstractmethod
     def receive(self, node: "Node", message: OwnMessage) -> None:
         """A message reaches the node."""
+
+
+def call(method: Callable[..., object], *arguments: Any) -> None:
+    """Call a method of a protocol. A result would be lost, and a generator would never run."""
+    if (result := method(*arguments)) is not None:
+        raise wrong_result(method, result, "None (report with node.found, wait with node.after)")
 
 
 class Experiment(Protocol):
@@ -74,6 +81,8 @@ class Node:
 
     def holds(self, content: int) -> bool:
         """Whether the node holds this content now."""
+        if not hasattr(content, "__index__"):
+            raise TypeError(f"holds() takes a number, such as query.content, not {content!r:.80}")
         return self._experiment.holds(self.number, content)
 
     def send(
@@ -96,14 +105,16 @@ class Node:
             message = OwnMessage(self.number, kind, deepcopy(data), query, int(size))
             send(self._host, int(to), message)
 
-    def after(self, seconds: float, function: Callable[..., None], *arguments: Any) -> None:
+    def after(self, seconds: float, function: Callable[..., object], *arguments: Any) -> None:
         """Call `function(node, *arguments)` later, unless the node goes offline first."""
         if seconds < 0 or callable(function) is False:
             raise ValueError("a timer takes seconds from 0, and a function")
 
         def expire() -> None:
             if self._host.engine is self._engine:
-                function(self, *arguments)
+                result = function(self, *arguments)  # of a lambda, it may be anything
+                if isinstance(result, Generator | Coroutine):
+                    raise wrong_result(function, result, "None (wait with node.after)")
 
         self._world.at(self._world.now + round(seconds * SECOND), expire)
 

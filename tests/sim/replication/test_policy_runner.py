@@ -106,6 +106,28 @@ def test_an_error_names_its_line(own, fidelity, method, base, error):
         totals(fidelity, own(method, base=base))
 
 
+@pytest.mark.parametrize(
+    ("methods", "warnings"),
+    [
+        (["wanted_copy(s, _): return 3"], ["is never called. Did you mean wanted_copies?"]),
+        (["wanted_copy(s): return 3", "wanted_copies(s, _): return s.wanted_copy()"], []),
+        (["place_copy(s, some, *_): some[0]"], ["return a candidate?"]),
+    ],
+)
+def test_a_method_without_effect_gets_a_warning_but_no_helper(own, methods, warnings):
+    tree = {"fidelity": "kernel", "mesh": {"size": 6}, "measure": {"queries": 1}}
+    made = run(Scenario.of(tree | {"copies": COPIES | {"strategy": own(*methods)}}))
+    assert [each.partition("() ")[2] for each in made.manifest["warnings"]] == warnings
+
+
+@in_both
+def test_a_seed_repeats_a_run_with_the_random_choice_of_the_manual(own, fidelity):
+    choice = "random.Random(repr(candidates)).choice(candidates)"
+    assert choice in (ROOT / "docs/own-policies.md").read_text(encoding="utf-8")
+    name = own(f"place_copy(self, candidates, *_): import random; return {choice}")
+    assert totals(fidelity, name) == totals(fidelity, name)
+
+
 def test_a_mistyped_policy_gets_a_suggestion():
     with pytest.raises(LocalFault, match="Did you mean logarithmic"):
         totals("kernel", "logarithm")

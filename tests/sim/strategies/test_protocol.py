@@ -64,9 +64,34 @@ def test_faults_of_the_network_stop_its_messages(tables: dict[str, Any]) -> None
     assert [row["discovered"] for row in rows(**tables)] == [False] * 12
 
 
-def test_a_query_is_lost_with_its_origin() -> None:
-    crash = {"kind": "crash", "at_s": 14, "for_s": 0.1, "percent": 100}
-    assert rows(faults=[crash])[0]["ended"] == "lost"
+def test_a_query_is_lost_with_its_origin_even_if_a_hit_comes_after_the_restart() -> None:
+    slow = {"model": "constant", "one_way_us": 300_000}
+    row = max(rows(roads=slow), key=lambda each: each["hops"])
+    at_s = row["asked_us"] / 1e6 + 0.4
+    crash = {"kind": "crash", "at_s": at_s, "for_s": 0.01, "nodes": [row["origin"]]}
+    assert rows(roads=slow, faults=[crash])[row["query"]]["ended"] == "lost"
+
+
+@pytest.mark.parametrize("origin_leaves", [False, True])
+def test_a_hit_stays_when_nodes_leave_later(origin_leaves: bool) -> None:
+    before = rows()[0]
+    nodes = [each for each in range(6) if (each == before["origin"]) == origin_leaves]
+    row = rows(faults=[{"kind": "crash", "at_s": 14, "nodes": nodes}])[0]
+    assert (row["ended"], row["retrievable"]) == ("answered", True)
+    assert row["latency_us"] == before["latency_us"]
+
+
+@pytest.mark.parametrize("last", ["yield", "return [1]"])
+def test_a_search_with_a_result_is_an_error(module: Path, last: str) -> None:
+    module.write_text(EXAMPLE.read_text().replace("self.tell(node, query, 1, self.rounds)", last))
+    with pytest.raises(LocalFault, match=r"search\(\) must return None.*node\.found.*py, line"):
+        rows()
+
+
+def test_state_in_the_shared_object_is_referred_to_the_node(module: Path) -> None:
+    module.write_text(EXAMPLE.read_text().replace("node.state.seen =", "self.seen ="))
+    with pytest.raises(LocalFault, match=r"node\.state"):
+        rows()
 
 
 def test_a_node_without_the_content_is_no_hit(module: Path) -> None:
@@ -123,6 +148,8 @@ def test_a_crash_ends_timers_and_state_and_messages_without_a_query_are_upkeep(
         ("= set()", "= sett()", "NameError"),
         ("= set()", "= set(", "SyntaxError"),
         ("= 0.2", "= 1 / 0", "ZeroDivisionError"),
+        ("holds(query.content)", "holds(query)", "such as query.content"),
+        ("start(self, node):", "start(self, node):\n        yield", "wait with node.after"),
         ("send(peer,", "send(-1,", "another node from 0 to 5"),
         ('"rumour", hops, query=query', '"rumour", hops, query=1', "`query` a query"),
         ("self.tell(node, query, hops + 1, self.rounds)", "node.found(query, 1)", "query.origin"),
