@@ -8,7 +8,7 @@ fixed to a random regular graph. What they have sent and received is read from t
 (`GET /v1/counters`). The simulator gets the same graph, archives, node IDs and queries. It must be
 true that:
 
-- an origin's first query to everyone costs exactly 2E - (n - 1) Asks, and its fifth n - 1; each
+- the first query to everyone costs exactly 2E - (n - 1) Asks, and each origin's fifth n - 1; each
   Ask and Recall has one Got and one Closed; keepalives are counted separately;
 - such a query matches at two members, whose rows cross one link each; the fifth ones cost the
   same messages in both, and bytes within 10 %;
@@ -118,8 +118,10 @@ def compare(
         f"bytes of the pruned floods: live {sizes[0]}, simulated {sizes[1]}",
     )
     full = identities.everyone(graph).asks
-    print(f"{sum(not planned[at].number for at in whole)} full floods: {full} Asks each.")
-    later = [sum(live[at].counts.values()) for at in whole if planned[at].number]
+    first = [each[0].counts["Ask"] for each in (live, simulated) if whole]
+    require({*first} <= {full}, f"the first flood: {first} Asks, not {full}")
+    print(f"A full flood: {full} Asks.")
+    later = [sum(live[at].counts.values()) for at in whole[1:]]
     print(f"{len(later)} later ones: {sum(later) / max(len(later), 1):.0f} messages on average.")
     if count := len(pruned):
         print(f"{count} settled floods: {graph.size - 1} Asks each, the messages of the simulator,")
@@ -144,7 +146,7 @@ def _check_formulas(graph: Graph, plan: PlannedQuery, outcome: Outcome, about: s
         require(not counts["Recall"], f"{about}: recalled")
     else:
         tree, full = graph.size - 1, identities.everyone(graph).asks
-        least, most = tree if plan.number else full, tree if plan.number >= SETTLED else full
+        least, most = tree, tree if plan.number >= SETTLED else full
         require(least <= counts["Ask"] <= most, f"{about}: {least} to {most} were expected")
         holders = len({*HOLDERS} - {plan.origin})
         require(counts["Recall"] <= counts["Part"] == holders, f"{about}: {holders} holders")

@@ -31,7 +31,7 @@ def test_queries_in_a_real_mesh_cost_what_the_simulator_says() -> None:
     )
     assert done.returncode == 0, done.stdout + done.stderr
     # 9 links, 6 nodes: 2 * 9 - 5.
-    assert "2 full floods: 13 Asks each" in done.stdout
+    assert "A full flood: 13 Asks" in done.stdout
     assert "2 settled floods: 5 Asks each" in done.stdout
     assert "16 floods with a TTL: exactly the members within it answered" in done.stdout
     assert "live equals simulated" in done.stdout

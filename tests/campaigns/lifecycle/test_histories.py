@@ -12,6 +12,7 @@ from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.readers.lists import ReaderLists
 from meshpacs.node.replication.fetched_cache import CopyCache
+from meshpacs.node.replication.last_copies import LastCopies
 from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.restrictions.covered_studies import CoveredStudies
 from meshpacs.node.restrictions.opt_outs import OptOuts
@@ -51,13 +52,15 @@ def test_the_rules_hold_in_a_random_history(tmp_path: Path, seed: int) -> None:
 def test_a_cache_that_drops_without_asking_is_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def all_confirmed(_: object, studies: object) -> object:
-        return studies
+    async def all_confirmed(_: object, studies: list[object]) -> object:
+        return [(study, ()) for study in studies]
 
+    monkeypatch.setattr(LastCopies, "fetch_next", AsyncMock(return_value=None))  # no way back
     steps = read_steps("allow_only South North; switch_off North; receive South 1 A1")
     steps += read_steps("fetch East 1; delete South 1; fill_cache East 1")
     assert Runner(tmp_path).replay(1, steps).violation is None
     monkeypatch.setattr(CopyCache, "_confirmed", all_confirmed)
+    monkeypatch.setattr(CopyCache, "_is_undamaged", AsyncMock(return_value=True))
     assert Runner(tmp_path).replay(1, steps).violation.rule is Rule.NOT_LOST
 
 
