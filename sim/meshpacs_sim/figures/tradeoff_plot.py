@@ -86,7 +86,8 @@ def tradeoff(
 
 
 def _legend(offline: bool, confidence: float) -> str:
-    text = f"Higher: more is found. Left: less traffic. Bars: {100 * confidence:g} % confidence."
+    text = f"Higher: more is found. Left: cheaper queries. Bars: {100 * confidence:g} % confidence."
+    text += "\nUpkeep between queries, such as pings and indexes, is not included."
     if offline:
         text += "\nHollow: a holder was found, but none that was online."
     return text

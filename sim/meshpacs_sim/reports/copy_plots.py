@@ -54,7 +54,10 @@ def lines_of(summaries: Sequence[Summary], line_of: Callable[[Group], str]) -> P
     names = [_label(line) for line in lines.values()]
     short = [name.partition(" (")[0] for name in names]
     named = zip(names, short, lines.items(), strict=True)
-    return {name if short.count(its) == 1 else long: line for name, its, (long, line) in named}
+    return {
+        name if short.count(its) == 1 else long + name.removeprefix(its): line
+        for name, its, (long, line) in named
+    }
 
 
 def _label(line: Sequence[Summary]) -> str:

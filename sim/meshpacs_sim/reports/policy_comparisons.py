@@ -7,6 +7,7 @@ import numpy as np
 
 from meshpacs_sim.figures.figure import NOTHING
 from meshpacs_sim.figures.html_page import Table
+from meshpacs_sim.lab.own_code import OUR_PACKAGES
 from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.replication.policies import Meshpacs
 from meshpacs_sim.reports.result_groups import Group, short_values
@@ -93,12 +94,15 @@ def policy_differences(summaries: Sequence[Summary]) -> Table | None:
         for name, points in policies.items():
             if any(each.group is base for each in points):
                 continue
-            if difference([(points, base)], "holders"):
+            if encloses := difference([(points, base)], "holders"):
                 label = f"{name}, same bytes" if points[1:] else name
                 compared[words, label] = [(points, base)]
                 overall.setdefault(("mean of all", label), []).append((points, base))
-            else:  # the points do not enclose the bytes of the base
-                compared |= {(words, each.group.name): [([each], base)] for each in points}
+            package = points[0].group.scenario.copies.policy.__module__.partition(".")[0]
+            if not encloses or (points[1:] and package not in OUR_PACKAGES):
+                for each in points:
+                    keys = [key for key in each.group.values if key.startswith(POLICY_KEYS)]
+                    compared[words, short_values(each.group.values, keys)] = [([each], base)]
     if not compared:
         return None
     rows, keys = [], [key for key in HEADS if any(each.estimate(key) for each in summaries)]
@@ -107,6 +111,9 @@ def policy_differences(summaries: Sequence[Summary]) -> Table | None:
         seeds = max(each.n if each else 0 for each in found)
         rows.append([*names, str(seeds), *map(_signed, keys, found)])
     caption = f"Each policy minus {name_of(base.scenario.copies)}, paired by seed; shares in points"
+    if any(label.endswith("same bytes") for _, label in compared):
+        caption += '.\n"same bytes" interpolates between the variants of a policy, and uses only'
+        caption += " the seeds\nin which one stores less and one more than the subtracted policy"
     return Table(caption, ["", "policy", "seeds", *(HEADS[key] for key in keys)], rows)
 
 

@@ -120,8 +120,10 @@ def _tradeoffs(summaries: Sequence[Summary]) -> Iterator[Plot]:
             summary.estimate, ("messages", "retrievable", "discovered")
         )
         if messages and retrievable and discovered:
+            name, search = summary.group.search, summary.group.scenario.search
+            name += f", ttl {search.ttl}" if name == "ball" else ""
             by_conditions.setdefault(summary.group.conditions, []).append(
-                StrategyPoint(summary.group.search, messages, retrievable, discovered)
+                StrategyPoint(name, messages, retrievable, discovered)
             )
     if len(by_conditions) == 1 and len(summaries) > 1:
         yield from _rare_and_popular(summaries)

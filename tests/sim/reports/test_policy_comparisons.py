@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs_sim.lab import Scenario, sweep
+from meshpacs_sim.reports.copy_plots import lines_of
 from meshpacs_sim.reports.policy_comparisons import difference, policy_differences
 from meshpacs_sim.reports.result_groups import ResultFolder
 from meshpacs_sim.reports.result_plots import compare_policies
@@ -50,6 +51,19 @@ def test_points_that_all_store_more_are_listed_and_not_extrapolated(summaries):
 def test_a_sweep_of_policies_prints_differences_and_draws_the_requests_served(out, tmp_path):
     assert "same bytes" in "".join(compare_policies(out, tmp_path))
     assert [file.name for file in tmp_path.iterdir()] == ["served-1.svg"]
+
+
+def test_own_variants_have_rows_with_all_seeds_and_full_legends(summaries, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(Path(__file__).parents[3] / "sim/examples")
+    own = [{"policy": "own_policy:Generous", "per_user": each} for each in (0.0, 2.0)]
+    searches = [{"strategy": "ball", "ttl": 1}, {"strategy": "everyone"}]
+    grid = {"copies.strategy": ["meshpacs", *own], "search": searches}
+    sweep(summaries[0].group.scenario, grid, out=tmp_path, seeds=2, jobs=1)
+    found = [summary_of(each) for each in ResultFolder.load(tmp_path).groups]
+    table = policy_differences(found)
+    assert [row[2] for row in table.rows if "per user" in row[1]] == ["2"] * 4
+    assert '"same bytes" interpolates' in table.caption
+    assert all(name.endswith(" holders)") for name in lines_of(found, lambda it: it.conditions))
 
 
 def test_policies_are_compared_at_each_size_of_a_swept_cache(summaries, tmp_path):

@@ -180,4 +180,5 @@ def test_the_example_of_the_manual_is_plotted_beside_built_in_searches(tmp_path:
     small = grid.base.vary({"mesh.size": 12, "measure.queries": 10})
     sweep(small, points=[each.values for each in grid.points[::5]], out=tmp_path / "out", jobs=1)
     (figure,) = plot(tmp_path / "out", tmp_path, "svg", ["tradeoff"])
-    assert all(name in figure.read_text() for name in ("Gossip, fanout 2", "everyone"))
+    for words in ("Gossip, fanout 2", "ball, ttl 2", "everyone", "Upkeep between queries"):
+        assert words in figure.read_text()
