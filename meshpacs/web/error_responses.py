@@ -7,7 +7,7 @@ from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshpacs.common.disk import no_file_handles
-from meshpacs.common.errors import Damaged, LocalFault, MeshError, PeerFault
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, PeerFault, ungrouped
 from meshpacs.common.logger import log
 
 
@@ -46,7 +46,8 @@ class ErrorHandler:
 
         try:
             try:
-                response = await self._endpoint(Request(scope, receive))
+                with ungrouped():
+                    response = await self._endpoint(Request(scope, receive))
             except MeshError as error:
                 response = error_response(error)
             await response(scope, receive, send_and_note)

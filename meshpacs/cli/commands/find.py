@@ -277,7 +277,7 @@ def _limits(report: Json) -> Iterable[str]:
     if names := sorted(member["name"] for member in report.get("named_only", ())):
         who = f"{', '.join(names)} {'answer' if names[1:] else 'answers'} only for a named patient"
         yield (
-            f"{who}: the family name and the given name must be whole."
+            f"{who}: a shortened name would find nothing there."
             if report["named"]
             else f"{who}. Complete the search: meshpacs find FAMILY GIVEN BIRTH_DATE"
         )

@@ -12,7 +12,7 @@ import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.common.acting_user import ActingUser, acting_user
-from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
+from meshpacs.common.errors import LocalFault, PeerFault, Unavailable, ungrouped
 from meshpacs.common.fetch_results import FetchDone, FetchEvent, FetchProgress
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
@@ -323,7 +323,7 @@ class FetchManager:
                 studies.setdefault(holder, []).append(study)
         found: dict[tuple[NodeId, str], tuple[InstanceEntry, ...]] = {}
         limiter = trio.CapacityLimiter(HOLDINGS_AT_ONCE)
-        with trio.move_on_after(HOLDINGS_S):
+        with trio.move_on_after(HOLDINGS_S), ungrouped():
             async with trio.open_nursery() as nursery:
                 for holder, asked in studies.items():
                     if holder == self._node:

@@ -143,6 +143,7 @@ class StatusReporter(Component):
         verdict, finding = judge(
             member, seen, context.clock.wall(), error=(error, remedy), relays=relays,
             absent_hours=self._absent_hours(node), suspended=suspended,
+            is_shut_out=context.node in context.roster.state.revoked,
         )  # fmt: skip
         return PeerView(
             node=node,

@@ -55,10 +55,12 @@ def judge(
     relays: tuple[str, ...] = (),
     absent_hours: int = 0,
     suspended: bool = False,
+    is_shut_out: bool = False,
 ) -> tuple[Verdict, Problem]:
     """Return the verdict, and its sentence with level and remedy.
 
     `error` is the last error of a link with its remedy, `absent_hours` the count of replication.
+    `is_shut_out`: this node is revoked.
     """
     is_absent, away_until_us = seen.condition in ABSENT, member.away_until_s * SECOND
     if suspended:
@@ -77,6 +79,11 @@ def judge(
         verdict = Verdict.TOO_OLD
     else:
         verdict = Verdict.RELAYED if relays else Verdict.ONLINE
+    if is_shut_out and verdict is Verdict.SILENT:
+        what = "{name} does not answer, because this node is revoked."
+        return verdict, Problem(Health.DEGRADED, what, "Ask the founder of the mesh.").format(
+            name=member.name
+        )
     problem = _finding(verdict, member, seen, now_us, ", ".join(relays))
     if verdict in (Verdict.SILENT, Verdict.SUSPENDED):
         problem = _extended(problem, *error)

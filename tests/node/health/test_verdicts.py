@@ -153,3 +153,8 @@ def test_a_long_absence_stays_one_problem_through_nights_and_restarts():
 def test_each_verdict_has_its_words():
     for texts in map(texts_in, languages()):
         assert list(texts.section("verdicts")) == list(Verdict)
+
+
+def test_a_revoked_node_does_not_blame_the_others():
+    _, finding = judge(SOUTH, Observation(Condition.SILENT, is_overdue=True), 0, is_shut_out=True)
+    assert finding.what == "South does not answer, because this node is revoked."

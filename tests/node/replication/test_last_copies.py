@@ -6,11 +6,13 @@ from contextlib import suppress
 import pytest
 import trio
 
+from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.node.erasure.local_deletion import LastCopy
+from meshpacs.node.health.views import PeerState
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.readers.practices import ANNA, OTHER, image, listed, practices, receive
 from tests.node.replication.test_replicator import instances, kept
-from tests.node.whole_nodes import local_mesh
+from tests.node.whole_nodes import local_mesh, wait_for_state
 from tests.waiting import until
 
 
@@ -56,3 +58,14 @@ async def test_two_clinics_cannot_both_delete_the_last_two_copies(tmp_path):
                 nursery.start_soon(delete, node.service.deletion)
         assert any(instances([nord, sued], STUDY))
         assert not nord.context.events.being_deleted | sued.context.events.being_deleted
+
+
+@pytest.mark.expensive
+async def test_the_state_of_a_study_names_a_missing_archive(tmp_path):
+    async with practices(tmp_path) as three:
+        await three.west.stop()
+        shutil.rmtree(three.west.home.archive)
+        await three.west.start()
+        await wait_for_state(three.west, "Nord", PeerState.LINKED)
+        with pytest.raises(ArchiveMissing):
+            await three.west.service.study_states.of(STUDY)
