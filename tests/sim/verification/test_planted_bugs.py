@@ -36,7 +36,7 @@ HARMFUL: dict[str, tuple[object, str, str, str, str, tuple[str, ...], int]] = {
         "if False:",
         "NoFalseAccusations",
         ("liar",),
-        26,
+        42,
     ),
     "the signature of an answer is not checked": (
         AnswerReader,
@@ -45,7 +45,7 @@ HARMFUL: dict[str, tuple[object, str, str, str, str, tuple[str, ...], int]] = {
         "if False:",
         "FailureStatusesAreJustified",
         ("liar",),
-        4,
+        7,
     ),
     "the signature of a receipt is not checked": (
         own_queries,
