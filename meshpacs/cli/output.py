@@ -151,6 +151,19 @@ def listed(entries: Sequence[str], *, err: bool = False) -> Lines:
         yield Line(f"  and {len(entries) - LISTED} more; --json shows all.", err=err)
 
 
+def tally_lines(document: Json, verb: str) -> Lines:
+    """Yield the closing count of a job from the JSON of its `Tally`. Faults are warnings."""
+    import msgspec
+
+    from meshpacs.common.tally import Tally
+
+    tally = msgspec.convert(document, Tally)
+    yield Line(tally.summary(verb), "" if tally.complete else "red")
+    for is_fault in (True, False):
+        rows = [tally.describe(row) for row in tally.not_done if row.is_fault == is_fault]
+        yield from listed(rows, err=is_fault)
+
+
 @contextmanager
 def progress_bar(description: str, *, of_bytes: bool = False) -> Iterator[Callable[..., None]]:
     """Show progress on standard error, if that is a terminal and `--json` is not given.
