@@ -281,6 +281,22 @@ class BucketUnavailable(Unavailable):
     """The store's error code, if it has answered."""
 
 
+class ObjectUnavailable(BucketUnavailable):
+    """The S3 store works, but not for this object. A job names it, and goes on with the next."""
+
+
+class ObjectUnreadable(ObjectUnavailable):
+    """The store fails again and again to return this object. Uploading a good copy repairs it."""
+
+
+class ObjectInColdStorage(ObjectUnavailable):
+    """The object is intact, but must be restored from an archive storage class to be read."""
+
+
+class ObjectLocked(ObjectUnavailable):
+    """Object Lock forbids deleting the object."""
+
+
 class IndexBusy(Unavailable):
     """Another process uses the index."""
 

@@ -11,19 +11,13 @@ from typing import TYPE_CHECKING, BinaryIO, cast
 from meshpacs.archive.files.blob_store import BlobName, RemoteBlob
 from meshpacs.archive.index.reader import StoredContent
 from meshpacs.archive.s3 import encryption
-from meshpacs.archive.s3.client import S3Client
-from meshpacs.common.disk import BucketUnavailable
+from meshpacs.archive.s3.client import MARKER, S3Client
+from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import LeafDigests
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
-
-MARKER = "archive.id"
-"""The marker object. Without it the bucket is not the archive's, and nothing counts as lost.
-
-It has the key's fingerprint, a blank, and the id of the home that writes to the folder. Release
-0.3.0 wrote only the fingerprint."""
 
 PART_SEGMENTS = 4
 """Segments in a part of a multipart upload. S3 allows 10,000 parts: a file of 80 GB."""
@@ -42,7 +36,10 @@ def object_id(name: BlobName) -> encryption.ObjectId:
 
 
 class Bucket:
-    """The objects of one archive. All methods raise `BucketUnavailable` if a request fails."""
+    """The objects of one archive. All methods raise `BucketUnavailable` if a request fails.
+
+    It is an `ObjectUnavailable` if only the object in question is affected.
+    """
 
     def __init__(self, client: S3Client, key: encryption.BucketKey) -> None:
         self._client = client
@@ -124,7 +121,7 @@ class Bucket:
         except ObjectLost:
             is_same = False
         if not is_same:
-            raise BucketUnavailable(
+            raise ObjectUnavailable(
                 "The S3 store does not return what it was given.", "Check the store's state."
             )
 
@@ -178,7 +175,7 @@ class ObjectFile(RemoteBlob):
             if number != self._number:
                 self._number, self._present = number, self._segment(number)
             if self._present.file_bytes != self.size_bytes:
-                raise BucketUnavailable("An image was replaced while it was read.", "Try again.")
+                raise ObjectUnavailable("An image was replaced while it was read.", "Try again.")
             piece = memoryview(self._present.data)[start : start + wanted - count]
             view[count : count + len(piece)] = piece
             count += len(piece)

@@ -1,10 +1,13 @@
 """`S3Client`: the requests to an object store, by boto3. Threads may share it.
 
-boto3 repeats a request after throttling, a server's error or a broken connection.
+boto3 repeats a request after throttling, a server's error or a broken connection. If a request
+for one object still fails, and the store's answer does not say why, a request for another object
+tells a fault of that object (`ObjectUnavailable`) from one of the store.
 """
 
 import base64
 import hashlib
+import secrets
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -13,8 +16,9 @@ from itertools import chain
 from math import inf
 from typing import Any
 
+from meshpacs.archive.s3 import faults
 from meshpacs.archive.s3.location import Location
-from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable, ObjectUnreadable
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
 
@@ -27,7 +31,11 @@ ATTEMPTS = 3
 PAUSE_S = 2.0
 """Seconds for which requests fail at once after the store was not reached, to block no threads."""
 
-REFUSALS = ("AccessDenied", "InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "403")
+MARKER = "archive.id"
+"""The marker object. Without it the bucket is not the archive's, and nothing counts as lost.
+
+It has the key's fingerprint, a blank, and the id of the home that writes to the folder. Release
+0.3.0 wrote only the fingerprint."""
 
 
 class Credentials(Frozen):
@@ -88,28 +96,40 @@ class S3Client:
         try:
             yield
         except ClientError as error:
-            code = str(error.response.get("Error", {}).get("Code", ""))[:40]
-            fault = BucketUnavailable(
-                "The S3 store refuses a request with {code!r}.",
-                "Check the credentials and their permissions (docs/s3.md)."
-                if code in REFUSALS
-                else "Check the bucket, its region, and the store's state.",
-            ).format(code=code)
-            fault.code = code
-            raise fault from error
+            raise faults.refusal(error.response) from error
         except (BotoCoreError, HTTPError, OSError, ResponseParserError, KeyError) as error:
-            fault = BucketUnavailable(
-                "The S3 store cannot be reached ({name}).",
-                "Check the internet connection, archive.s3, and the store's state.",
-            ).format(name=type(error).__name__)
-            self._failed = time.monotonic() + PAUSE_S, fault
+            fault = faults.no_answer(error)
+            if not isinstance(fault, faults.Unexplained):
+                self._pause(fault)
             raise fault from error
+
+    def _pause(self, fault: BucketUnavailable) -> None:
+        self._failed = time.monotonic() + PAUSE_S, fault
 
     def _at(self, name: str) -> dict[str, str]:
         return {"Bucket": self._bucket, "Key": self._prefix + name}
 
     def get(self, name: str, start: int, count: int) -> tuple[bytes, int] | None:
         """A range of an object, and the object's size; None if it does not exist."""
+        for is_repeated in (False, True):  # the store may have come back just before the marker
+            try:
+                return self._get(name, start, count)
+            except faults.Unexplained as fault:
+                if name == MARKER or not self._has_marker():
+                    raise
+                if is_repeated:
+                    raise faults.of_object(fault, ObjectUnreadable) from fault
+        raise AssertionError
+
+    def _has_marker(self) -> bool:
+        try:
+            return self._get(MARKER, 0, 1) is not None
+        except faults.Unexplained as fault:
+            if not fault.code:
+                self._pause(fault)
+            raise
+
+    def _get(self, name: str, start: int, count: int) -> tuple[bytes, int] | None:
         try:
             with self._request():
                 answer = self._s3.get_object(
@@ -134,6 +154,17 @@ class S3Client:
 
     def put(self, name: str, parts: Iterable[bytes]) -> None:
         """Write an object. If `parts` raises, none appears. All but the last have 5 MiB or more."""
+        try:
+            self._put(name, parts)
+        except faults.Unexplained as fault:
+            if name == MARKER or not fault.code or not self._has_marker():
+                raise
+            self._put(probe := f"probe-{secrets.token_hex(8)}", [b"probe"])
+            with suppress(BucketUnavailable):
+                self._delete(probe)
+            raise faults.of_object(fault, ObjectUnavailable) from fault
+
+    def _put(self, name: str, parts: Iterable[bytes]) -> None:
         remaining, at = iter(parts), self._at(name)
         first, second = next(remaining), next(remaining, None)
         if second is None:
@@ -165,6 +196,14 @@ class S3Client:
 
     def delete(self, name: str) -> None:
         """Remove an object with all its versions. A plain deletion would only hide them."""
+        try:
+            self._delete(name)
+        except faults.Unexplained as fault:
+            if fault.code in faults.DENIED or not self._has_marker():
+                raise
+            raise faults.of_object(fault, ObjectUnavailable) from fault
+
+    def _delete(self, name: str) -> None:
         at, versions = self._at(name), []
         try:
             listed = self._listed("list_object_versions", name, "Versions", "DeleteMarkers")
@@ -174,8 +213,18 @@ class S3Client:
                 raise
             versions = [None]  # this store has no versions
         for version in versions:
-            with self._request():
-                self._s3.delete_object(**at, **({"VersionId": version} if version else {}))
+            one = at | ({"VersionId": version} if version else {})
+            try:
+                with self._request():
+                    self._s3.delete_object(**one)
+            except BucketUnavailable as fault:
+                lock = None
+                if fault.code in (*faults.DENIED, "InvalidRequest"):  # of AWS; of MinIO
+                    with suppress(BucketUnavailable), self._request():
+                        lock = faults.lock(self._s3.head_object(**one))
+                if lock is None:
+                    raise
+                raise lock from fault
 
     def objects(self) -> Iterator[tuple[str, int, datetime]]:
         """Name, size and time of upload of all objects."""
