@@ -11,6 +11,7 @@ from meshpacs.cli.output import Json, progress_text
 from meshpacs.cli.run_as_service import access_as, caller_name, other_owner
 from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.limits import MAX_HTTP_BODY_BYTES
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:  # it is slow to import, and `--help` does not need it
@@ -179,6 +180,13 @@ class Client:
     ) -> "HTTPConnection":
         from http.client import HTTPConnection
 
+        content = json.dumps(body).encode() if isinstance(body, dict) else body
+        # The node would close the connection before all is sent, and its refusal would be lost.
+        if isinstance(content, bytes) and len(content) > MAX_HTTP_BODY_BYTES:
+            raise LocalFault(
+                f"The request has {len(content):,} bytes; a node takes {MAX_HTTP_BODY_BYTES:,}.",
+                "Nothing was changed. Split the table or list, and send the parts one by one.",
+            )
         connection = HTTPConnection(self._host, self._port, timeout=ANSWER_S)
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
         with suppress(OSError, ImportError, KeyError):  # the user has no name
@@ -187,7 +195,6 @@ class Client:
             connection.connect()
             assert connection.sock is not None
             connection.sock.settimeout(answer_s)
-            content = json.dumps(body).encode() if isinstance(body, dict) else body
             connection.request(method, path, content, headers)
         except MeshError:  # the file that is sent cannot be read further
             connection.close()

@@ -21,7 +21,7 @@ from meshpacs.cli.output import (
     warning,
 )
 from meshpacs.cli.wording import labels, plural
-from meshpacs.common.errors import Unavailable
+from meshpacs.common.errors import LocalFault, Unavailable
 
 if TYPE_CHECKING:
     from meshpacs.cli.client import Client
@@ -82,6 +82,8 @@ def run_review(client: "Client", name: str, options: ReviewOptions) -> Json:
                 raise Unavailable(view["fault"])
             show_progress(f"inspecting: {view['done']} of {view['total']}")
             time.sleep(POLL_S)
+    if options.save and not (options.load and options.load.resolve() == options.save.resolve()):
+        _check_applied(options.save, view)
     from_tables = read_tables(options.load, view) if options.load else {}
     for decisions in (from_tables, {"tick": options.tick, "untick": options.untick}):
         if any(decisions.values()):
@@ -92,15 +94,32 @@ def run_review(client: "Client", name: str, options: ReviewOptions) -> Json:
         body = {"name": name, "series": series, "number": number}
         return base64.b64decode(client.post("/v1/reviews/picture", body)["jpeg"])
 
-    if options.save:
-        write_tables(options.save, view, picture)
+    aside = write_tables(options.save, view, picture, needs_load=True) if options.save else []
     if not is_for_script():
         print_lines(*review_lines(view))
         if view["left_out"]:
             print_lines("Left out:", *listed([_left_out(each) for each in view["left_out"]]))
         if options.save:
-            print_lines(f"Open {options.save / 'index.html'}, and apply the tables with --load.")
+            index = options.save / "index.html"
+            print_lines(*aside_lines(aside), f"Open {index}, and apply the tables with --load.")
     return view
+
+
+def _check_applied(folder: Path, view: Json) -> None:
+    """Refuse to replace edited tables whose decisions the review lacks."""
+    from meshpacs.cli.review_tables import edited_tables, has_tables, read_tables
+
+    if has_tables(folder) and (edited := edited_tables(folder)) and read_tables(folder, view):
+        raise LocalFault(
+            f"{folder} has decisions that are not applied, in {' and '.join(edited)}.",
+            "Apply them with --load instead of --save, or save into another folder.",
+        )
+
+
+def aside_lines(names: list[str]) -> Lines:
+    """Yield where edited tables are, if new ones have replaced them."""
+    if names:
+        yield f"The tables are written anew. Your edited ones are kept as {' and '.join(names)}."
 
 
 def _left_out(row: Json) -> str:

@@ -1,7 +1,8 @@
 """A review as files: two tables for a spreadsheet, and a page with the pictures.
 
 Rows are recognized by their `id`, because spreadsheets turn words into numbers and dates, and lose
-characters that their encoding lacks.
+characters that their encoding lacks. The folder has the digests of the tables as they were written,
+so that an edited one is never overwritten.
 """
 
 import csv
@@ -10,15 +11,18 @@ import io
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from html import escape
 from pathlib import Path
 
 from meshpacs.cli.output import Json
 from meshpacs.common.disk import disk_faults, write_durably
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.text_files import text_lines
+from meshpacs.common.table_files import at_line, read_table, set_aside
 
-WORDS, SERIES = "words.csv", "series.csv"
+WORDS, SERIES, INDEX, DIGESTS = "words.csv", "series.csv", "index.html", ".written"
+
+WORKBOOKS = (".xlsx", ".xls", ".ods", ".numbers")
 
 YES = frozenset({"x", "yes", "y", "ja", "j", "1", "true", "wahr"})
 NO = frozenset({"", "no", "n", "nein", "0", "false", "falsch"})
@@ -38,7 +42,7 @@ identifies nobody. The others become X.
 line into the column <b>masks</b> of <a href="series.csv">series.csv</a>. Each mask is left, top,
 width and height.
 <li>There, put an x under <b>looked_at</b> or <b>leave_out</b>. Save both tables as CSV, and repeat
-the command.</ol>
+the commandOPTION.</ol>
 SECTIONS
 <script>
 for (const section of document.querySelectorAll("section")) {
@@ -66,8 +70,13 @@ for (const section of document.querySelectorAll("section")) {
 """
 
 
-def write_tables(folder: Path, view: Json, picture: Callable[[str, int], bytes]) -> None:
-    """Write a review into a folder. `picture` returns one of a series as a JPEG file."""
+def write_tables(
+    folder: Path, view: Json, picture: Callable[[str, int], bytes], *, needs_load: bool = False
+) -> list[str]:
+    """Write a review into a folder. `picture` returns one of a series as a JPEG file.
+
+    Returns the new names of the tables that were edited.
+    """
     words = (
         (_mark(is_set=each["is_ticked"]), each["word"], each["patients"], each["attribute"],
          each["example"], _word_id(each["word"]))
@@ -80,21 +89,69 @@ def write_tables(folder: Path, view: Json, picture: Callable[[str, int], bytes])
          each["instances"], each["version"])
         for each in view["series"]
     )  # fmt: skip
+    head = "id looked_at leave_out masks waits modality description model size instances version"
+    tables = {
+        WORDS: _csv("keep word patients attribute example id", words),
+        SERIES: _csv(head, series),
+    }
     with disk_faults(folder):
         folder.mkdir(0o700, parents=True, exist_ok=True)
         (folder / "pictures").mkdir(0o700, exist_ok=True)
-        _write(folder / WORDS, "keep word patients attribute example id", words)
-        head = (
-            "id looked_at leave_out masks waits modality description model size instances version"
-        )
-        _write(folder / SERIES, head, series)
+        edited = [name for name in edited_tables(folder) if _content(folder / name) != tables[name]]
+        aside = [set_aside(folder / name) for name in edited]
+        for name, content in tables.items():
+            write_durably(folder / name, content)
+        write_durably(folder / DIGESTS, b"\n".join(map(_digest, tables.values())))
         sections = []
         for each in (each for each in view["series"] if each["pictures"]):
             paths = [f"pictures/{each['id']}-{number}.jpg" for number in range(each["pictures"])]
             for number, path in enumerate(paths):
                 (folder / path).write_bytes(picture(each["id"], number))
             sections.append(_section(each, paths))
-        (folder / "index.html").write_text(PAGE.replace("SECTIONS", "\n".join(sections)), "utf-8")
+        page = PAGE.replace("OPTION", " with <b>--load</b> instead of <b>--save</b>" * needs_load)
+        (folder / INDEX).write_text(page.replace("SECTIONS", "\n".join(sections)), "utf-8")
+    return aside
+
+
+def has_tables(folder: Path) -> bool:
+    """Whether a review was written into a folder.
+
+    Raises:
+        LocalFault: a table is missing by now, or was saved in another format.
+    """
+    if not any((folder / name).exists() for name in (WORDS, SERIES, INDEX)):
+        return False
+    for file in (folder / WORDS, folder / SERIES):
+        if not file.exists():
+            raise LocalFault(
+                f"{file} is missing, so its decisions cannot be applied.",
+                f"Save it there as CSV. To do without them, delete {INDEX} and the other table.",
+            )
+        for workbook in map(file.with_suffix, WORKBOOKS):
+            if workbook.exists() and workbook.stat().st_mtime > file.stat().st_mtime:
+                raise LocalFault(
+                    f"{workbook} is newer than {file.name}, and only that is read.",
+                    f"Save it as CSV with the name {file.name}, or move it away.",
+                )
+    return True
+
+
+def edited_tables(folder: Path) -> dict[str, bytes]:
+    """The digests of the tables that are not as they were written, by their names."""
+    with disk_faults(folder):
+        found = {name: _content(folder / name) for name in (WORDS, SERIES)}
+        written = _content(folder / DIGESTS).split()
+    return {name: _digest(e) for name, e in found.items() if e and _digest(e) not in written}
+
+
+def _content(file: Path) -> bytes:
+    with suppress(FileNotFoundError):
+        return file.read_bytes()
+    return b""
+
+
+def _digest(content: bytes) -> bytes:
+    return hashlib.sha256(content).hexdigest().encode()
 
 
 def _section(series: Json, paths: Sequence[str]) -> str:
@@ -113,12 +170,13 @@ def _section(series: Json, paths: Sequence[str]) -> str:
     return f"<section><h2>{title}{waits}</h2>{field}<div>{pictures}</div></section>"
 
 
-def _write(file: Path, head: str, rows: Iterable[Sequence[object]]) -> None:
+def _csv(head: str, rows: Iterable[Sequence[object]]) -> bytes:
     writer = csv.writer(text := io.StringIO())
     writer.writerow(head.split())
     for row in rows:  # an apostrophe keeps a spreadsheet from running a text as a formula
-        writer.writerow(re.sub(r"(^|[;\t])(?=\s*[-=+@])", r"\1'", str(cell)) for cell in row)
-    write_durably(file, text.getvalue().encode("utf-8-sig"))
+        cells = (" ".join(str(cell).split()) for cell in row)
+        writer.writerow(re.sub(r"(^|;)(?=\s*[-=+@])", r"\1'", cell) for cell in cells)
+    return text.getvalue().encode("utf-8-sig")
 
 
 def _mark(*, is_set: bool) -> str:
@@ -137,60 +195,79 @@ def read_tables(folder: Path, view: Json) -> Json:
     """The decisions by which the tables in a folder differ from the review.
 
     Raises:
-        LocalFault: a table is missing, or has a cell that is not understood.
+        LocalFault: a table is missing, or has a row that is not understood.
     """
+    if not has_tables(folder):
+        raise LocalFault(f"{folder} has no {WORDS} and {SERIES}.", "Name the folder of --save.")
     decisions: Json = defaultdict(list)
     words = {_word_id(each["word"]): each for each in view["words"]}
-    for where, row in _rows(folder / WORDS, ("id", "keep")):
-        word, keep = words.get(row["id"]), _is_marked(row["keep"], where)
+    for line, row in _rows(folder / WORDS, "w[0-9a-f]{16}", "keep"):
+        with _at(folder / WORDS, line):
+            word, keep = words.get(row["id"]), _is_marked(row["keep"])
         if word and keep != word["is_ticked"]:
             decisions["tick" if keep else "untick"].append(word["word"])
     all_series = {each["id"]: each for each in view["series"]}
-    for where, row in _rows(folder / SERIES, ("id", "looked_at", "leave_out", "masks", "version")):
-        if (series := all_series.get(key := row["id"])) is None:
-            continue
-        if (leave_out := _is_marked(row["leave_out"], where)) != (series["why"] == "chosen"):
-            decisions["leave_out" if leave_out else "take_back"].append(key)
-        before, after = set(map(tuple, series["masks"])), _boxes(row["masks"], where, series)
-        decisions["add_masks"] += [{"series": key, "box": box} for box in after - before]
-        if row["version"] == series["version"]:  # else the table has not shown all that is there
-            decisions["remove_masks"] += [{"series": key, "box": box} for box in before - after]
-            if (looked_at := _is_marked(row["looked_at"], where)) != series["is_looked_at"]:
-                decisions["looked_at" if looked_at else "not_looked_at"].append(key)
-    return dict(decisions)
+    columns = "looked_at", "leave_out", "masks", "version"
+    for line, row in _rows(folder / SERIES, "s[0-9a-f]{12}", *columns):
+        with _at(folder / SERIES, line):
+            _decide_series(row, all_series.get(row["id"]), decisions)
+    return {name: each for name, each in decisions.items() if each}
 
 
-def _rows(file: Path, needed: Sequence[str]) -> Iterator[tuple[str, dict[str, str]]]:
-    """The place and the needed cells of each row."""
+def _decide_series(row: dict[str, str], series: Json | None, decisions: Json) -> None:
+    key, leave_out = row["id"], _is_marked(row["leave_out"])
+    if series is None:
+        if leave_out or row["masks"]:  # its images may be in the review under another id
+            raise LocalFault(
+                f"The review has no series {key}, so this row cannot be applied.",
+                "If the series is gone, delete the row.",
+            )
+        return
+    if leave_out != (series["why"] == "chosen"):
+        decisions["leave_out" if leave_out else "take_back"].append(key)
+    before, after = set(map(tuple, series["masks"])), _boxes(row["masks"], series)
+    decisions["add_masks"] += [{"series": key, "box": box} for box in after - before]
+    if row["version"] == series["version"]:  # else the table has not shown all that is there
+        decisions["remove_masks"] += [{"series": key, "box": box} for box in before - after]
+        if (looked_at := _is_marked(row["looked_at"])) != series["is_looked_at"]:
+            decisions["looked_at" if looked_at else "not_looked_at"].append(key)
+
+
+def _rows(file: Path, id_form: str, *names: str) -> Iterator[tuple[int, dict[str, str]]]:
+    """The line of each row, with its id and the named cells."""
+    table, seen = read_table(file, ["id"], errors="replace"), dict[str, dict[str, str]]()
+    columns = {name: table.column(name) for name in ("id", *names)}
+    for each in table.rows:
+        row = {name: each.cells[at].lower() for name, at in columns.items()}
+        with _at(file, each.line):
+            if any(row.values()) and not re.fullmatch(id_form, row["id"]):
+                raise LocalFault("The row's id is missing or changed.", "Undo that change.")
+            if seen.setdefault(row["id"], row) != row:
+                raise LocalFault("An earlier row has this id, and differs.", "Keep one of them.")
+        yield each.line, row
+
+
+@contextmanager
+def _at(file: Path, line: int) -> Iterator[None]:
     try:
-        with file.open("rb") as opened, text_lines(opened, str(file)) as lines:
-            first = lines.readline()
-            delimiter = max(",;\t", key=first.count)
-            head = [cell.strip().lower() for cell in next(csv.reader([first], delimiter=delimiter))]
-            if missing := [name for name in needed if name not in head]:
-                what = f"{file} has no column {missing[0]}."
-                raise LocalFault(what, "Keep the first row as it was written.")
-            for line, cells in enumerate(csv.reader(lines, delimiter=delimiter), 2):
-                row = dict(zip(head, cells, strict=False))
-                yield f"{file}, row {line}", {name: row.get(name, "").strip() for name in needed}
-    except (OSError, csv.Error) as error:
-        why = getattr(error, "strerror", error)
-        raise LocalFault(f"{file} cannot be read: {why}.", "Save it there as CSV.") from error
+        yield
+    except LocalFault as fault:
+        raise at_line(file, line, fault) from None
 
 
-def _is_marked(cell: str, where: str) -> bool:
-    if cell.lower() not in YES | NO:
-        raise LocalFault(f"{where}: {cell!r} is neither x nor empty.", "Correct the cell.")
-    return cell.lower() in YES
+def _is_marked(cell: str) -> bool:
+    if cell not in YES | NO:
+        raise LocalFault(f"{cell!r} is neither x nor empty.", "Correct the cell.")
+    return cell in YES
 
 
-def _boxes(cell: str, where: str, series: Json) -> set[tuple[int, ...]]:
+def _boxes(cell: str, series: Json) -> set[tuple[int, ...]]:
     parts = [part.replace(",", " ").split() for part in cell.split("|") if part.strip()]
     boxes = {tuple(int(n) if re.fullmatch("[0-9]{1,5}", n) else -1 for n in part) for part in parts}
     for box in boxes:
         if len(box) != 4 or min(box) < 0 or box[0] >= series["columns"] or box[1] >= series["rows"]:
             raise LocalFault(
-                f"{where}: {cell!r} are no masks in this image.",
+                f"{cell!r} are no masks in this image.",
                 "Write left, top, width and height of each, as in 0 0 200 40 | 10 300 80 20.",
             )
     return boxes

@@ -232,6 +232,8 @@ MAX_COMPRESSION_RATIO = 200
 Above it, what has more than `MAX_HEADER_BYTES` is refused as a decompression bomb."""
 MAX_TYPED_BYTES = 16 * MIB
 """A hand-written text file, such as a scenario."""
+MAX_TABLE_BYTES = 64 * MIB
+"""A CSV file. The `series.csv` of a data set has about 500 bytes in each row."""
 
 # ---------------------------------------------------------------- conversion for receivers
 
@@ -379,8 +381,8 @@ ADMIN_TOKEN_TIMEOUT_S = 10
 """Time in which a connection must send the token."""
 MAX_ADMIN_CLIENTS = 64
 """Connections that have sent the token."""
-MAX_HTTP_BODY_BYTES = 4 * MIB
-"""Body of one request."""
+MAX_HTTP_BODY_BYTES = 64 * MIB
+"""Body of one request to the admin API. The labels of a whole table come in one."""
 
 # ---------------------------------------------------------------- DICOMweb
 

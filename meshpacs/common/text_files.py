@@ -60,15 +60,15 @@ def text_lines(file: BufferedReader, name: str) -> TextIOWrapper:
     return TextIOWrapper(file, encoding=encoding, errors="replace")
 
 
-def read_text(file: Path) -> str:
-    """The whole text of a file, with the line ends of Unix.
+def read_bytes(file: Path, limit: int = MAX_TYPED_BYTES) -> bytes:
+    """The contents of a file that a user has named.
 
     Raises:
-        LocalFault: the file cannot be read, or is no text in UTF-8 or UTF-16.
+        LocalFault: the file cannot be read, or is too large.
     """
     try:
         with file.open("rb") as opened:
-            raw = opened.read(MAX_TYPED_BYTES + 1)
+            raw = opened.read(limit + 1)
     except FileNotFoundError:
         raise LocalFault("{file} does not exist.", "Name a file that exists.").format(
             file=file
@@ -77,10 +77,20 @@ def read_text(file: Path) -> str:
         raise LocalFault("{file} cannot be read: {cause}.", "Name a readable file.").format(
             file=file, cause=error.strerror or error
         ) from error
-    if len(raw) > MAX_TYPED_BYTES:
+    if len(raw) > limit:
         raise LocalFault("{file} has more than {limit:,} bytes.", "Name another file.").format(
-            file=file, limit=MAX_TYPED_BYTES
+            file=file, limit=limit
         )
+    return raw
+
+
+def read_text(file: Path) -> str:
+    """The whole text of a file, with the line ends of Unix.
+
+    Raises:
+        LocalFault: the file cannot be read, or is no text in UTF-8 or UTF-16.
+    """
+    raw = read_bytes(file)
     encoding = encoding_of(raw, str(file))
     try:
         return TextIOWrapper(BytesIO(raw), encoding=encoding).read()

@@ -68,6 +68,18 @@ async def test_labels_are_set_whole_or_not_at_all_and_go_with_their_study(found,
 
 
 @pytest.mark.expensive
+async def test_the_node_reads_a_table_of_40_000_rows_and_a_larger_one_is_refused(
+    found, tmp_path, monkeypatch
+):
+    rows = (f"2.25.{10**38 + number},{'a long finding ' * 5},x\n" for number in range(40_000))
+    (table := tmp_path / "t").write_text("series_uid,finding,ER+\n# checked\n" + "".join(rows))
+    told = (await found.run("label", "lungs", "--from", table)).err
+    assert all(each in told for each in ("(+39990)", "Read ER+ as er_plus.", "line 2"))
+    monkeypatch.setattr("meshpacs.cli.client.MAX_HTTP_BODY_BYTES", 1_000_000)
+    assert "Split the table" in (await found.run("label", "lungs", "--from", table)).err
+
+
+@pytest.mark.expensive
 async def test_a_replaced_study_keeps_its_labels_and_is_replaced_in_the_export(found):
     _, series = released(found.nodes, 1)
     await found.run("label", "lungs", series, "side=left")

@@ -146,7 +146,7 @@ def review(
     yield Answer(reviewed)
     if not reviewed["instances"]:
         yield "Nothing would leave."
-    else:
+    elif not review.save:
         yield f"Then: `meshpacs collection release {name}`."
 
 

@@ -8,9 +8,9 @@ import click
 from meshpacs.cli.node_command import Answer, Output, json_command
 from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Lines, listed, progress_text
-from meshpacs.cli.review import POLL_S, review_lines, word_options
+from meshpacs.cli.review import POLL_S, aside_lines, review_lines, word_options
 from meshpacs.cli.wording import labels, plural
-from meshpacs.common.errors import ungrouped
+from meshpacs.common.errors import LocalFault, ungrouped
 
 COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies of DICOM files."}}
 
@@ -71,7 +71,7 @@ async def _run(
     import msgspec
     import trio
 
-    from meshpacs.cli.review_tables import WORDS, read_tables, write_tables
+    from meshpacs.cli.review_tables import edited_tables, has_tables, read_tables, write_tables
     from meshpacs.deidentification import store
     from meshpacs.deidentification.folders import Folders
     from meshpacs.deidentification.review import Workers
@@ -90,16 +90,25 @@ async def _run(
     async def decide(decisions: Json) -> None:
         await review.do(lambda con: store.decide(con, msgspec.convert(decisions, Decisions)))
 
+    def check_unchanged(edited: dict[str, bytes]) -> None:
+        if edited_tables(folder) != edited:
+            raise LocalFault(
+                f"A table in {folder} was saved during this run, so no copy is written.",
+                "Repeat the command.",
+            )
+
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(report)
             await folders.open(key)
-            if (folder / WORDS).exists():
+            edited = edited_tables(folder)
+            if has_tables(folder):
                 await decide(read_tables(folder, to_json(await review.view())))
             await decide(words)
             await folders.inspect()
             view = to_json(await review.view())
-            await review.do(
+            check_unchanged(edited)
+            aside = await review.do(
                 lambda con: write_tables(folder, view, lambda *at: store.picture(con, *at) or b"")
             )
             step = "writing"
@@ -115,6 +124,7 @@ async def _run(
         "left_out": [{"path": path, "why": why.value} for path, why in result.left_out],
         "review_in": str(folder.absolute()),
         "review": view,
+        "set_aside": aside,
     }
 
 
@@ -127,5 +137,6 @@ def _lines(done: Json) -> Lines:
         yield f"Left out: {plural(len(done['left_out']), 'file')}."
         texts = labels("review")
         yield from listed([f"{e['path']}: {texts['why_' + e['why']]}" for e in done["left_out"]])
+    yield from aside_lines(done["set_aside"])
     index = Path(done["review_in"], "index.html")
     yield f"To review words and pictures, open {index}. That folder identifies patients."

@@ -1,5 +1,6 @@
 """`meshpacs label`: sets, removes and lists the labels of a collection's series."""
 
+from collections.abc import Iterable
 from pathlib import Path
 
 import click
@@ -52,6 +53,7 @@ def label(
     given = dict(map(parse_label, labels))
     if len(given) < len(labels):
         raise click.UsageError("Two labels have one key: case and punctuation do not count.")
+    _tell_rewritten((*remove, *(each.partition("=")[0] for each in labels)))
     typed = dict.fromkeys(map(checked_key, remove), "") | given
     wanted = _read(table, encoding) if table else {series_uid: typed} if series_uid else {}
     body = {"name": name, "labels": wanted}
@@ -68,14 +70,29 @@ def label(
 
 
 def _read(file: Path, encoding: str) -> dict[str, dict[str, str]]:
-    from meshpacs.node.research.datasets.labels import read_table
+    from meshpacs.node.research.datasets.labels import SERIES_HEADINGS, read_table
 
     table = read_table(file, encoding)
+    source = table.source
     if table.ignored and "path" not in table.ignored:  # else it is an exported table
         columns = ", ".join(table.ignored)
         print_lines(warning(f"Not read, as exports have such columns already: {columns}."))
+    _tell_rewritten(
+        each for at, each in enumerate(source.headings) if at != source.column(*SERIES_HEADINGS)
+    )
+    if source.comments:
+        lines = ", ".join(f"line {each}" for each in source.comments[:10])
+        more = f", and {len(source.comments) - 10} more" * (len(source.comments) > 10)
+        print_lines(warning(f"Skipped as comments, with # and no series: {lines}{more}."))
     texts = (text for each in table.labels.values() for pair in each.items() for text in pair)
-    if table.is_guessed and (example := next((t for t in texts if not t.isascii()), "")):
+    if source.is_guessed and (example := next((t for t in texts if not t.isascii()), "")):
         advice = f'Read as Windows-1252. If "{example}" is wrong, repeat it with --encoding.'
         print_lines(warning(advice))
     return table.labels
+
+
+def _tell_rewritten(keys: Iterable[str]) -> None:
+    from meshpacs.node.research.datasets.labels import folded_key, is_rewritten
+
+    if read := [f"{e} as {folded_key(e)}" for e in keys if folded_key(e) and is_rewritten(e)]:
+        print_lines(warning(f"Read {', '.join(read)}."))

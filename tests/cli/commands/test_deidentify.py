@@ -2,11 +2,14 @@
 
 import csv
 import json
+import os
+import re
 
 import pytest
 from click.testing import CliRunner
 
 from meshpacs.cli.commands.deidentify import deidentify
+from meshpacs.deidentification.folders import Folders
 from tests.deidentification.samples import ULTRASOUND, as_file, image, read
 
 
@@ -66,7 +69,7 @@ def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(fol
     (folder / "other").write_text("ab" * 32)
     assert "another key" in run("in", "out", "--key", "other")
     edit(words, lambda row: {"keep": "perhaps"})
-    assert "row 2: 'perhaps' is neither x nor empty" in run("in", "out")
+    assert "line 2: 'perhaps' is neither x nor empty" in run("in", "out")
 
 
 @pytest.mark.parametrize(
@@ -83,3 +86,40 @@ def test_nothing_identifying_gets_into_the_folder_of_the_copies(folder, argument
     (folder / "used" / "Meier").mkdir(parents=True)
     assert refusal in run(*arguments.split())
     assert not (folder / "out").exists()
+
+
+@pytest.mark.expensive
+def test_a_table_that_cannot_be_applied_stops_the_run_and_stays(folder, monkeypatch):
+    run("in", "out")
+    words, series = folder / "out.review" / "words.csv", folder / "out.review" / "series.csv"
+    edit(series, lambda _: {"leave_out": "x"})
+    edited = series.read_bytes()
+    words.rename(folder / "moved")
+    assert "words.csv is missing" in run("in", "out")
+    (folder / "moved").rename(words)
+    series.with_suffix(".xlsx").touch()
+    os.utime(series, (1, 1))
+    assert "series.xlsx is newer" in run("in", "out")
+    series.with_suffix(".xlsx").unlink()
+    for changed, refusal in (
+        (edited.replace(b";US;", b';"US;'), "line 2: A quotation mark is not closed"),
+        (edited.replace(b"\ns", b"\n", 1), "line 2: The row's id is missing or changed"),
+        (re.sub(rb"\ns\w+", b"\ns" + b"0" * 12, edited), "line 2: The review has no series"),
+        (edited + edited.replace(b";;x;", b";;;"), "line 5: An earlier row has this id"),
+    ):
+        series.write_bytes(changed)
+        assert (refusal in run("in", "out"), series.read_bytes()) == (True, changed)
+
+    inspect = Folders.inspect
+    series.write_bytes(edited + b"\n")
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            Folders, "inspect", lambda self: (series.write_bytes(edited), inspect(self))[1]
+        )
+        assert "was saved during this run" in run("in", "out")
+    assert run("in", "out")["set_aside"] == ["series-edited-1.csv"]
+    assert (series.with_stem("series-edited-1").read_bytes(), copies(folder / "out")) == (
+        edited,
+        {},
+    )
+    assert run("in", "out")["set_aside"] == []

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from hashlib import sha256
 from io import BytesIO
-from itertools import count, groupby
+from itertools import groupby
 from pathlib import Path
 from typing import IO, NamedTuple
 
@@ -22,6 +22,7 @@ from meshpacs.common.errors import LocalFault, Refused, Unavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry, LeafDigests, study_root
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.table_files import set_aside
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.node.research.datasets.lists import (
     DEFINITION,
@@ -238,9 +239,7 @@ def _write_list(
     digests[path] = sha256(content).hexdigest()
     found = None if path.startswith("signed/") else _hash(file)
     if found and found.digest not in (digests[path], earlier.get(path)):
-        names = (f"{file.stem}-edited-{number}{file.suffix}" for number in count(1))
-        aside = next(name for name in names if not os.path.lexists(folder / name))
-        replace_file(file, folder / aside)
+        aside = set_aside(file)
     _write(file, BytesIO(content))
     return aside
 

@@ -1,18 +1,14 @@
 """The form of labels, and tables of them as spreadsheets save them."""
 
-import csv
-import io
 import re
 import unicodedata
-from collections.abc import Iterator
-from itertools import islice, product, zip_longest
+from functools import lru_cache
 from pathlib import Path
 
+from meshpacs.common import table_files
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.limits import MAX_LABEL_CHARACTERS, MAX_LABEL_KEY_CHARACTERS, MAX_TYPED_BYTES
-from meshpacs.common.phrases import phrase
+from meshpacs.common.limits import MAX_LABEL_CHARACTERS, MAX_LABEL_KEY_CHARACTERS, MAX_LABEL_KEYS
 from meshpacs.common.structs import Frozen
-from meshpacs.common.text_files import encoding_of
 from meshpacs.node.audit.browsing import as_text
 
 Labels = dict[str, dict[str, str]]
@@ -35,22 +31,29 @@ COLUMNS = (
 )  # fmt: skip
 """The columns of `series.csv` before those of the labels."""
 
-SERIES_HEADINGS = ("seriesuid", "seriesinstanceuid", "0020000e", "seriesid", "series")
+SERIES_HEADINGS = ("series_uid", "SeriesInstanceUID", "0020000e", "series_id", "series")
 
-TITLE_ROWS = 50
-"""Rows that may stand above the headings."""
+SIGNS = {
+    "+": " plus ", "<": " below ", ">": " above ", "≤": " at most ", "≥": " at least ",
+    "<=": " at most ", ">=": " at least ",
+}  # fmt: skip
+"""Signs that tell keys apart. As words they can be columns of any program, and are no formulas."""
 
+_SIGN = re.compile(r"[<>]=?|[+≤≥]|(?<=[\w(])[-–−](?!\w)|[-–−](?=\s*$)")
+"""Also a minus sign, as in `ER-`: a dash that joins no words."""
 _NUMBER_OR_UID = re.compile(r"-?(0|[1-9]\d{0,10})(\.\d{0,10}[1-9])?|2\.25\.\d{5,}", re.ASCII)
 _ADDED_APOSTROPHES = re.compile(r"^'|(?<=[,;])'(?=[=+\-@])")
 
 
 def folded_key(text: str) -> str:
-    """A key in lower case, with `_` for all but letters, digits and marks."""
-    folded = unicodedata.normalize("NFC", text.lower())
+    """A key in lower case, with words for signs, and `_` for all but letters, digits and marks."""
+    spelled = _SIGN.sub(lambda found: SIGNS.get(found[0], " minus "), text)
+    folded = unicodedata.normalize("NFC", (spelled if re.search(r"\w", text) else "").lower())
     letters = (each if unicodedata.category(each)[0] in "LMN" else " " for each in folded)
     return "_".join("".join(letters).split())
 
 
+@lru_cache(MAX_LABEL_KEYS)
 def checked_key(text: str) -> str:
     """The text as a label's key. Raises `LocalFault` if it is invalid."""
     key = folded_key(text)
@@ -69,7 +72,7 @@ def checked_key(text: str) -> str:
 def checked_value(text: str) -> str:
     """The text as a label's value, on one line. Raises `LocalFault` if it is invalid."""
     value = " ".join(unicodedata.normalize("NFC", text).split())
-    if any(unicodedata.category(each) in ("Cc", "Cs") for each in value):
+    if re.search(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]", value):
         raise LocalFault("The value of a label has a control character.", "Remove it.")
     if len(value) > MAX_LABEL_CHARACTERS:
         raise LocalFault("The value of a label has at most {limit} characters.").format(
@@ -95,8 +98,7 @@ class LabelTable(Frozen):
     labels: Labels
     ignored: tuple[str, ...]
     """Headings that are columns of `series.csv`, and so no labels."""
-    is_guessed: bool
-    """The file is not in Unicode, and was read as Windows-1252."""
+    source: table_files.TableFile
 
 
 def read_table(file: Path, encoding: str = "") -> LabelTable:
@@ -105,96 +107,56 @@ def read_table(file: Path, encoding: str = "") -> LabelTable:
     Raises:
         LocalFault: it cannot be read, or is ambiguous. The message names the line.
     """
-    text, is_guessed = _read_text(file, encoding)
-    headings, column, rows = _find_headings(text, file)
+    table = table_files.read_table(file, SERIES_HEADINGS, encoding=encoding)
+    column, keys = table.column(*SERIES_HEADINGS), list(map(folded_key, table.headings))
+    _check_distinct(table, keys)
     labels = Labels()
-    for line, row in rows:
-        if not any(row) or row[0].startswith("#") or list(map(folded_key, row)) == headings:
-            continue
+    for row in table.rows:
         try:
-            _add_row(labels, headings, column, row)
+            _add_row(labels, keys, column, row.cells)
         except LocalFault as fault:
-            raise LocalFault("{file}, line {line}: {cause}", fault.mend).format(
-                file=file, line=line, cause=fault.what
-            ) from None
+            raise table_files.at_line(file, row.line, fault) from None
     if not labels:
         raise LocalFault("{file} has no label.", "Add a column for each key, such as side.").format(
             file=file
         )
-    ignored = tuple(key for at, key in enumerate(headings) if key in COLUMNS and at != column)
-    return LabelTable(labels, ignored, is_guessed)
+    ignored = tuple(key for at, key in enumerate(keys) if key in COLUMNS and at != column)
+    return LabelTable(labels, ignored, table)
 
 
-def _add_row(labels: Labels, headings: list[str], column: int, row: list[str]) -> None:
-    series_uid = row[column].removeprefix("'") if column < len(row) else ""
-    for at, (key, typed) in enumerate(zip_longest(headings, row, fillvalue="")):
+def is_rewritten(text: str) -> bool:
+    """Whether a key differs from the typed one in more than case and blanks."""
+    return folded_key(text) != _spelling(text)
+
+
+def _spelling(text: str) -> str:
+    return "_".join(unicodedata.normalize("NFC", text.lower()).split())
+
+
+def _check_distinct(table: table_files.TableFile, keys: list[str]) -> None:
+    first: dict[str, str] = {}
+    for key, heading in zip(keys, table.headings, strict=True):
+        if key and _spelling(first.setdefault(key, heading)) != _spelling(heading):
+            raise LocalFault(
+                "{file}: the columns {one!r} and {other!r} would both be the key {key}.",
+                "Rename one of them.",
+            ).format(file=table.file, one=first[key], other=heading, key=key)
+
+
+def _add_row(labels: Labels, keys: list[str], column: int, cells: list[str]) -> None:
+    series_uid = cells[column].removeprefix("'")
+    for at, (key, typed) in enumerate(zip(keys, cells, strict=True)):
         if at == column or not typed or key in COLUMNS:
             continue
-        if not key or not series_uid:
-            lacking = phrase("Series Instance UID") if key else phrase("heading")
-            raise LocalFault("The value in column {n} has no {lacking}.", "Correct that.").format(
-                n=at + 1, lacking=lacking
-            )
-        plain = _ADDED_APOSTROPHES.sub("", typed)
-        value = checked_value(plain if cell(plain) == typed else typed)
+        if not key:
+            raise table_files.no_heading(at + 1)
+        if not series_uid:
+            raise LocalFault(
+                "The value in column {n} has no Series Instance UID.", "Correct that."
+            ).format(n=at + 1)
+        plain = _ADDED_APOSTROPHES.sub("", typed) if "'" in typed else typed
+        value = checked_value(plain if plain != typed and cell(plain) == typed else typed)
         if labels.setdefault(series_uid, {}).setdefault(checked_key(key), value) != value:
             raise LocalFault(
                 "This series has a second value for {key}.", "Keep one of them."
             ).format(key=key)
-
-
-def _read_text(file: Path, encoding: str) -> tuple[str, bool]:
-    try:
-        with file.open("rb") as opened:
-            raw = opened.read(MAX_TYPED_BYTES + 1)
-    except OSError as error:
-        raise LocalFault("{file} cannot be read: {cause}.").format(
-            file=file, cause=error.strerror
-        ) from error
-    if len(raw) > MAX_TYPED_BYTES:
-        raise LocalFault("{file} has more than {limit:,} bytes.", "Split it.").format(
-            file=file, limit=MAX_TYPED_BYTES
-        )
-    unicode = encoding_of(raw, str(file))
-    # Western Excel saves "CSV" in Windows-1252.
-    guesses = ["cp1252"] * (unicode == "utf-8-sig" and not raw.startswith(b"\xef\xbb\xbf"))
-    for each in [encoding] if encoding else [unicode, *guesses]:
-        try:
-            return raw.decode(each).lstrip("\ufeff").rstrip("\x1a"), each != (encoding or unicode)
-        except (UnicodeError, LookupError):
-            continue
-    raise LocalFault(
-        "{file} cannot be read as {encoding}.",
-        "Save it as CSV in UTF-8, or name its encoding, as in --encoding cp1251.",
-    ).format(file=file, encoding=encoding or "Unicode")
-
-
-def _find_headings(text: str, file: Path) -> tuple[list[str], int, Iterator[tuple[int, list[str]]]]:
-    """The keys of all columns, the column of the series, and the rows below them."""
-    for name, delimiter in product(SERIES_HEADINGS, "\t;,|"):
-        for above, (_, row) in enumerate(islice(_rows(text, delimiter, file), TITLE_ROWS), 1):
-            keys = list(map(folded_key, row))
-            joined = [key.replace("_", "") for key in keys]
-            if name in joined and sum(map(bool, keys)) > 1:
-                rows = _rows(text, delimiter, file, strict=True)
-                return keys, joined.index(name), islice(rows, above, None)
-    raise LocalFault(
-        "{file} has no row of headings.", "It needs the column series_uid, and one for each key."
-    ).format(file=file)
-
-
-def _rows(
-    text: str, delimiter: str, file: Path, *, strict: bool = False
-) -> Iterator[tuple[int, list[str]]]:
-    """Numbered CSV rows. Unless `strict`, an open quotation mark swallows all further rows."""
-    lines, line = io.StringIO(text, newline=None), 1
-    reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True, strict=strict)
-    try:
-        for row in reader:
-            yield line, [each.strip() for each in row]
-            line = reader.line_num + 1
-    except csv.Error as error:
-        if strict:
-            raise LocalFault("{file}, line {line}: {error}.", "Check its quotes.").format(
-                file=file, line=line, error=error
-            ) from error

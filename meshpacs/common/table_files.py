@@ -1,0 +1,175 @@
+"""Tables that users edit: reads CSV as spreadsheets save it, and keeps edited files.
+
+Commas, semicolons, tabs or vertical bars separate cells. Titles above the headings, empty rows and
+repeated headings are skipped. A table that could be read in two ways is refused with its line.
+"""
+
+import csv
+import io
+import os
+import re
+from collections.abc import Iterator, Sequence
+from itertools import count, islice, product
+from pathlib import Path
+
+from meshpacs.common.disk import replace_file
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_TABLE_BYTES
+from meshpacs.common.structs import Frozen
+from meshpacs.common.text_files import encoding_of, read_bytes
+
+TITLE_ROWS = 50
+"""Rows that may stand above the headings."""
+
+_ID = re.compile(r"(?!#)\S*\d\S*")
+"""A cell that can identify a row, such as a UID. It tells a row from other text."""
+
+
+class Row(Frozen):
+    line: int
+    cells: list[str]
+    """One for each heading, without blanks around it."""
+
+
+class TableFile(Frozen):
+    """The contents of a CSV file."""
+
+    file: Path
+    headings: list[str]
+    rows: list[Row]
+    comments: list[int]
+    """The lines that begin with # and have no id, and so are no rows."""
+    is_guessed: bool
+    """The file is not in Unicode, and was read as Windows-1252."""
+
+    def column(self, *names: str) -> int:
+        """The column of the first of these headings that exists; only letters and digits count.
+
+        Raises:
+            LocalFault: there is none, or there are two.
+        """
+        plain = list(map(_plain, self.headings))
+        name = next((each for each in names if _plain(each) in plain), names[0])
+        if (found := plain.count(_plain(name))) != 1:
+            raise LocalFault(
+                "{file} needs one column {name}, and has {n}.", "Correct its row of headings."
+            ).format(file=self.file, name=name, n=found)
+        return plain.index(_plain(name))
+
+
+def read_table(
+    file: Path, ids: Sequence[str], *, encoding: str = "", errors: str = "strict"
+) -> TableFile:
+    """Read a table whose rows are identified by a column with one of the headings `ids`.
+
+    `errors` is as in `bytes.decode`: "replace" suits a caller that reads only cells in ASCII.
+
+    Raises:
+        LocalFault: it is missing, cannot be read, or is ambiguous.
+    """
+    text, is_guessed = _decode(read_bytes(file, MAX_TABLE_BYTES), file, encoding, errors)
+    above, delimiter = _find_headings(text, ids, file)
+    records = islice(_records(text, delimiter, file), above, None)
+    table = TableFile(file, next(records)[1], [], [], is_guessed)
+    width, column = len(table.headings), table.column(*ids)
+    for line, cells in records:
+        cells.extend([""] * (width - len(cells)))
+        if not any(cells) or _is_repeated(cells, table.headings):
+            continue
+        if cells[0].startswith("#") and not _ID.fullmatch(cells[column]):
+            table.comments.append(line)
+        elif _has_rows(cells, delimiter, column):
+            raise at_line(file, line, _open_quote())
+        elif any(cells[width:]):
+            number = next(at for at, each in enumerate(cells, 1) if each and at > width)
+            raise at_line(file, line, no_heading(number))
+        else:
+            table.rows.append(Row(line, cells[:width]))
+    return table
+
+
+def at_line(file: Path, line: int, fault: LocalFault) -> LocalFault:
+    """An error about a row, with its place."""
+    return LocalFault("{file}, line {line}: {cause}", fault.mend).format(
+        file=file, line=line, cause=fault.what
+    )
+
+
+def no_heading(column: int) -> LocalFault:
+    """The error for a value in a column without a name. Columns count from 1."""
+    return LocalFault(
+        "The value in column {n} has no heading.",
+        "Add one, or put quotation marks around a text with a comma.",
+    ).format(n=column)
+
+
+def set_aside(file: Path) -> str:
+    """Rename a file that a user has edited, before it is written anew. Returns its new name."""
+    names = (f"{file.stem}-edited-{number}{file.suffix}" for number in count(1))
+    name = next(name for name in names if not os.path.lexists(file.with_name(name)))
+    replace_file(file, file.with_name(name))
+    return name
+
+
+def _plain(heading: str) -> str:
+    return "".join(filter(str.isalnum, heading.lower()))
+
+
+def _is_repeated(cells: Sequence[str], headings: Sequence[str]) -> bool:
+    return all(_plain(a) == _plain(b) for a, b in zip(cells, headings, strict=False))
+
+
+def _has_rows(cells: Sequence[str], delimiter: str, column: int) -> bool:
+    """Whether a record is several rows, because a stray quotation mark closes an open one."""
+    rows = [line.split(delimiter) for line in delimiter.join(cells).split("\n")]
+    ids = (row[column].strip() for row in rows if len(row) > max(column, 1))
+    return len(rows) > 1 and sum(bool(_ID.fullmatch(each)) for each in ids) > 1
+
+
+def _open_quote() -> LocalFault:
+    return LocalFault(
+        "A quotation mark is not closed at the end of its cell.", "Close it, or remove it."
+    )
+
+
+def _decode(raw: bytes, file: Path, encoding: str, errors: str) -> tuple[str, bool]:
+    unicode = encoding_of(raw, str(file))
+    # Western Excel saves "CSV" in Windows-1252.
+    guesses = ["cp1252"] * (unicode == "utf-8-sig" and not raw.startswith(b"\xef\xbb\xbf"))
+    for each in [encoding] if encoding else [unicode, *guesses]:
+        try:
+            text = raw.decode(each, errors)
+        except (UnicodeError, LookupError):
+            continue
+        return text.lstrip("\ufeff").rstrip("\x1a"), each != (encoding or unicode)
+    raise LocalFault(
+        "{file} cannot be read as {encoding}.",
+        "Save it as CSV in UTF-8, or name its encoding, as in --encoding cp1251.",
+    ).format(file=file, encoding=encoding or "Unicode")
+
+
+def _find_headings(text: str, ids: Sequence[str], file: Path) -> tuple[int, str]:
+    """The number of rows above the headings, and the delimiter."""
+    for name, delimiter in product(ids, "\t;,|"):
+        records = islice(_records(text, delimiter, file, strict=False), TITLE_ROWS)
+        for above, (_, cells) in enumerate(records):
+            if _plain(name) in (plain := list(map(_plain, cells))) and sum(map(bool, plain)) > 1:
+                return above, delimiter
+    raise LocalFault(
+        "{file} has no row of headings.", "It needs the column {name}, and at least one more."
+    ).format(file=file, name=ids[0])
+
+
+def _records(
+    text: str, delimiter: str, file: Path, *, strict: bool = True
+) -> Iterator[tuple[int, list[str]]]:
+    """Numbered CSV records. Unless `strict`, an open quotation mark swallows all further ones."""
+    lines, line = io.StringIO(text, newline=None), 1
+    reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True, strict=strict)
+    try:
+        for cells in reader:
+            yield line, [each.strip() for each in cells]
+            line = reader.line_num + 1
+    except csv.Error as error:
+        if strict:
+            raise at_line(file, line, _open_quote()) from error
