@@ -11,7 +11,7 @@ from meshpacs.cli.output import Json, progress_text
 from meshpacs.cli.run_as_service import access_as, caller_name, other_owner
 from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
-from meshpacs.common.limits import MAX_HTTP_BODY_BYTES
+from meshpacs.common.limits import MAX_ADMIN_BODY_BYTES
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:  # it is slow to import, and `--help` does not need it
@@ -182,9 +182,9 @@ class Client:
 
         content = json.dumps(body).encode() if isinstance(body, dict) else body
         # The node would close the connection before all is sent, and its refusal would be lost.
-        if isinstance(content, bytes) and len(content) > MAX_HTTP_BODY_BYTES:
+        if isinstance(content, bytes) and len(content) > MAX_ADMIN_BODY_BYTES:
             raise LocalFault(
-                f"The request has {len(content):,} bytes; a node takes {MAX_HTTP_BODY_BYTES:,}.",
+                f"The request has {len(content):,} bytes; a node takes {MAX_ADMIN_BODY_BYTES:,}.",
                 "Nothing was changed. Split the table or list, and send the parts one by one.",
             )
         connection = HTTPConnection(self._host, self._port, timeout=ANSWER_S)

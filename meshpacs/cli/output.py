@@ -9,9 +9,11 @@ import re
 import shutil
 import sys
 import textwrap
+from codecs import BOM_UTF8
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
+from io import UnsupportedOperation
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import click
@@ -100,10 +102,19 @@ def ask(question: str, *lines: Printable) -> None:
     click.confirm(safe(question), abort=True, err=True)
 
 
-def ask_secret(name: str, *, twice: bool = False) -> str:
-    """Ask for a secret without showing it. A script gives it on standard input."""
+def ask_secret(name: str, *, twice: bool = False, shown: bool = False) -> str:
+    """Ask for a secret. A script gives it on standard input, in any encoding of a text file."""
+    from meshpacs.common.text_files import encoding_of
+
     if sys.stdin.isatty():
-        return str(click.prompt(name, hide_input=True, confirmation_prompt=twice, err=True))
+        return str(click.prompt(name, hide_input=not shown, confirmation_prompt=twice, err=True))
+    stdin: Any = sys.stdin
+    with suppress(AttributeError, UnsupportedOperation):  # a line has been read already
+        stdin.reconfigure(errors="surrogateescape")
+        start = stdin.buffer.peek(8)
+        encoding = encoding_of(start, "The input")
+        if encoding != "utf-8-sig" or start.startswith(BOM_UTF8):  # else that of the system
+            stdin.reconfigure(encoding=encoding, errors="replace")
     return sys.stdin.readline().rstrip("\r\n")
 
 

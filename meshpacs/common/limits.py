@@ -381,7 +381,9 @@ ADMIN_TOKEN_TIMEOUT_S = 10
 """Time in which a connection must send the token."""
 MAX_ADMIN_CLIENTS = 64
 """Connections that have sent the token."""
-MAX_HTTP_BODY_BYTES = 64 * MIB
+MAX_HTTP_BODY_BYTES = 4 * MIB
+"""Body of one request."""
+MAX_ADMIN_BODY_BYTES = 64 * MIB
 """Body of one request to the admin API. The labels of a whole table come in one."""
 
 # ---------------------------------------------------------------- DICOMweb

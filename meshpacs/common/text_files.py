@@ -60,6 +60,18 @@ def text_lines(file: BufferedReader, name: str) -> TextIOWrapper:
     return TextIOWrapper(file, encoding=encoding, errors="replace")
 
 
+def decoded(raw: bytes, file: str) -> str:
+    """The text of a file that should be ASCII, such as a key, in whatever encoding it was saved.
+
+    Raises:
+        LocalFault: it is no text file.
+    """
+    try:
+        return raw.decode(encoding_of(raw, file))
+    except UnicodeError:
+        return raw.decode("cp1252", "replace")
+
+
 def read_bytes(file: Path, limit: int = MAX_TYPED_BYTES) -> bytes:
     """The contents of a file that a user has named.
 

@@ -2,7 +2,6 @@
 
 import hashlib
 import os
-import secrets
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -20,7 +19,8 @@ from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.deidentification import store
 from meshpacs.deidentification.jobs import Why
-from meshpacs.deidentification.pseudonyms import KEY_BYTES, Pseudonyms
+from meshpacs.deidentification.key_file import new_key, read_key, write_key
+from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.deidentification.review import FILE, Review, Workers, batches
 
 SCOPE = ""
@@ -45,8 +45,10 @@ class Folders:
         self.review = Review(review.resolve(), workers)
         self._key = b""
 
-    async def open(self, key_file: Path | None) -> None:
-        """Create the review or continue it. A key file that does not exist is made.
+    async def open(self, key_file: Path | None) -> bool:
+        """Create the review or continue it. Returns whether the key is new.
+
+        A key file that does not exist gets the review's key.
 
         Raises:
             LocalFault: the copies could be mixed with originals, or with what identifies them.
@@ -69,24 +71,27 @@ class Folders:
         )
         if has_files and is_new:
             raise not_ours
+        given = read_key(key_file) if key_file and key_file.exists() else None
         await self.review.create()
 
-        def settle(con: Connection) -> bytes:
+        def settle(con: Connection) -> tuple[bytes, bool]:
             if has_files and store.setting(con, "target") != os.fsencode(target):
                 raise not_ours
             earlier = store.setting(con, "key")
-            key = earlier or secrets.token_bytes(KEY_BYTES)
-            key = _key_in(key_file, key) if key_file else key
+            key = given or earlier or new_key()
             if has_files and key != earlier:
                 raise LocalFault(
                     f"The files in {target} were made with another key.",
                     "Use that key, or an empty folder as OUT.",
                 )
+            if key_file and not given:
+                write_key(key_file, key)
             store.set_settings(con, key=key, target=os.fsencode(target))
             con.execute("INSERT OR IGNORE INTO scopes (scope) VALUES (?)", (SCOPE,))
-            return key
+            return key, not (given or earlier)
 
-        self._key = await self.review.do(settle)
+        self._key, is_new_key = await self.review.do(settle)
+        return is_new_key
 
     async def inspect(self) -> None:
         """Inspect the files that are new or have changed."""
@@ -196,17 +201,3 @@ def _patient(plan: store.Plan) -> PatientId:
 
 def _execute(statement: str, rows: Sequence[Sequence[object]], con: Connection) -> None:
     con.executemany(statement, rows)
-
-
-def _key_in(file: Path, new: bytes) -> bytes:
-    """The key in a file, which gets `new` if it does not exist."""
-    with disk.disk_faults(file):
-        if not file.exists():
-            disk.write_secret(file, new.hex().encode() + b"\n")
-        with file.open("rb") as opened:
-            text = opened.read(1024).decode("latin_1").strip()
-    if len(text) != 2 * KEY_BYTES or text.lower().strip("0123456789abcdef"):
-        raise LocalFault(
-            f"{file} has no key.", "Name an earlier key, or a file that does not exist."
-        )
-    return bytes.fromhex(text)

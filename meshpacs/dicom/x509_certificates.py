@@ -19,6 +19,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
+from meshpacs.common.text_files import decoded
 
 KEY_BITS = 3072
 """RSA, as strong as 128 bits (NIST SP 800-57); RFC 9325 4.5 requires at least 2048. Not an elliptic
@@ -252,8 +253,8 @@ def read_certificates(data: bytes, where: str) -> tuple[Certificate, ...]:
         LocalFault: there is none, or one cannot be read; the error names `where`.
     """
     try:
-        if b"-----BEGIN" in data:
-            return tuple(x509.load_pem_x509_certificates(data))
+        if b"-----BEGIN" in data.replace(b"\0", b""):  # also in UTF-16
+            return tuple(x509.load_pem_x509_certificates(decoded(data, where).encode()))
         return (x509.load_der_x509_certificate(data),)
     except ValueError as error:
         raise LocalFault(

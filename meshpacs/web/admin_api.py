@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from meshpacs.common.limits import MAX_ADMIN_BODY_BYTES
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.audit import routes as audit
@@ -109,7 +110,7 @@ async def _answer(route: Route, parts: Mapping[str, object], request: Request) -
     """Answer a request with a route's handler. `parts` that are not given are the node's."""
     node = parts["node"]
     if route.method == "POST" and route.upload is None:
-        body = await read_json(request, route.body_type)
+        body = await read_json(request, route.body_type, MAX_ADMIN_BODY_BYTES)
     else:
         names = {key.name for key in route.keys}.intersection(request.query_params)
         body = route.body_type(**{name: request.query_params[name] for name in names})

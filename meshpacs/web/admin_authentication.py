@@ -11,7 +11,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.limits import MAX_HTTP_BODY_BYTES
+from meshpacs.common.limits import MAX_ADMIN_BODY_BYTES, MAX_HTTP_BODY_BYTES
 
 BODY_S = 15.0
 """Seconds in which a request's body must arrive."""
@@ -21,11 +21,6 @@ USER = "x-user"
 
 ON_TOKEN = "on_token"  # noqa: S105 - a key, not a token
 """Key in a connection's ASGI state: the function to call once the connection has sent the token."""
-
-TOO_LARGE = (
-    f"The request's body has more than {MAX_HTTP_BODY_BYTES} bytes.",
-    "Send less at a time.",
-)
 
 
 class AccessMiddleware:
@@ -70,8 +65,9 @@ class AccessMiddleware:
                 "Send `Authorization: Bearer …` with the content of admin.token in the home.",
             )
         length = headers.get("content-length", "0")
-        if not length.isdigit() or int(length) > MAX_HTTP_BODY_BYTES:
-            return (413, *TOO_LARGE)
+        if not length.isdigit() or int(length) > MAX_ADMIN_BODY_BYTES:
+            fault = _too_large(MAX_ADMIN_BODY_BYTES)
+            return 413, fault.what, fault.mend
         return None
 
     def _is_own_host(self, host: str) -> bool:
@@ -87,11 +83,15 @@ class AccessMiddleware:
         return True
 
 
-async def read_body(receive: Receive) -> bytes:
+def _too_large(limit: int) -> LocalFault:
+    return LocalFault(f"The request's body has more than {limit} bytes.", "Send less at a time.")
+
+
+async def read_body(receive: Receive, limit: int = MAX_HTTP_BODY_BYTES) -> bytes:
     """Return a request's body.
 
     Raises:
-        LocalFault: it is larger than `MAX_HTTP_BODY_BYTES`, or did not arrive in time.
+        LocalFault: it is larger than `limit`, or did not arrive in time.
     """
     body = bytearray()
     with trio.move_on_after(BODY_S):
@@ -100,8 +100,8 @@ async def read_body(receive: Receive) -> bytes:
             if message["type"] == "http.disconnect":
                 break
             body += message.get("body", b"")
-            if len(body) > MAX_HTTP_BODY_BYTES:
-                raise LocalFault(*TOO_LARGE)
+            if len(body) > limit:
+                raise _too_large(limit)
             if not message.get("more_body", False):
                 return bytes(body)
     raise LocalFault("The request's body is incomplete.", "Send the request again.")

@@ -13,6 +13,7 @@ from starlette.types import Receive, Scope, Send
 from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId
+from meshpacs.common.limits import MAX_HTTP_BODY_BYTES
 from meshpacs.common.logger import log
 from meshpacs.dataset.dicom_json import readable
 from meshpacs.dicom.protocol.storage_commitment import CommitmentReport
@@ -27,13 +28,13 @@ from meshpacs.web.error_responses import error_response
 T = TypeVar("T")
 
 
-async def read_json(request: Request, body_type: type[T]) -> T:
+async def read_json(request: Request, body_type: type[T], limit: int = MAX_HTTP_BODY_BYTES) -> T:
     """Return the request's body, checked against its type.
 
     Raises:
         LocalFault: it is something else.
     """
-    body = await read_body(request.receive)
+    body = await read_body(request.receive, limit)
     try:
         return msgspec.json.decode(body or b"{}", type=body_type)
     except msgspec.DecodeError as error:

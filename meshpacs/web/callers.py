@@ -15,6 +15,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_LOGGED_REFUSALS
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
+from meshpacs.common.typed_keys import plain_key
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import NOT_ALLOWED, Event
 from meshpacs.node.core.config import DEFAULTS, Config
@@ -165,11 +166,11 @@ def _token_text(authorization: str) -> str:
     """The token in an Authorization header (RFC 6750 2.1, RFC 7617); empty if there is none."""
     scheme, _, credentials = authorization.strip().partition(" ")
     if scheme.lower() == "bearer":
-        return credentials.strip()
+        return plain_key(credentials.encode("latin-1", "replace").decode(errors="ignore"))
     if scheme.lower() != "basic":
         return ""
     try:
         decoded = base64.b64decode(credentials.strip(), validate=True).decode()
     except (binascii.Error, ValueError):
         return ""
-    return decoded.partition(":")[2]
+    return plain_key(decoded.partition(":")[2])

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from meshpacs.common.errors import Damaged, LocalFault, PeerFault, Unavailable
 from meshpacs.common.instances import InstanceReference
-from meshpacs.common.limits import MAX_HTTP_BODY_BYTES
+from meshpacs.common.limits import MAX_ADMIN_BODY_BYTES
 from meshpacs.common.members import Role
 from meshpacs.dataset.attributes import Level
 from meshpacs.dicom.protocol.storage_commitment import CommitmentReport
@@ -241,7 +241,7 @@ async def test_the_other_routes_reach_the_node() -> None:
         ({"host": "evil.example:7118"}, 421),
         ({"host": "127.0.0.1.evil.example"}, 421),
         ({"origin": "http://127.0.0.1:7118"}, 421),
-        ({"content-length": str(MAX_HTTP_BODY_BYTES + 1)}, 413),
+        ({"content-length": str(MAX_ADMIN_BODY_BYTES + 1)}, 413),
         ({"content-length": "many"}, 413),
     ],
 )
@@ -266,10 +266,10 @@ async def test_addresses_and_the_configured_host_name_are_accepted(host: str) ->
 
 async def test_a_body_larger_than_its_declared_size_is_refused() -> None:
     reply = await ask(
-        app_of(FakeNodeService()), "POST", "/v1/find", raw=b" " * (MAX_HTTP_BODY_BYTES + 1)
+        app_of(FakeNodeService()), "POST", "/v1/find", raw=b" " * (MAX_ADMIN_BODY_BYTES + 1)
     )
     assert reply.status == 400
-    assert str(MAX_HTTP_BODY_BYTES) in reply.json["what"]
+    assert str(MAX_ADMIN_BODY_BYTES) in reply.json["what"]
 
 
 async def test_a_body_that_does_not_arrive_is_given_up(autojump_clock: MockClock) -> None:

@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM, AESSIV
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest
 from meshpacs.common.limits import MIB
+from meshpacs.common.typed_keys import plain_key
 
 KEY_BYTES = 32
 
@@ -70,7 +71,7 @@ class BucketKey:
         Raises:
             LocalFault: the text is mistyped.
         """
-        letters = re.sub(r"[\s-]", "", text.upper()).translate(str.maketrans("018", "OIB"))
+        letters = plain_key(text).upper().replace("-", "").translate(str.maketrans("018", "OIB"))
         try:
             data = base64.b32decode(letters)
         except (binascii.Error, ValueError):

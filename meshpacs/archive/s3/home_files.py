@@ -19,6 +19,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.home_layout import HomeLayout
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.structs import Frozen
+from meshpacs.common.text_files import decoded
 
 
 class BucketAddress(Frozen):
@@ -55,7 +56,7 @@ class S3Files(HomeLayout):
         if create and not self.s3_key.exists() and not self.address().url:
             self._write(self.s3_key, BucketKey(os.urandom(KEY_BYTES)).text)
         try:
-            return BucketKey.parse(read_secret(self.s3_key).decode("ascii", "replace"))
+            return BucketKey.parse(decoded(read_secret(self.s3_key), str(self.s3_key)))
         except (LocalFault, OSError) as error:
             raise LocalFault(
                 "{s3_key} is missing, damaged or not private.",

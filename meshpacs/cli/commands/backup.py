@@ -1,6 +1,5 @@
 """`meshpacs backup`, `backup-key` and `restore`."""
 
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -13,6 +12,7 @@ from meshpacs.cli.options import FOLDER, home_option
 from meshpacs.cli.output import (
     Json,
     Lines,
+    ask_secret,
     if_interrupted,
     listed,
     print_lines,
@@ -150,13 +150,13 @@ def paper_key(home: Home, *, enter: bool, take_over: bool) -> None:
     home.require_node()
     setup = S3Setup(home)
     if enter:
-        setup.enter_key(click.prompt("Key"), take_over=take_over)
+        setup.enter_key(ask_secret("Key", shown=True), take_over=take_over)
         print_lines("The node has the key.")
         return
     print_lines(f"Write this key on paper, and lock it away:\n\n  {setup.key()}\n")
     click.pause("Then press any key.")
     click.clear()
-    setup.confirm_key(click.prompt("Type it from the paper"))
+    setup.confirm_key(ask_secret("Type it from the paper", shown=True))
     print_lines("The paper has the right key.")
 
 
@@ -306,9 +306,7 @@ def _key_of(folder: Path, home: Home) -> "BackupKey | None":
 def _typed_key() -> "BackupKey":
     from meshpacs.node.backup.coding import BackupKey
 
-    # Not `click.prompt`, which writes to the standard output, where --json has its document.
-    print_lines("Backup key, from the paper:", err=True)
-    if not (typed := sys.stdin.readline().strip("\ufeff \r\n")):
+    if not (typed := ask_secret("Backup key, from the paper", shown=True).strip()):
         raise LocalFault(
             "This backup is encrypted, and no key was typed.",
             "Type the key that `meshpacs backup-key` or the page has shown, or pipe it in.",

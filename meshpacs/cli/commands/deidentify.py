@@ -1,5 +1,6 @@
 """`meshpacs deidentify`: writes de-identified copies of files. It needs no node."""
 
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -7,7 +8,7 @@ import click
 
 from meshpacs.cli.node_command import Answer, Output, json_command
 from meshpacs.cli.options import FOLDER
-from meshpacs.cli.output import Json, Lines, listed, progress_text
+from meshpacs.cli.output import Json, Lines, ask, listed, print_lines, progress_text, warning
 from meshpacs.cli.review import POLL_S, aside_lines, review_lines, word_options
 from meshpacs.cli.wording import labels, plural
 from meshpacs.common.errors import LocalFault, ungrouped
@@ -52,12 +53,34 @@ def deidentify(
     """  # noqa: D301 - click's sign for lines that it must not wrap
     import trio
 
+    if key and not key.exists():
+        _announce_new_file(key)
     folder = review or Path(f"{target.resolve()}.review")
     words = {"tick": tick, "untick": untick}
     with progress_text("inspecting") as show_progress, ungrouped():
         done = trio.run(_run, source, target, folder, key, words, show_progress)
     yield Answer(done, incomplete=any(each["why"] != "not_dicom" for each in done["left_out"]))
     yield from _lines(done)
+    if key and done["is_new_key"]:
+        yield warning(
+            f"{key} has a new key: these pseudonyms match no earlier ones. If you meant another "
+            f"file, delete {key} and {target}, and repeat the command with the right name."
+        )
+
+
+def _announce_new_file(key: Path) -> None:
+    """Say that a key file does not exist, as its name may be mistyped. A terminal is asked."""
+    from meshpacs.deidentification.key_file import parse_key
+
+    if parse_key(str(key)):
+        raise LocalFault(
+            "--key takes the name of a file.", "Save the key in a file, and name that."
+        )
+    notice = warning(f"{key.absolute()} does not exist, so no key is read from it.")
+    if sys.stdin.isatty():
+        ask("Create it?", notice)
+    else:
+        print_lines(notice)
 
 
 async def _run(
@@ -100,7 +123,7 @@ async def _run(
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(report)
-            await folders.open(key)
+            is_new_key = await folders.open(key)
             edited = edited_tables(folder)
             if has_tables(folder):
                 await decide(read_tables(folder, to_json(await review.view())))
@@ -125,6 +148,7 @@ async def _run(
         "review_in": str(folder.absolute()),
         "review": view,
         "set_aside": aside,
+        "is_new_key": is_new_key,
     }
 
 

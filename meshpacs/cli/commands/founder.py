@@ -5,6 +5,7 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import ask_secret, warning
+from meshpacs.common.typed_keys import plain_key
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"founder": "Choose who can invite and revoke clinics."}}
@@ -31,7 +32,7 @@ def restore(home: Home) -> Output:
     Asks for the key that `meshpacs init` has printed there. Only one node may use it: if the lost
     one comes back, delete the file founder.key in its home.
     """
-    key = ask_secret("Recovery key").strip()
+    key = plain_key(ask_secret("Recovery key"))
     restored = Client(home).post("/v1/founders/restore", {"recovery_key": key})
     yield Answer(restored)
     yield "This node is a founder: `meshpacs invite` and `meshpacs revoke CLINIC` work here."

@@ -25,6 +25,7 @@ from meshpacs.cli.wording import clock, count_studies, duration, labels, plural,
 from meshpacs.common import quoting
 from meshpacs.common.disk import disk_faults, remove_file, replace_file
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.typed_keys import plain_key
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -121,7 +122,7 @@ def migrate(
         yield from _release(client, release_study, yes=yes)
         return
     if bearer or "user" in body:
-        secret = ask_secret("Token" if bearer else "Password")
+        secret = plain_key(ask_secret("Token")) if bearer else ask_secret("Password")
         body |= {"user": body.get("user", ""), "secret": secret}
     if starts or stop:
         path = "/v1/migration/stop" if stop else "/v1/migration/start"

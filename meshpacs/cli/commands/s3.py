@@ -9,8 +9,10 @@ from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.commands.backup import paper_key
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import home_option
-from meshpacs.cli.output import Json, if_interrupted, progress_text, warning
+from meshpacs.cli.output import Json, ask_secret, if_interrupted, progress_text, warning
 from meshpacs.cli.wording import plural, size
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.typed_keys import visible
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Monitoring and backup": {"s3": "Keep the images in an S3 bucket."}}
@@ -90,11 +92,16 @@ def _login(access_key: str | None, *, is_known: bool) -> tuple[str, str] | None:
     if access_key is None:
         if is_known:
             return None
-        access_key = os.environ.get("AWS_ACCESS_KEY_ID") or click.prompt("Access key ID", err=True)
-    if not (access_key := access_key.strip()):
+        access_key = _credential("AWS_ACCESS_KEY_ID", "Access key ID", shown=True)
+    if not (access_key := visible(access_key).strip()):
         return "", ""
-    secret = os.environ.get("AWS_SECRET_ACCESS_KEY")
-    return access_key, (secret or click.prompt("Secret key", hide_input=True, err=True)).strip()
+    return access_key, _credential("AWS_SECRET_ACCESS_KEY", "Secret key")
+
+
+def _credential(variable: str, name: str, *, shown: bool = False) -> str:
+    if not (typed := visible(os.environ.get(variable) or ask_secret(name, shown=shown)).strip()):
+        raise LocalFault(f"{name}: nothing was typed.", f"Type it, or set {variable}.")
+    return typed
 
 
 def _follow(client: Client) -> Json:

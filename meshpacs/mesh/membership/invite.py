@@ -33,6 +33,7 @@ from meshpacs.common.ids import MeshId
 from meshpacs.common.limits import MAX_ADDRESSES, MAX_INVITE_CHARACTERS
 from meshpacs.common.members import Role
 from meshpacs.common.structs import Frozen, Mutable, Secret, replace
+from meshpacs.common.typed_keys import QUOTES, plain_key
 from meshpacs.mesh.membership.grants import REDEEM_CONTEXT, Grant, make_grant
 from meshpacs.mesh.membership.keys import FounderKey, SignedBody, fingerprint, sign
 from meshpacs.mesh.protocol.codec import pack
@@ -55,10 +56,8 @@ ROLE_CODES = (Role.MEMBER, Role.CUSTODIAN, Role.RELAY, Role.RESEARCHER, Role.OBS
 IPV4, IPV6, HOST_NAME = 4, 6, 1
 """Kinds of addresses."""
 
-SURROUNDINGS = "<>()[]{}\"'`*_.,;!?|"
+SURROUNDINGS = "<>()[]{}*_.,;!?|" + QUOTES
 """Characters that users and mail programs put around a text."""
-INVISIBLE = dict.fromkeys(map(ord, "\u00ad\u200b\u200c\u200d\u2060\ufeff"))
-"""Soft hyphen, zero-width characters, byte order mark."""
 
 REMEDY = "Ask for it again, or copy the whole line, from `meshpacs:` to its last character."
 
@@ -243,7 +242,7 @@ def read_invite(text: str) -> Invite:
     Raises:
         BadInvite: the text is no invite, was cut off or mistyped, or has a later version.
     """
-    text = "".join(text.translate(INVISIBLE).split()).strip(SURROUNDINGS)
+    text = plain_key(text).strip(SURROUNDINGS)
     has_prefix = text[: len(PREFIX)].lower() == PREFIX
     text = text[len(PREFIX) :] if has_prefix else text
     if not text:

@@ -23,6 +23,7 @@ from meshpacs.common.ids import Digest, MeshId, NodeId
 from meshpacs.common.limits import MAX_KEY_STATEMENTS
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, Secret
+from meshpacs.common.typed_keys import plain_key
 from meshpacs.mesh.protocol.codec import pack, unpack
 
 STATEMENT_CONTEXT = b"meshpacs/keys/1"
@@ -370,7 +371,7 @@ def _on_paper(prefix: str, key: bytes) -> str:
 def _from_paper(prefix: str, text: str) -> bytes | None:
     """Read a key as a user has typed it, or None; case, spaces and hyphens do not matter."""
     # No key has the digits 0, 1 and 8, which look like the letters O, I and B.
-    text = "".join(text.upper().split()).replace("-", "").translate(str.maketrans("018", "OIB"))
+    text = plain_key(text).upper().replace("-", "").translate(str.maketrans("018", "OIB"))
     text = text.removeprefix(prefix)
     try:
         data = base64.b32decode(text + "=" * (-len(text) % 8))

@@ -29,6 +29,7 @@ from meshpacs.common.mounts import absent_mount
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.common.text_files import decoded
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.node.backup.catalog import NOTES, Decisions, open_catalog
 from meshpacs.node.backup.coding import Encrypted
@@ -271,7 +272,7 @@ class _Backup(Component):
             return  # this copy of the key cannot be read without the key
         if (digest := record.files.get(Home.s3_key.name)) and self._target.is_intact(digest):
             with suppress(LocalFault):  # a damaged key, which `health` reports
-                key = BucketKey.parse((self._target.files / digest).read_text("ascii", "replace"))
+                key = BucketKey.parse(decoded((self._target.files / digest).read_bytes(), digest))
                 self._s3.note_key_saved(key)
 
     def run(self, *, verify: bool) -> BackupDone:

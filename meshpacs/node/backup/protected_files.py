@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from meshpacs.archive.s3.encryption import BucketKey
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.home_layout import HomeFile, InBackup, home_file
-from meshpacs.common.text_files import parse_toml, read_text
+from meshpacs.common.text_files import decoded, parse_toml, read_text
 from meshpacs.node.backup.folder import BackupFolder, BackupRecord, open_index
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
@@ -114,7 +114,7 @@ def _is_readable(row: HomeFile, backup: BackupFolder, digest: str) -> bool:
 
     try:
         if row is Home.s3_key:
-            BucketKey.parse(read().decode("ascii"))
+            BucketKey.parse(decoded(read(), row.name))
         elif row is Home.config:
             load_config(backup.plain_file(digest), {})
         elif row in (Home.tls_key, Home.authority_key, Home.page_authority_key):

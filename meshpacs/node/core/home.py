@@ -19,6 +19,7 @@ from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.home_layout import HomeLayout
 from meshpacs.common.mounts import network_fault
 from meshpacs.common.phrases import phrase
+from meshpacs.common.text_files import decoded
 from meshpacs.windows.service_home import installed_home
 
 HOME_FORMAT = 1
@@ -136,11 +137,12 @@ class Home(HomeLayout):
         Raises:
             LocalFault: other users can read it.
         """
-        token = disk.read_secret(self.token_file).strip() if self.token_file.exists() else b""
-        if not re.fullmatch(rb"[ -~]+", token):
-            token = secrets.token_urlsafe(32).encode()
-            disk.write_secret(self.token_file, token + b"\n")
-        return token.decode()
+        raw = disk.read_secret(self.token_file) if self.token_file.exists() else b""
+        token = decoded(raw, str(self.token_file)).strip()
+        if not re.fullmatch("[ -~]+", token):
+            token = secrets.token_urlsafe(32)
+            disk.write_secret(self.token_file, f"{token}\n".encode())
+        return token
 
     def next_boot(self, wall_s: int | None = None, *, restored: bool = False) -> int:
         """A boot number higher than all before, durable before it is used (PROTOCOL 4.5).

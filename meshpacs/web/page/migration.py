@@ -6,6 +6,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.typed_keys import plain_key
 from meshpacs.web.page.settings import settings_page
 from meshpacs.web.page.view_base import HEADERS, Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
@@ -64,6 +65,7 @@ class MigrationViews(Views):
 
         migration = self._node.migration
         user, secret = form.get("user", "").strip(), form.get("secret", "")
+        secret = secret if user else plain_key(secret)  # a token
         # The page never shows the password, so an empty field keeps it for the same source.
         keeps = not secret and user == migration.settings.user
         same_source = form.get("source", "").strip() == migration.settings.source

@@ -50,6 +50,7 @@ def edit(file, change):
 def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(folder):
     done = run("in", "out", "--key", "key")
     left_out = {each["path"].rpartition("/")[2]: each["why"] for each in done["left_out"]}
+    assert done["is_new_key"]
     assert left_out == {"us": "may_have_text", "letter.txt": "not_dicom"}
     assert copies(folder / "out")["CT"].SeriesDescription == "=X X X"
 
@@ -64,7 +65,9 @@ def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(fol
     done = run("in", "out")
     assert (done["written"], done["unchanged"], [*copies(folder / "out")]) == (0, 1, ["CT"])
 
-    run("in", "again", "--key", "key")
+    assert not run("in", "again", "--key", "key")["is_new_key"]
+    told = CliRunner().invoke(deidentify, ["in", "third", "--key", "kye"]).stderr
+    assert "kye has a new key: these pseudonyms match no earlier ones" in told
     assert copies(folder / "again")["CT"].PatientID == copies(folder / "out")["CT"].PatientID
     (folder / "other").write_text("ab" * 32)
     assert "another key" in run("in", "out", "--key", "other")
@@ -79,6 +82,7 @@ def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(fol
         ("in out --key out/key", "must not be in"),
         ("in out --review out/review", "must not be in"),
         ("in/ct out --key in/letter.txt", "has no key"),
+        (f"in out --key {'ab' * 32}", "takes the name of a file"),
         ("in used", "has files that were not written"),
     ],
 )

@@ -1,0 +1,19 @@
+"""Keys, tokens and invites that have passed through an editor, a mail or a word processor."""
+
+import unicodedata
+
+QUOTES = "\"'`“”„‘’‚«»"
+
+
+def visible(text: str) -> str:
+    """A text without control characters, byte-order marks, soft hyphens and undecodable bytes."""
+    return "".join(e for e in text if unicodedata.category(e) not in ("Cc", "Cf", "Cs"))
+
+
+def plain_key(text: str) -> str:
+    """A key without blanks, invisible characters and quotes around it, and with plain hyphens.
+
+    Not for passwords, in which each character counts.
+    """
+    letters = "".join(visible(text).split()).strip(QUOTES)
+    return "".join("-" if e == "−" or unicodedata.category(e) == "Pd" else e for e in letters)
