@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from threading import Event
@@ -77,7 +78,7 @@ def _service_line(folder: Path) -> str:
 def description(folder: Path) -> str:
     """A description of the service that `install` sets up."""
     return (
-        f"Service  {sddl.SERVICE_NAME}, started at boot and after a failure\n"
+        f"Service  {sddl.SERVICE_NAME}, started at boot (delayed) and after a failure\n"
         f"Account  {ACCOUNT}\n"
         f"Command  {_service_line(folder)}\n"
         f"Log      {Home(folder).service_log}"
@@ -209,14 +210,15 @@ def status() -> tuple[Json, str]:
 
 
 def run(home: Home) -> None:
-    """Be the service. It ends at once if there is no node yet."""
+    """Be the service. With the command line that `install` sets, `__main__.py` does this sooner."""
     if os.name != "nt":
         raise LocalFault("This command is for Windows.", "Use `meshpacs up`.")
-
-    def work(stopping: Event) -> None:
-        # A disk that is still missing at boot is no reason to give up.
-        if home.has_node or not home.folder.exists():
-            supervise(home, _command(home.folder, "up"), stopping)
-
     with _manager("run", changes=False) as services:
-        services.serve(work)
+        services.serve(lambda: partial(work, home.folder))
+
+
+def work(folder: Path, stopping: Event) -> None:
+    """The service's work. It ends at once if there is no node yet."""
+    # A disk that is still missing at boot is no reason to give up.
+    if (home := Home(folder)).has_node or not folder.exists():
+        supervise(home, _command(folder, "up"), stopping)

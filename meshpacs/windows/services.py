@@ -20,7 +20,8 @@ from meshpacs.windows.service_state import ACCOUNT, ServiceState, State  # noqa:
 CONNECT, CREATE_SERVICE = 0x1, 0x2
 QUERY, ALL_ACCESS = 0x5, 0xF01FF
 OWN_PROCESS, AUTO_START, ERROR_NORMAL = 0x10, 2, 1
-DESCRIPTION, FAILURE_ACTIONS, FAILURE_ACTIONS_FLAG, SID_TYPE, PRIVILEGES = 1, 2, 4, 5, 6
+DESCRIPTION, FAILURE_ACTIONS, DELAYED_START, FAILURE_ACTIONS_FLAG = 1, 2, 3, 4
+SID_TYPE, PRIVILEGES = 5, 6
 RESTART = UNRESTRICTED = 1
 STOP, SHUTDOWN = 1, 5
 ACCEPT_STOP_AND_SHUTDOWN = 0x5
@@ -28,7 +29,8 @@ DOES_NOT_EXIST, OWN_ERROR = 1060, 1066
 EXTENDED_LIMITS, KILL_ON_JOB_CLOSE = 9, 0x2000
 
 RESTART_MS = 5_000
-STOP_HINT_MS = 30_000
+HINTS_MS = {State.STARTING: 120_000, State.STOPPING: 30_000}
+"""How long Windows is asked to wait for the next state."""
 
 
 class _Status(ctypes.Structure):
@@ -147,6 +149,7 @@ def install(line: str) -> None:
         for option, value in (
             (DESCRIPTION, LPCWSTR("Stores this clinic's DICOM studies, and serves them.")),
             (FAILURE_ACTIONS, _FailureActions(86_400, None, None, 1, addressof(restart))),
+            (DELAYED_START, BOOL(1)),  # at boot, disks and network are not ready, and all is slow
             (FAILURE_ACTIONS_FLAG, BOOL(1)),  # also after an error that the service reports
             (SID_TYPE, DWORD(UNRESTRICTED)),  # ACLs then name the service, whatever its account
             (PRIVILEGES, LPVOID(addressof(privileges))),  # only the one that every user has
@@ -172,10 +175,12 @@ def delete() -> None:
         _delete(service)
 
 
-def serve(work: Callable[[Event], None]) -> None:
-    """Be the service until `work` returns, which it is to do when its event is set.
+def serve(load: Callable[[], Callable[[Event], None]]) -> None:
+    """Be the service until its work returns, which it is to do when its event is set.
 
-    All processes that it starts end with this one, also if this one is killed.
+    Windows ends a service that has not reported within 30 s. So `load`, which imports and returns
+    the work, runs after the first report. All processes that it starts end with this one, also
+    if this one is killed.
     """
     stopping, handles = Event(), []
 
@@ -183,8 +188,8 @@ def serve(work: Callable[[Event], None]) -> None:
         status = _Status(OWN_PROCESS, state.value, error=OWN_ERROR * failed, own_error=failed)
         if state is State.RUNNING:
             status.accepted = ACCEPT_STOP_AND_SHUTDOWN
-        elif state is State.STOPPING:
-            status.step, status.wait_ms = 1, STOP_HINT_MS
+        elif state in HINTS_MS:
+            status.step, status.wait_ms = 1, HINTS_MS[state]
         _set_status(handles[0], byref(status))
 
     @_Handler
@@ -198,9 +203,11 @@ def serve(work: Callable[[Event], None]) -> None:
         handles.append(_register(SERVICE_NAME, control))
         failed = True
         try:
+            report(State.STARTING)
             job, limits = _create_job(None, None), _JobLimits(flags=KILL_ON_JOB_CLOSE)
             _limit_job(job, EXTENDED_LIMITS, byref(limits), ctypes.sizeof(limits))
             _join_job(job, this_process())
+            work = load()
             report(State.RUNNING)
             work(stopping)
             failed = False

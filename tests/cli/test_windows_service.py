@@ -1,5 +1,7 @@
 """`meshpacs service` on Windows, with a model of its service control manager and its ACLs."""
 
+import subprocess
+import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
@@ -166,3 +168,22 @@ def test_an_update_keeps_the_home_of_the_service(
 )
 def test_states_have_the_names_of_systemd(state: State, error: int, word: str) -> None:
     assert ServiceState(state, error=error).word == word
+
+
+SERVICE_START = """
+import runpy, sys, types
+def serve(load):
+    print(*sorted(name for name in sys.modules if name.startswith(("meshpacs", "click"))))
+    sys.platform = platform
+    print(load().args[0])
+sys.modules["meshpacs.windows.services"] = types.SimpleNamespace(serve=serve)
+import pathlib
+platform, sys.platform = sys.platform, "win32"
+runpy.run_module("meshpacs.cli", run_name="__main__")
+"""
+
+
+def test_the_service_reaches_windows_before_its_imports() -> None:
+    words = windows_service._command(Path("north"), "service", "run")[4:]
+    printed = subprocess.check_output([sys.executable, "-c", SERVICE_START, *words], text=True)
+    assert printed.split() == ["meshpacs", "meshpacs.cli", "meshpacs.windows.services", "north"]
