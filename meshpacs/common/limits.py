@@ -299,6 +299,8 @@ MAX_EXPORT_PICTURES = 48
 """Pictures of one series in an export."""
 MAX_ATTACHMENT_BYTES = 64 * MIB
 """A PDF document or photo that is attached. It is in memory up to three times."""
+MAX_EXIF_SEGMENTS = 64
+"""In one photo. Cameras write one or a few, and Pillow joins them in quadratic time."""
 MAX_PHOTO_PIXELS = 64_000_000
 """An attached photo. The usual photos of telephones have 12 to 50 million."""
 

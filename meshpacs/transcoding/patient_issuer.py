@@ -88,9 +88,9 @@ def read_patient(head: bytes, *, whole: bool, default: str) -> PatientHead | Non
     meta = read_file_meta(head, whole=whole)
     if meta is None:
         return None
-    data, syntax = head[meta.offset :], meta.transfer_syntax
+    data, syntax = memoryview(head)[meta.offset :], meta.transfer_syntax
     if syntax in DEFLATED_SYNTAXES:
-        data, syntax = _inflate_beginning(data), EXPLICIT_LITTLE
+        data, syntax = memoryview(_inflate_beginning(data)), EXPLICIT_LITTLE
     reader = ElementReader(data, syntax, beginning=True)
     decoder, found = charset((), default), dict.fromkeys(READ, "")
     at, place = 0, None
@@ -125,7 +125,7 @@ def read_patient(head: bytes, *, whole: bool, default: str) -> PatientHead | Non
     )
 
 
-def _inflate_beginning(data: bytes) -> bytes:
+def _inflate_beginning(data: memoryview) -> bytes:
     try:
         return zlib.decompressobj(-zlib.MAX_WBITS).decompress(data, MAX_HEADER_BYTES)
     except zlib.error as error:
@@ -139,8 +139,14 @@ class PatientReader:
         """`default` is as in `read_patient`."""
         self._default = default
         self._enough = FIRST_BYTES
-        self.head = b""
+        self._pieces: list[bytes] = []
+        self._size = 0
+
+    @property
+    def head(self) -> bytes:
         """The bytes read so far."""
+        self._pieces = [b"".join(self._pieces)]
+        return self._pieces[0]
 
     def read(self, piece: bytes | None) -> PatientHead | None:
         """Take the next piece, or None at the end; return the patient once that is known.
@@ -148,11 +154,13 @@ class PatientReader:
         Raises:
             Refused: this is no DICOM file, or it is malformed.
         """
-        self.head += piece or b""
-        if piece is not None and len(self.head) < self._enough:
+        self._pieces.append(piece or b"")
+        self._size += len(piece or b"")
+        if piece is not None and self._size < self._enough:
             return None
-        self._enough = 2 * len(self.head)
-        whole = piece is None or len(self.head) > MAX_HEADER_BYTES
+        # Pieces are joined and searched only at doubling sizes, so that the work stays linear.
+        self._enough = min(2 * self._size, MAX_HEADER_BYTES + 1)
+        whole = piece is None or self._size > MAX_HEADER_BYTES
         return read_patient(self.head, whole=whole, default=self._default)
 
 

@@ -34,13 +34,13 @@ async def ask(
     body: object = None,
     *,
     headers: dict[str, str] | None = None,
-    raw: bytes | None = None,
+    raw: bytes | list[bytes] | None = None,
     disconnect_at: trio.Event | None = None,
 ) -> Reply:
     """Send one request. The client disconnects at an event, or else after the response."""
     sent_headers = {"host": "127.0.0.1:7118", "authorization": f"Bearer {TOKEN}"} | (headers or {})
     content = raw if raw is not None else b"" if body is None else json.dumps(body).encode()
-    chunks = [content[:10], content[10:]]
+    chunks = list(content) if isinstance(content, list) else [content[:10], content[10:]]
     received: list[Message] = []
 
     async def receive() -> Message:

@@ -14,7 +14,7 @@ import struct
 import zipfile
 import zlib
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from threading import Lock
 from typing import BinaryIO, Self
@@ -187,8 +187,9 @@ def _find_referenced(path: Path, file: BinaryIO) -> Iterator[MediaFile | Unreada
     except Refused as refusal:
         yield UnreadableSource(str(path), refusal)
         return
+    names = cache(_other_spellings)
     for parts in file_ids:
-        target = locate(path.parent, parts)
+        target = locate(path.parent, parts, names)
         if target is None:
             name = f"{path}: {printable('/'.join(parts))}"
             what = "The DICOMDIR names this file, which is missing."
@@ -222,12 +223,30 @@ def read_directory(file: BinaryIO) -> list[tuple[str, ...]]:
     return list(found)
 
 
-def locate(folder: Path, parts: tuple[str, ...]) -> Path | None:
+def _other_spellings(folder: Path) -> dict[str, Path | None]:
+    """A folder's files by their names in lower case, without a version, and without an extension.
+
+    A name is None if several files differ only in the extension.
+    """
+    names = {path: path.name.casefold().partition(";")[0] for path in folder.iterdir()}
+    stems: dict[str, Path | None] = {}
+    for path, name in names.items():
+        stem = name.rpartition(".")[0]
+        stems[stem] = None if stem in stems else path
+    return stems | {name: path for path, name in reversed(names.items())}
+
+
+def locate(
+    folder: Path,
+    parts: tuple[str, ...],
+    names: Callable[[Path], dict[str, Path | None]] = _other_spellings,
+) -> Path | None:
     """Find the file that a file ID names below this folder.
 
     Upper and lower case may differ, as media are often mounted or copied in lower case. The file
     may have an extension (PS3.10 8.2) or a version (`;1`, ISO 9660) that the file ID lacks. A file
-    outside the folder is never found: each part is one name, and no link may lead out.
+    outside the folder is never found: each part is one name, and no link may lead out. For
+    many files, pass a cache of `names`, so that each folder is listed once.
     """
     path = folder
     for part in parts:
@@ -235,7 +254,7 @@ def locate(folder: Path, parts: tuple[str, ...]) -> Path | None:
             return None
         exact = path / part
         try:
-            found = exact if exact.exists() else _similar(path, part)
+            found = exact if exact.exists() else names(path).get(part.casefold())
         except OSError:  # also for a name that no file can have
             return None
         if found is None:
@@ -243,17 +262,6 @@ def locate(folder: Path, parts: tuple[str, ...]) -> Path | None:
         path = found
     inside = path.is_file() and path.resolve().is_relative_to(folder.resolve())
     return path if inside else None
-
-
-def _similar(folder: Path, name: str) -> Path | None:
-    """The file with this name in another spelling; None if several differ only in the extension."""
-    wanted = name.casefold()
-    names = {path: path.name.casefold().partition(";")[0] for path in folder.iterdir()}
-    for path, found in names.items():
-        if found == wanted:
-            return path
-    extended = [path for path, found in names.items() if found.rpartition(".")[0] == wanted]
-    return extended[0] if len(extended) == 1 else None
 
 
 class ZipSource:

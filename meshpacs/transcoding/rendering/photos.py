@@ -12,7 +12,7 @@ from contextlib import suppress
 from PIL import Image, ImageCms, ImageOps, MpoImagePlugin, TiffImagePlugin  # noqa: F401
 
 from meshpacs.common.errors import Reason, Refused
-from meshpacs.common.limits import MAX_PHOTO_PIXELS
+from meshpacs.common.limits import MAX_EXIF_SEGMENTS, MAX_PHOTO_PIXELS
 from meshpacs.transcoding.jobs import PHOTO_SIZE, Photo
 from meshpacs.transcoding.transfer_syntax import CheckSize
 
@@ -29,6 +29,9 @@ def convert_photo(data: bytes, job: Photo, check: CheckSize) -> bytes:
         Refused: the file cannot be read, or is too large.
         MemoryError: there is not enough memory.
     """
+    if data.count(b"Exif\0\0") > MAX_EXIF_SEGMENTS:
+        what = f"The photo has more than {MAX_EXIF_SEGMENTS} segments of EXIF metadata."
+        raise Refused(Reason.TOO_LARGE, what, "Save it without metadata.")
     try:
         with warnings.catch_warnings(action="ignore"):  # of a size that is refused below
             photo = Image.open(io.BytesIO(data), formats=("JPEG", "PNG"))

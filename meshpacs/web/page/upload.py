@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from functools import partial
 
+import trio
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
@@ -95,7 +96,8 @@ class Upload(Views):
         """The beginning of a file, and the patient in it."""
         reader = PatientReader(default_codec(self._node.context.config.config.default_charset))
         while True:
-            found = reader.read(await anext(pieces, None))
+            # In a thread, as a header of very many elements takes seconds.
+            found = await trio.to_thread.run_sync(reader.read, await anext(pieces, None))
             if found is not None:
                 return reader.head, found
 
