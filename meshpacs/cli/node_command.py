@@ -23,6 +23,7 @@ import click
 from meshpacs.cli.options import home_option, home_option_of_caller
 from meshpacs.cli.output import Json, Line, Printable, print_json, print_lines
 from meshpacs.cli.run_as_service import act_for_caller
+from meshpacs.cli.typed_options import say_readings
 from meshpacs.node.core.home import Home
 
 
@@ -53,6 +54,7 @@ def _shell(function: Function) -> Callable[..., int]:
     @wraps(function)
     def command(*, as_json: bool, **options: Any) -> int:
         answer = None
+        say_readings()
         with closing(function(**options)) as output:
             for item in output:
                 if isinstance(item, Answer):

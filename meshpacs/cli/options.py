@@ -9,6 +9,7 @@ import click
 
 from meshpacs.cli.main import HOME_HELP
 from meshpacs.cli.run_as_service import continue_as, other_owner
+from meshpacs.cli.typed_options import LIST, WORDS
 from meshpacs.node.core.home import Home, locate, select
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -85,6 +86,7 @@ def address_options(command: Command) -> Command:
         click.option(
             "--mesh-listen",
             multiple=True,
+            callback=WORDS,
             metavar="HOST:PORT",
             help="Where other clinics' nodes connect. 0.0.0.0:7117 accepts them from every "
             "network. Default: port 7117, from this host only.",
@@ -92,6 +94,7 @@ def address_options(command: Command) -> Command:
         click.option(
             "--advertise",
             multiple=True,
+            callback=WORDS,
             metavar="HOST:PORT",
             help="The address that other clinics use, if it differs, for example behind a router.",
         ),
@@ -108,6 +111,7 @@ def address_options(command: Command) -> Command:
         click.option(
             "--dicom-listen",
             multiple=True,
+            callback=WORDS,
             metavar="HOST:PORT",
             help="Where modalities and workstations connect. 0.0.0.0:11112 accepts them from "
             "every network. Default: port 11112, from this host only.",
@@ -121,6 +125,7 @@ def address_options(command: Command) -> Command:
         click.option(
             "--dicom-tls-listen",
             multiple=True,
+            callback=WORDS,
             metavar="HOST:PORT",
             help="Where DICOM clients connect over TLS, usually 0.0.0.0:2762. Default: nowhere.",
         ),
@@ -135,6 +140,7 @@ def address_options(command: Command) -> Command:
             "--ae-title",
             "ae_titles",
             multiple=True,
+            callback=LIST,
             metavar="TITLE",
             help="AE title of this node, as entered at modalities. Default: MESHPACS.",
         ),

@@ -16,7 +16,6 @@ from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.messages import LinkPurpose, RosterItems
 from meshpacs.mesh.protocol.settings import Settings
-from meshpacs.mesh.replication.speed_limits import read_limits, speed_at
 from meshpacs.mesh.roster_store import RosterLog, RosterStore
 from meshpacs.mesh.transport.calls import CallAcceptor, Connector
 from meshpacs.mesh.transport.connection_manager import ConnectionManager
@@ -34,6 +33,7 @@ from meshpacs.node.core.init_join import StoredIdentity
 from meshpacs.node.core.member_requests import MemberRequests
 from meshpacs.node.core.own_addresses import advertised, on_this_host
 from meshpacs.node.membership.membership import Membership
+from meshpacs.typed.speed_limits import read_limits, speed_at
 
 ADMIT_S = 60.0
 """Seconds that a joining node has to ask for admission and read the roster, on both sides."""

@@ -8,6 +8,8 @@ commas instead.
 
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from datetime import date
 from difflib import get_close_matches
 
 from meshpacs.common.errors import LocalFault
@@ -18,6 +20,11 @@ from meshpacs.dataset.dates import PARSERS, parse_range
 from meshpacs.dataset.encoding import UNDIVIDED
 from meshpacs.query.matching import EMPTY
 from meshpacs.query.query import Query, QueryPurpose, Rules, beyond_limits
+from meshpacs.typed import modalities
+from meshpacs.typed.days import plain, read_day
+from meshpacs.typed.lists import read_list
+from meshpacs.typed.times import read_time
+from meshpacs.typed.weekly_hours import span_of
 
 _TAG = re.compile(r"\(?([0-9a-fA-F]{4}),?([0-9a-fA-F]{4})\)?")
 _STEP = re.compile(r"(?P<name>[^\[\]]+)(?:\[0\])?")
@@ -73,6 +80,39 @@ def parse_keys(
             )
         _put(found, elements, _values(elements[-1], text), path)
     return tuple(sorted(found.items()))
+
+
+def clean_key(word: str, today: date) -> str:
+    """An argument with typed dates, times and modalities as DICOM has them; any other stays.
+
+    Raises:
+        LocalFault: a date or time is none, or is ambiguous.
+    """
+    path, _, text = word.partition("=")
+    try:
+        known = _path(path.strip(), word)[-1]
+    except LocalFault:
+        return word
+    if known.tag in modalities.ATTRIBUTES:
+        codes = (code for each in read_list(text, r",;\\") for code in modalities.codes_of(each))
+        return f"{path}=" + "\\".join(codes) if text.strip('"') else word
+    if known.vr not in ("DA", "TM") or all(allowed(known.vr, e.strip()) for e in text.split("\\")):
+        return word
+
+    def single(typed: str) -> str:
+        if known.vr == "TM":
+            return typed and read_time(typed).replace(":", "")
+        return typed and f"{read_day(typed, today):%Y%m%d}"
+
+    text = re.sub(r"\.\.+| to ", "-", plain(text))
+    with suppress(LocalFault):
+        return f"{path}={single(text)}"
+    if known.vr == "TM" and re.fullmatch("[^-]+-[^-]+", text):
+        return f"{path}=" + "-".join(f"{m // 60 % 24:02}{m % 60:02}" for m in span_of(text))
+    for dash in re.finditer("-", text):
+        with suppress(LocalFault):
+            return f"{path}={single(text[: dash.start()])}-{single(text[dash.end() :])}"
+    return f"{path}={single(text)}"  # which says what is wrong
 
 
 def is_key(word: str) -> bool:

@@ -4,25 +4,27 @@
     group = part {OR part}
     part  = [- | NOT] [attribute:] (word | word* | "phrase" | a..b | [a TO b] | "(" query ")")
 
+Members parse it, too, so this syntax cannot grow; `typed_text.py` rewrites other spellings in it.
 Errors name a place and never quote the text, which is patient data.
 """
 
 import re
 import unicodedata
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 from functools import cache
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_TEXT_DEPTH, MAX_TEXT_TERMS, MAX_VALUE_CHARACTERS
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Frozen, replace
-from meshpacs.dataset.attributes import NUMBER, Level
+from meshpacs.common.structs import Frozen
+from meshpacs.dataset.attributes import NUMBER
 from meshpacs.dataset.words import split_words
-from meshpacs.query.query import Query
+
+ATTRIBUTE = r"[a-z][a-z0-9]*|[0-9a-f]{4},?[0-9a-f]{4}|\([0-9a-f]{4},[0-9a-f]{4}\)"
 
 _TOKEN = re.compile(
-    r"""(?P<attribute>[a-z][a-z0-9]*|[0-9a-f]{4},?[0-9a-f]{4}|\([0-9a-f]{4},[0-9a-f]{4}\)):
+    rf"""(?P<attribute>{ATTRIBUTE}):
     | (?P<sign>[()]|-(?=[^\s)]))
     | (?P<phrase>"[^"]*"\*?)
     | (?P<range>\[\s*(?P<low>[^\s\]]+)\s+TO\s+(?P<high>[^\s\]]+)\s*\])
@@ -35,12 +37,14 @@ _TOKEN = re.compile(
 _VALUE = re.compile(r"""(?P<word>(?![\["])[^\s()]+)""")
 """After an attribute a minus is a sign, and a colon is part of the value."""
 
-_QUOTES = str.maketrans(dict.fromkeys("“”„«»「」", '"'))
+QUOTES = str.maketrans(dict.fromkeys("“”„«»「」", '"'))
 _AGE = re.compile(r"(\d{1,3})([DWMY])", re.IGNORECASE)
 _YEARS = {"D": 1 / 365.25, "W": 7 / 365.25, "M": 1 / 12, "Y": 1}
 _DAY = r"\d{4}([-.]?(0[1-9]|1[0-2])([-.]?(0[1-9]|[12]\d|3[01]))?)?"
 _TIME = r"\d\d(:?\d\d){0,2}"
-_MOMENTS = {"DA": _DAY, "TM": _TIME, "DT": f"{_DAY}(T?{_TIME})?"}
+MOMENTS = {"DA": _DAY, "TM": _TIME, "DT": f"{_DAY}(T?{_TIME})?"}
+
+DATE_FORMS = phrase("Write a date as 2026, 2026-01 or 2026-01-31, a time as 08:30.")
 
 
 class Term(Frozen):
@@ -74,8 +78,8 @@ class AnyOf(Frozen):
 TextQuery = Term | Not | AllOf | AnyOf
 
 
-def parse_text(text: str) -> TextQuery:
-    """Parse a text query.
+def parse_text(text: str, places: Sequence[int] = ()) -> TextQuery:
+    """Parse a text query. `places` say where its characters were in the typed text, for errors.
 
     Raises:
         LocalFault: it has an error, or is beyond the limits.
@@ -84,7 +88,7 @@ def parse_text(text: str) -> TextQuery:
         raise LocalFault("The text has more than {limit} characters.", "Use fewer.").format(
             limit=MAX_VALUE_CHARACTERS
         )
-    parser = _Parser(unicodedata.normalize("NFKC", text).translate(_QUOTES))
+    parser = _Parser(unicodedata.normalize("NFKC", text).translate(QUOTES), places)
     query = parser.query(None, 0)
     if parser.peek():
         raise parser.error("This parenthesis was not opened.")
@@ -95,16 +99,8 @@ def parse_text(text: str) -> TextQuery:
     return query
 
 
-def with_text(query: Query, text: str) -> Query:
-    """A query whose matches must also contain a text.
-
-    Raises:
-        LocalFault: the text is invalid, or the query is not for studies.
-    """
-    if query.level is not Level.STUDY:
-        raise LocalFault("A text query lists studies.", "Leave out the level.")
-    parse_text(text)
-    return replace(query, text=text)
+def error_at(place: int, remedy: str) -> LocalFault:
+    return LocalFault("The text has an error at character {n}.", remedy).format(n=place + 1)
 
 
 def terms_of(query: TextQuery, *, negated: bool = True) -> Iterator[Term]:
@@ -128,7 +124,7 @@ def number_in(text: str) -> float | None:
 
 def moment_in(text: str) -> str | None:
     """The digits of a date, a time, or the beginning of one."""
-    is_moment = any(re.fullmatch(each, text) for each in _MOMENTS.values())
+    is_moment = any(re.fullmatch(each, text) for each in MOMENTS.values())
     return re.sub(r"\D", "", text) if is_moment else None
 
 
@@ -151,15 +147,21 @@ def _tags() -> dict[str, int]:
     return {keyword.lower(): tag for tag, (_, keyword) in _dictionary().items()}
 
 
-def _vr(tag: int) -> str:
+def tag_named(name: str) -> int | None:
+    """The tag of a keyword in any case, or of its hexadecimal digits."""
+    digits = re.sub("[(),]", "", name)
+    return int(digits, 16) if re.fullmatch("[0-9a-fA-F]{8}", digits) else _tags().get(name.lower())
+
+
+def vr_of(tag: int) -> str:
     return _dictionary().get(tag, ("UN",))[0]
 
 
 class _Parser:
     """Has a method for each rule of the grammar. `tag` is the attribute that was named before."""
 
-    def __init__(self, text: str) -> None:
-        self._text = text
+    def __init__(self, text: str, places: Sequence[int]) -> None:
+        self._text, self._places = text, places
         self._token = _TOKEN.search(text)
 
     def peek(self) -> str:
@@ -167,7 +169,7 @@ class _Parser:
 
     def error(self, remedy: str) -> LocalFault:
         place = self._token.start() if self._token else len(self._text)
-        return LocalFault("The text has an error at character {n}.", remedy).format(n=place + 1)
+        return error_at(self._places[place] if self._places[place:] else place, phrase(remedy))
 
     def _next(self) -> None:
         assert self._token is not None
@@ -214,16 +216,14 @@ class _Parser:
         return term
 
     def _tag(self, name: str) -> int:
-        digits = re.sub("[(),]", "", name)
-        is_tag = re.fullmatch("[0-9a-fA-F]{8}", digits)
-        tag = int(digits, 16) if is_tag else _tags().get(name.lower())
+        tag = tag_named(name)
         if tag is None:
             for similar in get_close_matches(name.lower(), _tags(), 1, 0.8):
                 raise self.error(
                     phrase("Did you mean {name}?", name=attribute_name(_tags()[similar]))
                 )
             raise self.error("No attribute has this name. Put text with a colon in quotes.")
-        if _vr(tag) == "SQ":
+        if vr_of(tag) == "SQ":
             raise self.error("Name an attribute within this sequence.")
         return tag
 
@@ -243,18 +243,18 @@ class _Parser:
             raise self.error("A * can only stand at the end of a word.")
         if not (words := split_words(typed)):
             raise self.error("A word is missing.")
-        if tag is not None and _vr(tag) == "DA" and not moment_in(typed) and typed[-1] != "*":
-            raise self.error("Write a date as 2026, 2026-01 or 2026-01-31, a time as 08:30.")
+        if tag is not None and vr_of(tag) == "DA" and not moment_in(typed) and typed[-1] != "*":
+            raise self.error(DATE_FORMS)
         return Term(tag, tuple(words), typed.endswith("*"), typed=typed.rstrip("*"))
 
     def _range(self, tag: int | None, low: str, high: str) -> Term:
         if tag is None:
             raise self.error("A range needs an attribute, as in StudyDate:2020..2024.")
-        low, high, vr = low.strip("*"), high.strip("*"), _vr(tag)
+        low, high, vr = low.strip("*"), high.strip("*"), vr_of(tag)
         for bound in filter(None, (low, high)):
-            if vr in _MOMENTS and not re.fullmatch(_MOMENTS[vr], bound):
-                raise self.error("Write a date as 2026, 2026-01 or 2026-01-31, a time as 08:30.")
-            if vr not in _MOMENTS and number_in(bound) is None and moment_in(bound) is None:
+            if vr in MOMENTS and not re.fullmatch(MOMENTS[vr], bound):
+                raise self.error(DATE_FORMS)
+            if vr not in MOMENTS and number_in(bound) is None and moment_in(bound) is None:
                 raise self.error("Write a range as 1..5 or [1 TO 5].")
         if vr in ("AE", "CS", "LO", "LT", "PN", "SH", "ST", "UC", "UI", "UR", "UT"):
             raise self.error("This attribute has text. Ranges are for numbers, dates and times.")

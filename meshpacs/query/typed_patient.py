@@ -3,9 +3,8 @@
 from datetime import date
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.phrases import phrase
 from meshpacs.dataset.person_names import GROUPS
-from meshpacs.query.typed_search import birth_dates
+from meshpacs.typed.days import read_birth_day
 
 MOST_CHARACTERS = 64
 """Maximum length of a Patient ID, and of each group of a name (PS3.5 table 6.2-1)."""
@@ -47,13 +46,7 @@ def read_birth_date(text: str, today: date) -> str:
     Raises:
         LocalFault: there is no such day until today, or it is not clear which one is meant.
     """
-    days = birth_dates(text.strip(), today) if text.strip() else ("",)
-    if len(days) == 1:
-        return days[0]
-    problem = phrase("can mean several days") if days else phrase("is no birth date")
-    raise LocalFault("{text!r} {problem}.", "Write it like 1964-02-29.").format(
-        text=text, problem=problem
-    )
+    return text.strip() and f"{read_birth_day(text, today):%Y%m%d}"
 
 
 def read_sex(text: str) -> str:

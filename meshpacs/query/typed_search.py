@@ -23,22 +23,17 @@ from meshpacs.dataset.attributes import (
     first_text,
     tag_of,
 )
-from meshpacs.dataset.dates import parse_da
 from meshpacs.dataset.person_names import TRANSLITERATED, fold_text, spellings, wild_card
 from meshpacs.query.naming import BIRTH_DATE, is_covered, whole_names
 from meshpacs.query.order import DESCRIPTION, REFERRER
 from meshpacs.query.query import NamedPatient, Query
+from meshpacs.typed.days import birth_days
 
 ACCESSION = tag_of("AccessionNumber")
 
-_YEAR_FIRST = re.compile(r"(\d{4})([-./])(\d\d?)\2(\d\d?)")
-_YEAR_LAST = re.compile(r"(\d\d?)([-./])(\d\d?)\2(\d{4}|\d\d)")
 _NO_NAME = re.compile(r"[\d*?./-]*")
 _MARKED_DATE = re.compile(r"(?<!\S)(?:\(|\*|geb\.)+\s*(\d\d?\.\d\d?\.\d{4})\b\)?")
 """A birth date as letters have it: `(*14.2.1970)`, `geb. 14.2.1970`."""
-
-FIRST_YEAR = 1850
-"""Eight digits that mean a year before this one are no birth date."""
 
 MOST_UMLAUTS = 3
 """Maximum places in a name at which both spellings are searched. Each doubles the key's values."""
@@ -172,28 +167,8 @@ def is_in_name(word: str, name: str) -> bool:
 
 
 def birth_dates(word: str, today: date) -> tuple[str, ...]:
-    """The days that a word can mean, as YYYYMMDD: `14.2.1970`, `14/02/70`, `1970-02-14`.
-
-    With slashes the month may come first, as in the USA.
-    """
-    if re.fullmatch(r"\d{8}", word):
-        written = [(word[:4], word[4:6], word[6:]), (word[4:], word[2:4], word[:2])]
-    elif found := _YEAR_FIRST.fullmatch(word):
-        written = [(found[1], found[3], found[4])]
-    elif found := _YEAR_LAST.fullmatch(word):
-        written = [(found[4], found[3], found[1])]
-        if found[2] == "/":
-            written.append((found[4], found[1], found[3]))
-    else:
-        return ()
-    days = [
-        f"{full}{month:>02}{day:>02}"
-        for year, month, day in written
-        for full in ([year] if len(year) == 4 else [f"20{year}", f"19{year}"])
-    ]
-    last_day = f"{today:%Y%m%d}"
-    possible = [day for day in days if f"{FIRST_YEAR}" <= day <= last_day and parse_da(day)]
-    return tuple(dict.fromkeys(possible))
+    """The days that a word can mean, as YYYYMMDD."""
+    return tuple(f"{day:%Y%m%d}" for day in birth_days(word, today))
 
 
 def _has_digit(word: str) -> bool:

@@ -24,8 +24,8 @@ from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Ball, Everyone, Query
-from meshpacs.query.text import with_text
 from meshpacs.query.typed_search import read_search
+from meshpacs.query.typed_text import with_text
 from meshpacs.web.admin_json import commitment_json, fetch_json, query_json
 
 REPORT_S = 24 * 3600

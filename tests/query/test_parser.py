@@ -1,6 +1,7 @@
 """Parsing of `KEY=VALUE` arguments, and records as text and JSON."""
 
 import json
+from datetime import date
 
 import pytest
 
@@ -8,7 +9,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import Level, Record
 from meshpacs.dataset.dicom_json import dicom_json, keyword_of, readable, tag_text
-from meshpacs.query.parser import is_key, parse_keys, parse_query
+from meshpacs.query.parser import clean_key, is_key, parse_keys, parse_query
 from meshpacs.query.query import QueryPurpose, Rules
 
 REQUEST, STEP, CODES, CODE = 0x0040_0275, 0x0040_0009, 0x0040_0008, 0x0008_0100
@@ -181,3 +182,24 @@ def test_only_words_with_a_value_or_a_known_name_are_keys():
     keys = ["Nonsense=1", "issuerofpatientid", "0010,0020", "ProcedureCodeSequence[0].CodeValue"]
     assert all(map(is_key, keys))
     assert not any(map(is_key, ["Doe", "Muster, Eva", "19700214", "14.2.1970", ""]))
+
+
+@pytest.mark.parametrize(
+    ("typed", "clean"),
+    [
+        ("StudyDate=28.12.26", "StudyDate=20261228"),
+        ("StudyDate=2024-01-01 – 31.1.2024", "StudyDate=20240101-20240131"),
+        ("StudyDate=yesterday..", "StudyDate=20261227-"),
+        ("StudyTime=14.30-", "StudyTime=1430-"),
+        ("StudyTime=2-6pm", "StudyTime=1400-1800"),
+        ("ModalitiesInStudy=ct, MRI", "ModalitiesInStudy=CT\\MR"),
+        *((each, each) for each in ("Meier", "StudyDate", 'Modality=""', "PatientID=1.2.26")),
+    ],
+)
+def test_typed_dates_times_and_modalities_of_keys_are_rewritten(typed: str, clean: str) -> None:
+    assert clean_key(typed, date(2026, 12, 28)) == clean
+
+
+def test_a_key_with_an_ambiguous_date_is_refused() -> None:
+    with pytest.raises(LocalFault, match="several days"):
+        clean_key("StudyDate=01-02-2024", date(2026, 12, 28))

@@ -3,8 +3,6 @@
 import pytest
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.dataset.attributes import Level
-from meshpacs.query.query import Query
 from meshpacs.query.text import (
     AllOf,
     AnyOf,
@@ -15,7 +13,6 @@ from meshpacs.query.text import (
     number_in,
     parse_text,
     terms_of,
-    with_text,
 )
 
 DATE, MODALITY, PRIVATE = 0x0008_0020, 0x0008_0060, 0x0009_1001
@@ -88,9 +85,3 @@ def test_numbers_and_dates_are_read_as_people_write_them() -> None:
 
 def test_an_attribute_is_named_as_a_query_would_name_it() -> None:
     assert (attribute_name(DATE), attribute_name(PRIVATE)) == ("StudyDate", "00091001")
-
-
-def test_only_a_query_for_studies_gets_a_text() -> None:
-    assert with_text(Query(Level.STUDY), "a").text == "a"
-    with pytest.raises(LocalFault, match="lists studies"):
-        with_text(Query(Level.SERIES), "a")

@@ -10,6 +10,7 @@ from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import ask
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.cli.tables import Table
+from meshpacs.cli.typed_options import LIST, read_query
 from meshpacs.cli.wording import plural
 from meshpacs.node.core.home import Home
 
@@ -33,7 +34,9 @@ def case() -> None:
 @click.argument("study_uid")
 @click.option("--diagnosis", required=True, help="One line, without names, numbers or dates.")
 @click.option("--discussion", default="", help="History, findings and what to learn from them.")
-@click.option("--series", multiple=True, metavar="UID", help="Only this series. Default: all.")
+@click.option(
+    "--series", multiple=True, callback=LIST, metavar="UID", help="Only this series. Default: all."
+)
 @click.option(
     "--key-image", "image", default="", metavar="UID", help="Default: the largest series' middle."
 )
@@ -72,7 +75,7 @@ def find(
 
     WORDS are written as for `meshpacs find --text`. Exits with 1 if a clinic has not answered.
     """
-    body = {"text": " ".join(words), "like": like and (*like, frame), **more}
+    body = {"text": read_query(" ".join(words)), "like": like and (*like, frame), **more}
     found = Client(home).post("/v1/cases/find", body, answer_s=None)
     silent = found["not_answered"]
     yield Answer(found, incomplete=silent)

@@ -11,6 +11,7 @@ from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, progress_text
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.cli.tables import Table
+from meshpacs.cli.typed_options import DAY_AHEAD, read_query
 from meshpacs.cli.wording import count_studies, plural
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
@@ -42,7 +43,7 @@ def count(query: tuple[str, ...], home: Home) -> Output:
     Counts have noise and are rounded. A clinic answers if its research.count_for names this node,
     100 times a month. Exits with 1 if a clinic has not answered.
     """
-    found = Client(home).post("/v1/count", {"query": " ".join(query)}, answer_s=FIND_S)
+    found = Client(home).post("/v1/count", {"query": read_query(" ".join(query))}, answer_s=FIND_S)
     clinics = found["clinics"]
     answered = [each for each in clinics if each["status"] == "answered"]
     yield Answer(found, incomplete=len(answered) < len(clinics))
@@ -83,7 +84,9 @@ collection.add_command(verify)
 @click.option("--community", multiple=True, metavar="CLINIC", help="Form a community with it.")
 @click.option("--purpose", default="", help="What the studies are for.")
 @click.option("--permit", default="", help="The ethics approval or other legal basis.")
-@click.option("--until", default="", metavar="DATE", help="It is deleted after this day.")
+@click.option(
+    "--until", default="", metavar="DATE", callback=DAY_AHEAD, help="It is deleted after this day."
+)
 def new(sources: tuple[str, ...], community: tuple[str, ...], home: Home, **texts: str) -> Output:
     """Ask clinics for the studies that match QUERY, or form a community.
 
@@ -94,6 +97,7 @@ def new(sources: tuple[str, ...], community: tuple[str, ...], home: Home, **text
     """  # noqa: D301
     if bool(sources) == bool(community) or (community and texts["query"]):
         raise click.UsageError("Give a QUERY and --from, or else --community.")
+    texts["query"] = read_query(texts["query"])
     body = {"clinics": sources or community, "community": bool(community), **texts}
     yield from _answer(Client(home).post("/v1/collections/new", body, answer_s=FIND_S))
 

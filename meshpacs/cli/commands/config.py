@@ -9,8 +9,10 @@ import click
 
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.tables import Table
+from meshpacs.cli.typed_options import say_reading
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
+from meshpacs.typed.lists import write_list
 
 if TYPE_CHECKING:
     from meshpacs.node.core.config import Value
@@ -52,7 +54,7 @@ def check(file: Path | None, home: Home) -> Output:
     yield Answer({"file": str(path), "values": values})
     listing = Table("", "")
     for key, value in values.items():
-        text = ", ".join(value) if isinstance(value, tuple) else str(value)
+        text = write_list(value) if isinstance(value, tuple) else str(value)
         listing.add_row(key, "no limit" if value is None else text or EMPTY.get(key, "(none)"))
     yield listing
     yield f"{path} has no errors."
@@ -66,15 +68,16 @@ def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
 
         meshpacs config set copies.least=3 backup.folder=/media/disk/north
 
-    For a list, repeat the key; KEY= empties it. If the web page is opened to other hosts, the node
-    gets a certificate for TLS. docs/settings.md has all keys.
+    Separate the entries of a list by commas, or repeat the key; KEY= empties it. If the web page is
+    opened to other hosts, the node gets a certificate for TLS. docs/settings.md has all keys.
     """
     from meshpacs.cli.client import Client, NodeNotRunning
     from meshpacs.cli.commands.up_down import restart_node
     from meshpacs.node.core.config_change import change_settings
     from meshpacs.web.listeners import prepare_listeners
 
-    changed = change_settings(home.config, _values(settings), partial(prepare_listeners, home))
+    values = _values(settings, home)
+    changed = change_settings(home.config, values, partial(prepare_listeners, home))
     try:
         waiting = Client(home).post("/v1/config/reload")["waits_for_restart"]
     except NodeNotRunning:
@@ -90,7 +93,8 @@ def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
         yield f"Used after `meshpacs restart`: {', '.join(waiting)}."
 
 
-def _values(settings: tuple[str, ...]) -> dict[str, "Value"]:
+def _values(settings: tuple[str, ...], home: Home) -> dict[str, "Value"]:
+    from meshpacs.node.core.config import SETTINGS
     from meshpacs.node.core.config_change import typed_value
 
     values: dict[str, Value] = {}
@@ -98,8 +102,23 @@ def _values(settings: tuple[str, ...]) -> dict[str, "Value"]:
         key, equals, text = setting.partition("=")
         if not equals:
             raise LocalFault(f"{setting!r} has no value.", "Write KEY=VALUE, without spaces.")
-        before, value = values.get(key), typed_value(key, text)
+        kind = next((each.kind for each in SETTINGS.values() if each.key == key), None)
+        members = _member_names(home) if kind == "members" and set(text) & {*",;"} else ()
+        before, value = values.get(key), typed_value(key, text, members)
+        if value and (isinstance(value, tuple) or kind == "time"):
+            say_reading(key, text, value if isinstance(value, tuple) else str(value))
         if isinstance(before, tuple) and isinstance(value, tuple):
             value = (*before, *value)
         values[key] = value
     return values
+
+
+def _member_names(home: Home) -> list[str]:
+    from meshpacs.cli.client import Client, NodeNotRunning
+    from meshpacs.node.core.init_join import read_stored_identity
+
+    try:
+        return [peer["name"] for peer in Client(home).get("/v1/peers")["peers"]]
+    except NodeNotRunning:
+        with home.lock():
+            return [each.name for each in read_stored_identity(home).roster.members().values()]

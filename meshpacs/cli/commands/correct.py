@@ -6,6 +6,7 @@ from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, listed, print_lines
+from meshpacs.cli.typed_options import BIRTH_DATE, LIST
 from meshpacs.cli.wording import count_studies, iso_day, plural
 from meshpacs.node.core.home import Home
 
@@ -19,18 +20,30 @@ COMMANDS = {
 @node_command()
 @click.argument("study_uid", default="")
 @click.option("--patient", default="", help="Correct all studies with this Patient ID.")
-@click.option("--series", multiple=True, metavar="UID", help="Only this series; can be repeated.")
+@click.option(
+    "--series",
+    multiple=True,
+    callback=LIST,
+    metavar="UID",
+    help="Only this series; can be repeated.",
+)
 @click.option(
     "--instance",
     "instances",
     multiple=True,
+    callback=LIST,
     metavar="UID",
     help="Only this image; can be repeated.",
 )
 @click.option("--to-study", metavar="UID", help="Move the series or images into this study.")
 @click.option("--name", help="The right name, such as 'Muster, Eva'.")
 @click.option("--patient-id", "--number", "number", help="The right Patient ID.")
-@click.option("--birth-date", help="The right birth date, such as 1964-02-29.")
+@click.option(
+    "--birth-date",
+    metavar="DATE",
+    callback=BIRTH_DATE,
+    help="The right birth date, such as 1964-02-29.",
+)
 @click.option("--sex", help="The right sex: F, M or O.")
 @click.option("--undo", is_flag=True, help="Show the patient as received.")
 @yes_option

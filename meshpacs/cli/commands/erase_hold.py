@@ -6,6 +6,7 @@ from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, indented
+from meshpacs.cli.typed_options import LIST
 from meshpacs.cli.wording import clock, day, labels, plural, size
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
@@ -39,8 +40,20 @@ RESTRICTION_STATES = {
     type=click.Choice([each.value for each in EraseReason]),
     help="Why. Other clinics see it.",
 )
-@click.option("--series", multiple=True, metavar="UID", help="Only this series. Can be repeated.")
-@click.option("--instance", multiple=True, metavar="UID", help="Only this image. Can be repeated.")
+@click.option(
+    "--series",
+    multiple=True,
+    callback=LIST,
+    metavar="UID",
+    help="Only this series. Can be repeated.",
+)
+@click.option(
+    "--instance",
+    multiple=True,
+    callback=LIST,
+    metavar="UID",
+    help="Only this image. Can be repeated.",
+)
 @click.option("--all-patients", is_flag=True, help="With --yes: also if it has several patients.")
 @click.option("--list", "list_all", is_flag=True, help="List erasures and what each clinic did.")
 @click.option("--stop", is_flag=True, help="Stop an erasure: hidden copies are shown again.")

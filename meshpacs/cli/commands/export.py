@@ -8,6 +8,7 @@ from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import Json, Lines, if_interrupted, progress_text, warning
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
+from meshpacs.cli.typed_options import KEYS
 from meshpacs.cli.wording import count_studies, plural, size
 from meshpacs.node.core.home import Home
 
@@ -24,7 +25,7 @@ LEFT_OUT = {
 
 @caller_command()
 @click.argument("folder", type=click.Path(path_type=Path))
-@click.argument("studies", nargs=-1, metavar="[STUDY_UID]... [KEY=VALUE]...")
+@click.argument("studies", nargs=-1, callback=KEYS, metavar="[STUDY_UID]... [KEY=VALUE]...")
 @click.option("--patient", default="", metavar="PATIENT_ID", help="All studies of this patient.")
 @click.option("--all", "every", is_flag=True, help="All studies that this clinic owns.")
 @click.option(

@@ -14,6 +14,7 @@ from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import LEVELS
 from meshpacs.cli.output import Json, Line, Lines, is_for_script, safe, text
 from meshpacs.cli.tables import Table
+from meshpacs.cli.typed_options import KEYS, read_query
 from meshpacs.cli.wording import clock, count_studies, iso_day, labels, milliseconds, plural
 from meshpacs.common import quoting
 from meshpacs.dataset.person_names import person_name
@@ -70,7 +71,7 @@ NOUNS = {"PATIENT": "patient", "STUDY": "study", "SERIES": "series", "IMAGE": "i
 
 
 @node_command()
-@click.argument("keys", nargs=-1, metavar="[TEXT]… [KEY=VALUE]…")
+@click.argument("keys", nargs=-1, callback=KEYS, metavar="[TEXT]… [KEY=VALUE]…")
 @click.option(
     "--text",
     "all_text",
@@ -130,7 +131,7 @@ def find(
     body: Json = {"keys": list(filter(is_key, keys)), "level": level.upper(), "scope": scope}
     words = " ".join(word for word in keys if not is_key(word))
     if all_text is not None:
-        body["all_text"], words = f"{all_text} {words}".rstrip(), ""
+        body["all_text"], words = read_query(f"{all_text} {words}".rstrip()), ""
     elif words:
         body["text"] = words
     body |= {key: value for key, value in limits.items() if value is not None}

@@ -1,17 +1,17 @@
 """`meshpacs invite`, `retire` and `revoke`: admit a clinic to the mesh, and let one leave."""
 
-import re
-
 import click
 
 from meshpacs.cli.client import FIND_S, Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, listed, warning
+from meshpacs.cli.typed_options import DURATION
 from meshpacs.cli.wording import clock
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_private, parse_address
 from meshpacs.node.core.home import Home
+from meshpacs.typed.times import seconds_of
 
 COMMANDS = {
     "Mesh": {
@@ -20,16 +20,6 @@ COMMANDS = {
         "revoke": "Remove a clinic from the mesh.",
     }
 }
-
-UNIT_SECONDS = {"m": 60, "h": 3600, "d": 86_400}
-
-
-def parse_duration(_ctx: click.Context, _option: click.Parameter, value: str) -> int:
-    """Return the seconds of a duration such as 90m, 72h or 7d."""
-    found = re.fullmatch(r"([1-9][0-9]{0,5})([mhd])", value)
-    if found is None:
-        raise click.BadParameter(f"{value!r} is not a duration. Examples: 90m, 72h, 7d.")
-    return int(found[1]) * UNIT_SECONDS[found[2]]
 
 
 @node_command()
@@ -42,7 +32,7 @@ def parse_duration(_ctx: click.Context, _option: click.Parameter, value: str) ->
 )
 @click.option(
     "--expires",
-    callback=parse_duration,
+    callback=DURATION,
     default="72h",
     show_default=True,
     metavar="DURATION",
@@ -50,7 +40,7 @@ def parse_duration(_ctx: click.Context, _option: click.Parameter, value: str) ->
 )
 @click.option("--local", is_flag=True, help="For another node on this same host.")
 @click.option("--withdraw", metavar="INVITE", help="Withdraw an invite that nobody has used.")
-def invite(role: str, expires: int, withdraw: str | None, *, local: bool, home: Home) -> Output:
+def invite(role: str, expires: str, withdraw: str | None, *, local: bool, home: Home) -> Output:
     """Make an invite for one other clinic.
 
     It works once. Send it as you would send a password: whoever uses it first becomes a member.
@@ -61,7 +51,7 @@ def invite(role: str, expires: int, withdraw: str | None, *, local: bool, home: 
         yield Answer(withdrawn)
         yield "The invite is withdrawn: nobody can join with it."
         return
-    body = {"role": role, "expires_s": expires, "local": local}
+    body = {"role": role, "expires_s": seconds_of(expires), "local": local}
     invitation = Client(home).post("/v1/invite", body)
     yield Answer(invitation)
     yield invitation["text"]  # alone on standard output, for scripts

@@ -8,6 +8,7 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import print_lines, warning
+from meshpacs.cli.typed_options import LIST
 from meshpacs.cli.wording import plural
 from meshpacs.node.core.home import Home
 
@@ -18,7 +19,9 @@ COMMANDS = {"Research and teaching": {"label": "Label the series of a collection
 @click.argument("name")
 @click.argument("series_uid", required=False, default="")
 @click.argument("labels", nargs=-1, metavar="[KEY=VALUE]...")
-@click.option("--remove", multiple=True, metavar="KEY", help="Remove this label of the series.")
+@click.option(
+    "--remove", multiple=True, callback=LIST, metavar="KEY", help="Remove this label of the series."
+)
 @click.option(
     "--from",
     "table",

@@ -21,6 +21,7 @@ from meshpacs.cli.output import (
     safe,
     warning,
 )
+from meshpacs.cli.typed_options import HOURS, LIST, SPEED
 from meshpacs.cli.wording import clock, count_studies, duration, labels, plural, size
 from meshpacs.common import quoting
 from meshpacs.common.disk import disk_faults, remove_file, replace_file
@@ -45,12 +46,14 @@ LINE_S = 30.0
 @click.option(
     "--hours",
     multiple=True,
+    callback=HOURS,
     metavar="TEXT",
     help='Copy only then: "mon-fri 19:00-06:00", "sat,sun". Repeatable. Default: daily.',
 )
 @click.option(
     "--speed",
     multiple=True,
+    callback=SPEED,
     metavar="TEXT",
     help='A limit: "200 Mbit/s", "mon-fri 07:00-19:00 20 Mbit/s". Repeatable. Default: unlimited.',
 )
@@ -77,7 +80,9 @@ LINE_S = 30.0
 )
 @click.option("--stop", is_flag=True, help="Stop copying and verifying, and forget the password.")
 @click.option("--release", is_flag=True, help="Let other clinics find and keep the studies.")
-@click.option("--release-study", multiple=True, metavar="STUDY_UID", help="The same for one.")
+@click.option(
+    "--release-study", multiple=True, callback=LIST, metavar="STUDY_UID", help="The same for one."
+)
 @click.option("--yes", is_flag=True, help="Release without asking.")
 def migrate(
     *,

@@ -8,6 +8,7 @@ from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, ask, indented
 from meshpacs.cli.run_as_service import caller_name
 from meshpacs.cli.tables import Table
+from meshpacs.cli.typed_options import DAY
 from meshpacs.cli.wording import count_studies, day, iso_day, plural
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
@@ -171,7 +172,13 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> 
 
 @node_command(patient)
 @click.argument("patient_id", required=False)
-@click.option("--date", default="", help="When the patient has agreed. Default: today.")
+@click.option(
+    "--date",
+    metavar="DATE",
+    callback=DAY,
+    default="",
+    help="When the patient has agreed. Default: today.",
+)
 @click.option("--withdraw", is_flag=True, help="Withdraw it: other clinics hide their copies.")
 @click.option("--list", "listing", is_flag=True, help="List all consents.")
 def consent(

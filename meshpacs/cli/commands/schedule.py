@@ -1,5 +1,6 @@
 """`meshpacs schedule`: lists, adds, changes and cancels entries of the modality worklist."""
 
+from collections import Counter
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
@@ -9,12 +10,15 @@ import click
 from meshpacs.cli.client import FIND_S, Client, NodeNotRunning
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import Command, add_options
-from meshpacs.cli.output import print_lines, warning
+from meshpacs.cli.output import Lines, print_lines, warning
 from meshpacs.cli.tables import Table
-from meshpacs.cli.wording import iso_day
+from meshpacs.cli.typed_options import BIRTH_DATE, DAY, DAY_AHEAD, MODALITY, TIME
+from meshpacs.cli.wording import iso_day, plural
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
+from meshpacs.typed.modalities import unusual_modality
 
 if TYPE_CHECKING:
     from meshpacs.dicom.scp.worklist_entries import Entry
@@ -33,11 +37,18 @@ def entry_options(command: Command) -> Command:
         command,
         click.option("--name", "patient_name", help="The patient's name, such as 'Muster, Eva'."),
         click.option("--patient-id", help="This clinic's Patient ID."),
-        click.option("--birth-date", metavar="DATE", help="Such as 1964-02-29."),
+        click.option(
+            "--birth-date", metavar="DATE", callback=BIRTH_DATE, help="Such as 1964-02-29."
+        ),
         click.option("--sex", metavar="F|M|O", help="The patient's sex."),
-        click.option("--date", metavar="DATE", help="The day of the examination. Default: today."),
-        click.option("--time", metavar="TIME", help="Such as 9:30. Default: now."),
-        click.option("--modality", help="Such as CT."),
+        click.option(
+            "--date",
+            metavar="DATE",
+            callback=DAY_AHEAD,
+            help="The day of the examination. Default: today.",
+        ),
+        click.option("--time", metavar="TIME", callback=TIME, help="Such as 9:30. Default: now."),
+        click.option("--modality", callback=MODALITY, help="Such as CT."),
         click.option("--station", metavar="AE_TITLE", help="The modality that shall do it."),
         click.option("--description", help="The examination, such as 'CT chest'."),
         click.option("--accession", help="The accession number. Default: a new one."),
@@ -92,18 +103,17 @@ def cancel(accession_number: str, home: Home) -> Output:
 
 
 @node_command(schedule, "list")
-@click.option("--date", metavar="DATE", help="Such as 2027-01-31. Default: today.")
+@click.option("--date", metavar="DATE", callback=DAY, help="Such as 2027-01-31. Default: today.")
 def list_day(date: str | None, home: Home) -> Output:
     """Show the examinations of a day, their status, and whether their images have arrived.
 
-    Modalities report the status and the images by MPPS. With `prefetch.enabled` it also shows
-    whether the priors are here.
+    Modalities report the status and the images by MPPS. It counts each patient's priors at all
+    clinics, and lists the possible ones. With `prefetch.enabled` it shows whether priors are here.
     """
     found = Client(home).get(f"/v1/scheduled?date={quote(date or '')}", may_take_long=True)
     yield Answer(found)
     heads = ("Time", "Patient", "Patient ID", "Modality", "Step", "Accession", "Status", "Images")
-    prefetches = any(each.get("priors") for each in found["examinations"])
-    table = Table(*heads, *["Priors"] * prefetches)
+    table = Table(*heads, "Priors")
     for each in found["examinations"]:
         time, state = each["time"], each["state"].lower()
         table.add_row(
@@ -115,9 +125,12 @@ def list_day(date: str | None, home: Home) -> Output:
             each["accession"],
             state if each["has_entry"] else f"{state}, no entry",
             "; ".join(_images(step) for step in each["performed"] if step["listed"]),
-            *[_priors(each.get("priors"))] * prefetches,
+            _priors(each),
         )
     yield table or "Nothing is scheduled for this day."
+    yield from _possible_priors(found["examinations"])
+    if found.get("not_searched"):
+        yield warning(f"Not all priors were searched. {found['not_searched']}")
     if found["unusable"]:
         yield warning("Files of the worklist have errors: `meshpacs dicom worklist`.")
 
@@ -131,7 +144,43 @@ def _images(step: dict[str, Any]) -> str:
     return ", ".join(parts)
 
 
-def _priors(priors: dict[str, Any] | None) -> str:
+def _priors(examination: dict[str, Any]) -> str:
+    timeline = examination.get("timeline")
+    counts = Counter(each["relation"] for each in timeline["studies"]) if timeline else Counter()
+    parts = [plural(counts["same"], "prior")] * bool(counts["same"])
+    parts += [f"{counts['possible']} possible"] * bool(counts["possible"])
+    parts += filter(None, [_prefetched(examination.get("priors"))])
+    if timeline and timeline["withholding"]:
+        parts.append(f"perhaps more at {', '.join(timeline['withholding'])}")
+    return ", ".join(parts) or ("none found" if timeline else "")
+
+
+def _possible_priors(examinations: list[dict[str, Any]]) -> Lines:
+    """List the studies of similar patients under their own names, and the silent clinics."""
+    timelines = [(each, each["timeline"]) for each in examinations if each.get("timeline")]
+    table = Table(
+        "For", "Possibly the same patient", "Born", "Patient ID", "Study", "Held by", "UID"
+    )
+    for examination, timeline in timelines:
+        for prior in (each for each in timeline["studies"] if each["relation"] == "possible"):
+            patient = prior["patient"]
+            table.add_row(
+                person_name(examination["patient_name"]),
+                person_name(patient["patient_name"]),
+                iso_day(patient["birth_date"]),
+                str(PatientId(patient["number"], patient["issuer"])),
+                " ".join((iso_day(prior["date"]), *prior["modalities"], prior["description"])),
+                ", ".join(prior["holders"]),
+                prior["study_uid"],
+            )
+    if table:
+        yield "Possible priors, which nobody has confirmed:"
+        yield table
+    if missing := sorted({name for _, timeline in timelines for name in timeline["missing"]}):
+        yield warning(f"No answer from {', '.join(missing)}: priors may be missing.")
+
+
+def _prefetched(priors: dict[str, Any] | None) -> str:
     if priors is None or priors["searching"]:
         return "" if priors is None else "searching"
     parts = [f"{priors['here']} of {len(priors['studies'])} here"] * bool(priors["studies"])
@@ -139,7 +188,7 @@ def _priors(priors: dict[str, Any] | None) -> str:
     parts += [text.format(priors[key]) for key, text in texts.items() if priors[key]]
     if priors["silent"]:
         parts.append(f"no answer from {', '.join(priors['silent'])}")
-    return ", ".join(parts) or "none"
+    return ", ".join(parts)
 
 
 def _check_unused(home: Home, typed: "Entry") -> None:
@@ -164,6 +213,8 @@ def _given(fields: dict[str, str | None]) -> dict[str, str]:
 def _answer(done: str, entry: "Entry") -> Output:
     from meshpacs.common.structs import asdict
 
+    if done != "Cancelled" and (unusual := unusual_modality(entry.modality)):
+        yield warning(str(unusual))
     yield Answer(asdict(entry))
     when = f"{iso_day(entry.date)} {entry.time[:2]}:{entry.time[2:4]}"
     what = f"{entry.modality} {entry.description} for {person_name(entry.patient_name)}"

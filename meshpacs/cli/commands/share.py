@@ -3,12 +3,13 @@
 import click
 
 from meshpacs.cli.client import Client
-from meshpacs.cli.commands.invite_revoke import parse_duration
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import CommandWithOthers
 from meshpacs.cli.tables import Table
+from meshpacs.cli.typed_options import DURATION, LIST
 from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home, typable
+from meshpacs.typed.times import seconds_of
 
 COMMANDS = {"Studies": {"share": "Make a link that opens a study in any browser."}}
 
@@ -48,18 +49,24 @@ def revoke_share(which: str, home: Home) -> Output:
 @node_command(cls=CommandWithOthers, others=(list_shares, revoke_share))
 @click.argument("study")
 @click.option(
-    "--for", "for_s", callback=parse_duration, default="48h", show_default=True,
+    "--for", "duration", callback=DURATION, default="48h", show_default=True,
     metavar="DURATION", help="How long the link is valid, such as 90m, 48h or 7d.",
 )  # fmt: skip
 @click.option("--uses", type=click.IntRange(1, 1000), help="How often it may be opened.")
 @click.option("--code", is_flag=True, help="Ask for a code, which you tell by telephone.")
-@click.option("--series", multiple=True, metavar="UID", help="Only this series; can be repeated.")
+@click.option(
+    "--series",
+    multiple=True,
+    callback=LIST,
+    metavar="UID",
+    help="Only this series; can be repeated.",
+)
 @click.option(
     "--marks", is_flag=True, help="Visitors of the link may store annotations with the study."
 )
 @click.option("--download", is_flag=True, help="Visitors may download, save and print the images.")
 @click.option("--through", metavar="CLINIC", default="", help="The meeting place to use.")
-def share(study: str, uses: int | None, home: Home, **options: object) -> Output:
+def share(study: str, uses: int | None, duration: str, home: Home, **options: object) -> Output:
     """Make a link that opens one STUDY in any browser, without meshpacs.
 
         meshpacs share 1.2.826.0.1.17 --for 48h
@@ -71,7 +78,7 @@ def share(study: str, uses: int | None, home: Home, **options: object) -> Output
     """
     import segno
 
-    body = {"study_uid": study, "uses": uses or 0, **options}
+    body = {"study_uid": study, "uses": uses or 0, "for_s": seconds_of(duration), **options}
     shared = Client(home).post("/v1/shares", body)
     yield Answer(shared)
     yield shared["link"]

@@ -13,6 +13,7 @@ from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.node_imports import import_node
 from meshpacs.cli.options import address_options, config_fields, home_option
+from meshpacs.cli.typed_options import say_readings
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.node.core.home import Home
@@ -70,6 +71,7 @@ def up(only_neighbour: tuple[NodeId, ...], home: Home, **options: Any) -> int:
     error. Options given here override config.toml. docs/install.md shows how to start the node at
     boot.
     """
+    say_readings()
     import_node()
     import trio
 

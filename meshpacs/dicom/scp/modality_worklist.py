@@ -30,6 +30,7 @@ from meshpacs.dicom.protocol.statuses import CANCELLED, PENDING, PENDING_IGNORED
 from meshpacs.dicom.scp import worklist_files
 from meshpacs.dicom.scp.accepted_association import ReceivedQuery
 from meshpacs.dicom.scp.c_find import find_failure
+from meshpacs.dicom.scp.worklist_values import with_modality_codes
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 from meshpacs.node.worklist.mpps_status import Progress, State, read_progress
@@ -115,7 +116,8 @@ def _search(
     wanted = identifiers.read_worklist_identifier(
         received.identifier(worklist_files.vr_of), worklist_files.dictionary_entry
     )
-    matches = flat_matcher(wanted.keys, RULES, worklist_files.dictionary_entry)
+    keys = with_modality_codes(wanted.keys)
+    matches = flat_matcher(keys, RULES, worklist_files.dictionary_entry)
     steps = worklist.to_do(worklist.listing(received.association.called_title).steps)
     return wanted, [step for step in steps if matches(step.record)]
 

@@ -1,24 +1,33 @@
 """The examinations of one day, as the page and `meshpacs schedule list` show them."""
 
 from collections import Counter
+from collections.abc import Sequence
 from datetime import UTC, datetime
+from itertools import zip_longest
 from pathlib import Path
 
 import trio
 
-from meshpacs.common.structs import Frozen, asdict
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.structs import Frozen, asdict, replace
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, first_text, stripped_text, tag_of
 from meshpacs.dataset.dates import parse_da
 from meshpacs.dicom.scp import worklist_files
 from meshpacs.dicom.scp.modality_worklist import STEP_STATUS, Worklist, with_timeout
 from meshpacs.dicom.scp.worklist_entries import Entry, entry_of, json_entry
-from meshpacs.node.patients.person import PERSON_TAGS
+from meshpacs.node.patients.person import PERSON_TAGS, study_uid_of
+from meshpacs.node.patients.timeline import Timeline, find_timelines
+from meshpacs.node.patients.views import Relation
 from meshpacs.node.prefetch.appointments import DESCRIBING, Appointment
 from meshpacs.node.prefetch.views import PriorsView
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.mpps_status import PerformedStep, Progress
 from meshpacs.node.worklist.mpps_store import PerformedSteps
 from meshpacs.query.merge import Match
+from meshpacs.typed import days
+
+PAGE_ROWS = 100
+"""Examinations whose priors are searched at once, and that the page shows."""
 
 ENDED = frozenset({"CANCELED", "CANCELLED", "COMPLETED", "DISCONTINUED", "DEPARTED"})
 """Values of Scheduled Procedure Step Status with which a RIS leaves an entry in its folder."""
@@ -37,6 +46,21 @@ class Examination(Frozen):
         scheduled = self.step.scheduled
         uids = (scheduled.order.study_uid, *performed, *other_uids)
         return node.prefetch.priors_of(uids, scheduled.patient.number)
+
+    def own_and_priors(self, node: NodeService, timeline: Timeline) -> tuple[str, list[Match]]:
+        """The UID of this examination's study, once it has images, and the certain priors."""
+        performed = (each.orders[0].study_uid for each in self.progress.steps)
+        uids = {first_text(self.step.record, worklist_files.STUDY_UID), *performed}
+
+        def is_own(match: Match) -> bool:
+            """Some modalities keep only the accession number."""
+            accession = stripped_text(match.record, worklist_files.ACCESSION_NUMBER)
+            is_same = node.node in match.holders and entry_of(self.step).accession == accession
+            return study_uid_of(match) in uids or (is_same and accession != "")
+
+        same = timeline.of(Relation.SAME)
+        own = next((study_uid_of(match) for match in same if is_own(match)), "")
+        return own, [match for match in same if not is_own(match)]
 
 
 class Day(Frozen):
@@ -59,10 +83,10 @@ async def read_day(worklist: Worklist, performed: PerformedSteps, day: str) -> D
         entries = list(map(Examination, listing.steps, worklist.progress(listing.steps)))
         linked = {step.uid for each in entries for step in each.progress.steps}
         entries += [_without_entry(step) for step in begun if step.uid not in linked]
-        days = [_day_of(each.step) for each in entries]
-        found = [each for each, its in zip(entries, days, strict=True) if its in (day, "")]
+        dates = [_day_of(each.step) for each in entries]
+        found = [each for each, its in zip(entries, dates, strict=True) if its in (day, "")]
         found.sort(key=lambda each: each.step.scheduled.start)
-        return Day(found, Counter(days), len({each.file for each in listing.unusable}))
+        return Day(found, Counter(dates), len({each.file for each in listing.unusable}))
 
     return await trio.to_thread.run_sync(work)
 
@@ -75,6 +99,24 @@ def as_study(step: worklist_files.Step, node: NodeService) -> Match:
     if not stripped_text(record, ISSUER_OF_PATIENT_ID):
         record[ISSUER_OF_PATIENT_ID] = (node.patients.own_issuer,)
     return Match(record, (node.node,), origin=node.node)
+
+
+async def timelines_of(examinations: Sequence[Examination], node: NodeService) -> list[Timeline]:
+    """The timeline of each patient. No clinic is asked about one who lacks a needed consent."""
+    people, found = [node.patients.person(as_study(each.step, node)) for each in examinations], []
+    views = [await node.consents.if_required(each.patient.patient_id) for each in people]
+    is_inside = [view is not None and view.consent is None for view in views]
+    shared = [each for each, inside in zip(people, is_inside, strict=True) if not inside]
+    from_mesh = iter(await find_timelines(node.patients, shared))
+    for person, inside in zip(people, is_inside, strict=True):
+        if inside:
+            (timeline,) = await find_timelines(node.patients, [person], local_only=True)
+            withholding = tuple(node.context.other_archives())
+        else:
+            timeline = next(from_mesh)
+            withholding = await node.naming.withholding(person.described)
+        found.append(replace(timeline, withholding=withholding))
+    return found
 
 
 async def appointments(worklist: Worklist, node: NodeService) -> list[Appointment]:
@@ -92,24 +134,40 @@ async def appointments(worklist: Worklist, node: NodeService) -> list[Appointmen
 
 async def day_json(worklist: Worklist, node: NodeService, typed: str) -> dict[str, object]:
     """A day's examinations as the admin API returns them, for a typed date or today."""
-    day = worklist_files.read_moment(
-        "DA", typed or f"{datetime.now(UTC).astimezone():%Y%m%d}", "The date"
-    )
-    performed = node.performed_steps
-    found = await read_day(worklist, performed, day.replace(".", ""))
+    day = days.read_day(typed or "today", datetime.now(UTC).astimezone().date())
+    found = await read_day(worklist, node.performed_steps, f"{day:%Y%m%d}")
     await node.prefetch.catch_up()
-    examinations = [
-        asdict(entry_of(each.step))
-        | {
-            "study_uid": each.step.scheduled.order.study_uid,
-            "state": each.progress.state,
-            "has_entry": each.has_entry,
-            "performed": [await performed.view(step) for step in each.progress.steps],
-            "priors": each.priors(node),
-        }
-        for each in found.examinations
-    ]
-    return {"examinations": examinations, "unusable": found.unusable}
+    timelines: list[Timeline] = []
+    not_searched = ""
+    try:
+        for start in range(0, len(found.examinations), PAGE_ROWS):
+            timelines += await timelines_of(found.examinations[start : start + PAGE_ROWS], node)
+    except Unavailable as fault:  # the day's list is still of use
+        not_searched = str(fault)
+    rows = [await _row(*each, node) for each in zip_longest(found.examinations, timelines)]
+    return {"examinations": rows, "unusable": found.unusable, "not_searched": not_searched}
+
+
+async def _row(each: Examination, timeline: Timeline | None, node: NodeService) -> object:
+    own, certain = each.own_and_priors(node, timeline) if timeline else ("", [])
+    shown = {*map(study_uid_of, certain)}
+    return asdict(entry_of(each.step)) | {
+        "study_uid": each.step.scheduled.order.study_uid,
+        "state": each.progress.state,
+        "has_entry": each.has_entry,
+        "performed": [await node.performed_steps.view(step) for step in each.progress.steps],
+        "priors": each.priors(node, own),
+        "timeline": timeline
+        and {
+            "studies": [
+                view
+                for view in timeline.views(node.names())
+                if view.study_uid in shown or view.relation is Relation.POSSIBLE
+            ],
+            "missing": sorted(map(node.context.name_of, timeline.missing)),
+            "withholding": sorted(map(node.context.name_of, timeline.withholding)),
+        },
+    }
 
 
 def _day_of(step: worklist_files.Step) -> str:

@@ -25,7 +25,6 @@ from meshpacs.dicom.scp.worklist_files import (
     STEP_ID,
     STUDY_UID,
     Step,
-    read_moment,
     read_steps,
     tag_of,
 )
@@ -34,6 +33,9 @@ from meshpacs.node.core.pending_changes import record_change
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import changing, remove_entry
 from meshpacs.query.typed_patient import check_characters, read_birth_date, read_name, read_sex
+from meshpacs.typed.days import read_day
+from meshpacs.typed.modalities import read_modality
+from meshpacs.typed.times import read_time
 
 KEPT_DAYS = 30
 """Days after an entry's date after which it is removed, when another entry is added."""
@@ -190,13 +192,9 @@ def json_entry(entry: Entry, study_uid: str, step_id: str = "") -> dict[str, obj
 
 def checked_entry(typed: Entry, now: datetime) -> Entry:
     """Convert a typed entry to DICOM values, with what PS3.4 table K.6-1 requires."""
-    modality, station, referrer = (
-        typed.modality.strip().upper(),
-        typed.station.strip(),
-        typed.referrer.strip(),
-    )
-    if not re.fullmatch("[A-Z0-9_]{1,16}", modality):
-        raise LocalFault("The modality is missing or invalid.", "Write it like CT, MR or US.")
+    modality, station = read_modality(typed.modality), typed.station.strip()
+    day = read_day(typed.date.strip() or "today", now.date(), ahead=True)
+    referrer = typed.referrer.strip()
     if station and not is_ae_title(station):
         raise LocalFault("{station!r} is no AE title.", AE_TITLE_RULE).format(station=station)
     entry = Entry(
@@ -204,8 +202,8 @@ def checked_entry(typed: Entry, now: datetime) -> Entry:
         patient_id=_text(typed.patient_id, phrase("Patient ID"), 64),
         birth_date=read_birth_date(typed.birth_date, now.date()),
         sex=read_sex(typed.sex),
-        date=read_moment("DA", typed.date.strip() or f"{now:%Y%m%d}", "The date").replace(".", ""),
-        time=read_moment("TM", typed.time.strip() or f"{now:%H%M}", "The time").ljust(6, "0"),
+        date=f"{day:%Y%m%d}",
+        time=read_time(typed.time.strip() or f"{now:%H%M}").replace(":", "").ljust(6, "0"),
         modality=modality,
         station=station,
         description=_text(typed.description, phrase("description"), 64),

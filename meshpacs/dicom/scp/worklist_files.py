@@ -198,7 +198,7 @@ def _json_value(value: Any, vr: str, path: str, depth: int) -> Value:
     if vr == "SQ":
         return tuple(json_record(item, path, depth + 1) for item in items)
     texts = [text for item in items if (text := _cleaned(vr, _json_text(item, path)))]
-    return tuple(read_moment(vr, text, path) if vr in ("DA", "TM") else text for text in texts)
+    return tuple(_read_moment(vr, text, path) if vr in ("DA", "TM") else text for text in texts)
 
 
 def _cleaned(vr: str, text: str) -> str:
@@ -212,7 +212,7 @@ def _cleaned(vr: str, text: str) -> str:
     return unreadable.sub(" ", text).strip()
 
 
-def read_moment(vr: str, text: str, path: str) -> str:
+def _read_moment(vr: str, text: str, path: str) -> str:
     """A date or time as DICOM writes it: 2026-01-31 as 20260131, 9:30 as 0930."""
     if not (found := formed(vr, text)):
         # The value is not repeated, because this is logged and may be a date of birth.

@@ -9,9 +9,12 @@ import struct
 from collections.abc import Iterator
 
 from meshpacs.dataset.attributes import NUMBER, AttributeLookup, Record
-from meshpacs.dataset.dates import PARSERS
+from meshpacs.dataset.dates import PARSERS, parse_tm
 from meshpacs.dataset.encoding import NUMBERS, UNDIVIDED
 from meshpacs.query.typed_patient import SEXES
+from meshpacs.typed.days import possible_days
+from meshpacs.typed.modalities import ATTRIBUTES, codes_of
+from meshpacs.typed.times import clock_time
 
 LONGEST = {"AE": 16, "SH": 16, "LO": 64, "PN": 64, "UI": 64, "ST": 1024, "LT": 10_240}
 """Maximum characters of a value, or of each group of a name."""
@@ -25,14 +28,6 @@ FORMS = {
     "TM": "time, such as 0930", "AT": "tag",
 }  # fmt: skip
 
-_MIDNIGHT = r"(?:[T ]00:00(?::00(?:\.0+)?)?)?"
-"""A time that spreadsheets add to dates. With a time zone the date could be another one."""
-
-_DAYS = (
-    re.compile(r"(?P<year>\d{4})[-/](?P<month>\d\d?)[-/](?P<day>\d\d?)" + _MIDNIGHT),
-    re.compile(r"(?P<day>\d\d?)\.(?P<month>\d\d?)\.(?P<year>\d{4})" + _MIDNIGHT),
-)
-_CLOCK = re.compile(r"(\d\d?):(\d\d)(?::(\d\d)(?:\.\d+)?)?")
 _ISO = re.compile(r"(\d{4})-(\d\d)-(\d\d)(?:[T ]([\d:.]+)(Z|[+-]\d\d:?\d\d)?)?")
 
 
@@ -71,10 +66,31 @@ def _values(keyword: str, vr: str, texts: list[str], faults: list[str]) -> Itera
             elif vr == "AE" and not text.isascii():
                 faults.append(f"{keyword} is no AE title.")
             yield text
-        elif found := formed(vr, SEXES.get(text.lower(), text) if "Sex" in keyword else text):
+        elif found := formed(vr, _code(keyword, text, faults)):
             yield found
         else:
             faults.append(f"{keyword} is no {FORMS.get(vr, 'number of its VR')}, and is left out.")
+
+
+def _code(keyword: str, text: str, faults: list[str]) -> str:
+    """The code for a word such as `female` or `MRI`; any other text stays."""
+    if keyword != "Modality":
+        return SEXES.get(text.lower(), text) if "Sex" in keyword else text
+    code, *others = codes = codes_of(text)
+    if others:
+        faults.append(f"Modality can mean several codes: {', '.join(codes)}.")
+    return text if others else code
+
+
+def with_modality_codes(keys: Record) -> Record:
+    """The keys of a query, so that a device that asks for `MRI` still gets the entries with it."""
+
+    def changed(tag: int, item: str | Record) -> str | Record:
+        if not isinstance(item, str):
+            return with_modality_codes(item)
+        return _code("Modality", item, []) if tag in ATTRIBUTES else item
+
+    return {tag: tuple(changed(tag, item) for item in value) for tag, value in keys.items()}
 
 
 def formed(vr: str, text: str) -> str:
@@ -92,10 +108,10 @@ def formed(vr: str, text: str) -> str:
 
 
 def _moment(vr: str, text: str) -> str:
-    if vr == "DA" and (day := _DAYS[0].fullmatch(text) or _DAYS[1].fullmatch(text)):
-        return f"{day['year']}{day['month']:0>2}{day['day']:0>2}"
-    if vr == "TM" and (clock := _CLOCK.fullmatch(text)):
-        return f"{clock[1]:0>2}{clock[2]}{clock[3] or ''}"
+    if vr == "DA" and len(days := possible_days(text)) == 1:
+        return f"{days[0]:%Y%m%d}"
+    if vr == "TM" and not (text.isascii() and text.replace(".", "").isdecimal() and parse_tm(text)):
+        return clock_time(text).replace(":", "")
     if vr == "DT" and (iso := _ISO.fullmatch(text)):
         return "".join(iso.groups("")).replace(":", "").replace("Z", "+0000")
     return text

@@ -23,9 +23,10 @@ from meshpacs.common.structs import Frozen
 from meshpacs.common.workers import Worker, fault_of
 from meshpacs.node.backup.backup import BackupDone, back_up, backups_made, is_inherited, only_backup
 from meshpacs.node.backup.folder import BackupFolder
-from meshpacs.node.core.config import WEEKDAYS, Config
+from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
+from meshpacs.typed.weekly_hours import WEEKDAYS
 
 LOOK_S = 60.0
 """Poll interval in seconds for a due backup."""
@@ -170,7 +171,7 @@ class BackupSchedule:
 def scheduled(config: Config, now_us: Micros, *, ahead: bool) -> Micros | None:
     """The next or the last scheduled time, by this host's clock; None if no day is chosen."""
     today = datetime.fromtimestamp(now_us / SECOND).date()  # noqa: DTZ006 - local time is meant
-    at = time_of_day.fromisoformat(config.backup_time.zfill(5))
+    at = time_of_day.fromisoformat(config.backup_time)
     for days in range(8):
         day = today + timedelta(days=days if ahead else -days)
         at_us = int(datetime.combine(day, at).timestamp()) * SECOND

@@ -14,6 +14,7 @@ from meshpacs.common import limits
 from meshpacs.common.limits import MAX_LINKS, MAX_MEMBERS
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
+from meshpacs.typed.weekly_hours import WEEKDAYS
 
 MESH_LISTEN = "127.0.0.1:7117"
 """This host only, until it is configured. IANA has not assigned port 7117."""
@@ -34,8 +35,6 @@ COPIES_LEAST = 2
 COPIES_MOST = 4
 MAX_SPACE_GIB = 1_000_000
 
-WEEKDAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
-
 MIB = 1024 * 1024
 KEEP_FREE_MIB = limits.KEEP_FREE_BYTES // MIB
 CHECK_DAYS = 90
@@ -48,8 +47,8 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 WebhookFormat = Literal["auto", "json", "slack", "teams", "discord", "ntfy"]
 LogFormat = Literal["auto", "console", "json"]
 
-Kind = Literal["listen", "address", "members", "bandwidth"]
-"""Checks that several settings share; see `config_checks.py`."""
+Kind = Literal["listen", "address", "members", "titles", "bandwidth", "days", "time"]
+"""How a typed value is read (`config_change.py`) and checked (`config_checks.py`)."""
 
 
 class Setting(Frozen):
@@ -154,6 +153,7 @@ class Config(Frozen):
     )] = True
     ae_titles: Annotated[tuple[str, ...], Setting(
         "dicom.ae_titles", f'["{AE_TITLE}", "NORTH"]', f"The node's AE titles, up to {TITLES}.",
+        kind="titles",
     )] = (AE_TITLE,)
     private_classes: Annotated[tuple[str, ...], Setting(
         "dicom.private_classes", '["1.2.276.0.19.55.1.5.1.1.1"]',
@@ -328,11 +328,12 @@ class Config(Frozen):
         "Whether backups in new folders are encrypted. `meshpacs backup-key` shows their key.",
     )] = False
     backup_days: Annotated[tuple[str, ...], Setting(
-        "backup.days", '["tue", "fri"]', "The days on which it does so.",
+        "backup.days", '["tue", "fri"]', "The days on which it does so.", kind="days",
     )] = WEEKDAYS
     backup_time: Annotated[str, Setting(
         "backup.time", '"18:30"',
         "The local time. If the node is off then, it makes the backup after its next start.",
+        kind="time",
     )] = "01:30"
     notify_mail: Annotated[tuple[str, ...], Setting(
         "notify.mail", '["technician@example.org"]',

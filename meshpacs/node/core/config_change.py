@@ -2,7 +2,7 @@
 
 import re
 import tomllib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -13,7 +13,12 @@ from meshpacs.common.structs import Frozen
 from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs.node.core import config_file
 from meshpacs.node.core.config import DEFAULTS, SETTINGS, Config, Value, see_example, shown_value
+from meshpacs.node.core.config_checks import naming_key
 from meshpacs.node.core.pending_changes import record_change
+from meshpacs.typed.lists import read_list, read_words
+from meshpacs.typed.speed_limits import clean_limits
+from meshpacs.typed.times import read_time
+from meshpacs.typed.weekly_hours import read_weekdays
 
 Prepare = Callable[[Config], None]
 """Gets the valid new configuration before it is written, and may refuse it with a `MeshError`."""
@@ -56,20 +61,26 @@ def change_settings(
     return tuple(changes)
 
 
-def typed_value(key: str, text: str) -> Value:
-    """The value that a user has typed for a key. A list has an entry in each line, or is TOML.
+def typed_value(key: str, text: str, members: Iterable[str] = ()) -> Value:
+    """The value that a user has typed for a key. The names of `members` may contain commas.
 
     Raises:
-        LocalFault: the key is unknown, or the text is not of its type.
+        LocalFault: the key is unknown, or the text is not of its type or is ambiguous.
     """
-    default, text = getattr(DEFAULTS, config_file.field_of(key, "config.toml")), text.strip()
-    if isinstance(default, tuple):
-        with suppress(tomllib.TOMLDecodeError):
-            if isinstance(listed := tomllib.loads(f"list = {text}")["list"], list):
-                return tuple(map(str, listed))
-        return tuple(filter(None, map(str.strip, text.splitlines())))
-    if isinstance(default, str):
-        return text
+    field, text = config_file.field_of(key, "config.toml"), text.strip()
+    default = getattr(DEFAULTS, field)
+    kind = SETTINGS[field].kind
+    with naming_key("config.toml", key):
+        if kind in ("members", "titles"):
+            return read_list(text, names=members)
+        if kind == "bandwidth":
+            return clean_limits(text)
+        if kind == "days":
+            return read_weekdays(" ".join(read_list(text)))
+        if isinstance(default, tuple):
+            return read_words(text)
+        if isinstance(default, str):
+            return read_time(text) if kind == "time" else text
     try:
         if isinstance(default, bool):
             return {"true": True, "false": False}[text.lower()]

@@ -2,9 +2,12 @@
 
 import difflib
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from ipaddress import ip_network
 from math import inf
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 from meshpacs.archive.s3.location import Location
@@ -19,22 +22,54 @@ from meshpacs.common.addresses import (
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_MEMBERS
 from meshpacs.common.phrases import joined, phrase
-from meshpacs.mesh.replication.speed_limits import read_limits
+from meshpacs.common.structs import replace
 from meshpacs.node.core.config import (
     DEFAULTS,
     PRIVATE_CLASSES,
     SETTINGS,
     TITLES,
-    WEEKDAYS,
     Config,
     Setting,
     mail_server,
     see_example,
 )
+from meshpacs.typed.speed_limits import read_limits
+from meshpacs.typed.times import read_time
+from meshpacs.typed.weekly_hours import read_weekdays
 
 _ISO_IR = (6, 13, 100, 101, 109, 110, 126, 127, 138, 144, 148, 166, 192, 203)
 CHARSETS = (*(f"ISO_IR {number}" for number in _ISO_IR), "GB18030", "GBK")
 """Character sets that can be the default: PS3.3 tables C.12-2 and C.12-5."""
+
+
+def with_clean_values(config: Config, file: str) -> Config:
+    """The configuration with days, times and bandwidth limits in one spelling.
+
+    Raises:
+        LocalFault: one cannot be read; the error mentions `file`.
+    """
+    clean: dict[str, Any] = {}
+    for field, setting in SETTINGS.items():
+        value = getattr(config, field)
+        with naming_key(file, setting.key):
+            if setting.kind == "bandwidth":
+                clean[field] = tuple(map(str, read_limits(value)))
+            elif setting.kind == "days":
+                clean[field] = read_weekdays(" ".join(value))
+            elif setting.kind == "time":
+                clean[field] = read_time(value)
+    return replace(config, **clean)
+
+
+@contextmanager
+def naming_key(file: str, key: str) -> Iterator[None]:
+    """Add the file and the key to a `LocalFault` of the block."""
+    try:
+        yield
+    except LocalFault as error:
+        raise LocalFault("{file}: {key}: {cause}", error.mend).format(
+            file=file, key=key, cause=error.what
+        ) from error
 
 
 def check_config(config: Config, file: str) -> None:
@@ -120,15 +155,9 @@ def _check_kind(file: str, setting: Setting, texts: tuple[str, ...]) -> None:
         raise LocalFault("{file}: {key} has {n} addresses.", "Use at most {limit}.").format(
             file=file, key=key, n=len(addresses), limit=limits.MAX_ADDRESSES
         )
-    try:
+    with naming_key(file, key):
         for address in addresses:
             parse_address(address, any_port=kind == "listen")
-        if kind == "bandwidth":
-            read_limits(texts)
-    except LocalFault as error:
-        raise LocalFault("{file}: {key}: {cause}", error.mend).format(
-            file=file, key=key, cause=error.what
-        ) from error
 
 
 def _check_archive(config: Config, file: str) -> None:
@@ -197,15 +226,6 @@ def _check_backup(file: str, config: Config) -> None:
         raise LocalFault(
             "{file}: backup.folder is not an absolute path.", see_example("backup.folder")
         ).format(file=file)
-    for day in config.backup_days:
-        if day not in WEEKDAYS:
-            raise LocalFault(
-                "{file}: backup.days: {day!r} is not a day.", "Use {weekdays}."
-            ).format(file=file, day=day, weekdays=", ".join(WEEKDAYS))
-    if not re.fullmatch(r"([01]?[0-9]|2[0-3]):[0-5][0-9]", config.backup_time):
-        raise LocalFault(
-            "{file}: backup.time: {time!r} is not a time of day.", see_example("backup.time")
-        ).format(file=file, time=config.backup_time)
 
 
 def _check_notify(file: str, config: Config) -> None:

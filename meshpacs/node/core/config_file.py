@@ -25,7 +25,7 @@ from meshpacs.node.core.config import (
     Value,
     see_example,
 )
-from meshpacs.node.core.config_checks import check_config
+from meshpacs.node.core.config_checks import check_config, with_clean_values
 
 TABLES = {setting.table for setting in SETTINGS.values()} - {""}
 FIELDS = {setting.key: field for field, setting in SETTINGS.items()}
@@ -70,6 +70,7 @@ def parse_config(text: str, file: str, flags: Mapping[str, Any] | None = None) -
         config = msgspec.convert(_fields_of(tree, file), Config)
     except msgspec.ValidationError as error:
         raise _explained(str(error), file) from error
+    config = with_clean_values(config, file)
     check_config(config, file)
     if flags:
         config = replace(config, **flags)

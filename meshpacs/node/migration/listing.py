@@ -23,11 +23,11 @@ from meshpacs.dataset.attributes import (
     STUDY_INSTANCE_UID,
     Level,
 )
-from meshpacs.mesh.replication.weekly_hours import DAY_MINUTES
 from meshpacs.node.migration.source import Answer, Keys
 from meshpacs.node.migration.views import Completeness
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.order import STUDY_DATE, STUDY_TIME
+from meshpacs.typed.times import DAY_MINUTES
 
 INSTANCES_OF_STUDY = 0x0020_1208
 INSTANCES_OF_SERIES = 0x0020_1209

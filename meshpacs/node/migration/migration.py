@@ -183,7 +183,7 @@ class Migration:
             if not source:
                 raise LocalFault("No migration was started.", "Name an AE or a DICOMweb address.")
             progress = copy(before) if source == before.settings.source else Progress()
-            settings = replace(progress.settings, source=source, **changes)
+            settings = progress.settings.changed(source=source, **changes)
             settings.check()
             if self._is_active and source != before.settings.source:
                 raise LocalFault(

@@ -1,23 +1,24 @@
 """`Settings`: the source of a migration, and when and how fast it is read."""
 
-import math
 import time
 from functools import lru_cache
+from typing import Any
 from urllib.parse import urlsplit
 
 from meshpacs.common.addresses import is_ae_title
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_MIGRATION_PARALLEL
-from meshpacs.common.structs import Frozen
-from meshpacs.mesh.replication import weekly_hours
-from meshpacs.mesh.replication.speed_limits import SpeedLimit, read_limits, speed_at
+from meshpacs.common.structs import Frozen, replace
+from meshpacs.typed.speed_limits import clean_limits, read_limits, speed_at
+from meshpacs.typed.times import DAY_MINUTES
+from meshpacs.typed.weekly_hours import Hours, clean_hours, read_hours
 
 METHODS = ("auto", "move", "get")
 
 STEP_MINUTES = 15
 """The precision of the expected time."""
 
-WEEK_S = 7 * weekly_hours.DAY_MINUTES * 60
+WEEK_S = 7 * DAY_MINUTES * 60
 
 
 class Settings(Frozen):
@@ -43,6 +44,13 @@ class Settings(Frozen):
     @property
     def is_web(self) -> bool:
         return "://" in self.source
+
+    def changed(self, **typed: Any) -> "Settings":
+        """These settings with other values, as a user has typed them."""
+        for name, clean in (("hours", clean_hours), ("speed", clean_limits)):
+            if name in typed:
+                typed[name] = tuple(entry for text in typed[name] for entry in clean(text))
+        return replace(self, **typed)
 
     def check(self) -> None:
         """Raise a `LocalFault` that names a wrong value."""
@@ -101,24 +109,8 @@ def _in_week(unix_s: float) -> tuple[int, int]:
 
 
 @lru_cache(maxsize=8)
-def _read_hours(texts: tuple[str, ...]) -> tuple[SpeedLimit, ...]:
-    found = []
-    for text in texts:
-        rest, begin, end = weekly_hours.with_plain_dashes(text), 0, weekly_hours.DAY_MINUTES
-        try:
-            if hours := weekly_hours.HOURS.search(rest):
-                rest = rest[: hours.start()] + rest[hours.end() :]
-                begin, end = weekly_hours.minutes_of(hours)
-            found.append(
-                SpeedLimit(
-                    weekly_hours.days_of(rest) or weekly_hours.EVERY_DAY, begin, end, math.inf
-                )
-            )
-        except ValueError as error:
-            raise LocalFault(
-                "{text!r}: {error}.", 'Write it like "mon-fri 19:00-06:00" or "sat,sun".'
-            ).format(text=text, error=error) from error
-    return tuple(found)
+def _read_hours(texts: tuple[str, ...]) -> tuple[Hours, ...]:
+    return tuple(hours for text in texts for hours in read_hours(text))
 
 
 def _check_address(address: str) -> None:

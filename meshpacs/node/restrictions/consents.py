@@ -36,7 +36,7 @@ from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.table import ISSUERS, OPT_IN, DecisionTable, Purpose, read_consents
 from meshpacs.node.restrictions.views import Consent, ConsentView, RestrictionView
 from meshpacs.node.signed_notes.exchange import NoteExchange
-from meshpacs.query.typed_patient import read_birth_date
+from meshpacs.typed.days import read_day
 
 LOOK_S = 2.0
 """Seconds until replication hears of a changed setting or link. The gate obeys them at once."""
@@ -168,13 +168,12 @@ class Consents(Component):
 
     def _checked_day(self, typed: str) -> str:
         today = datetime.fromtimestamp(self._context.clock.wall_s(), UTC).astimezone().date()
-        try:
-            day = read_birth_date(typed, today) if typed.strip() else f"{today:%Y%m%d}"
-        except LocalFault:
+        day = read_day(typed, today) if typed.strip() else today
+        if day > today:
             raise LocalFault(
-                "The date of the consent is unclear, or in the future.", "Write it like 2026-01-31."
-            ) from None
-        return f"{day[:4]}-{day[4:6]}-{day[6:]}"
+                "The date of the consent is in the future.", "Write it like 2026-01-31."
+            )
+        return str(day)
 
     async def _withdrawals(self, patient: PatientId) -> list[PatientId]:
         """Raise `LocalFault` for a restriction; return the Patient IDs of mere withdrawals."""

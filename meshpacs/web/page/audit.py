@@ -16,6 +16,7 @@ from meshpacs.node.audit.browsing import COLUMNS, AuditFilter, csv_rows, csv_tex
 from meshpacs.node.audit.messages import NAMED, PREFETCHED_FROM, Event
 from meshpacs.node.audit.views import AccessState, AccessView
 from meshpacs.web.page.settings import settings_page
+from meshpacs.web.page.study_filters import day_in
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -161,12 +162,12 @@ def _filter_of(request: Request) -> KeptFilter:
 
 def _midnight(day: str, days_later: int) -> Micros:
     """The beginning of a day by this host's clock; 0 for none."""
-    if not day:
+    if not (day := day_in(day)):
         return 0
+    midnight = datetime.combine(date.fromisoformat(day), time())
     try:
-        begins = datetime.combine(date.fromisoformat(day) + timedelta(days_later), time())
-        return int(begins.timestamp()) * SECOND or 1
-    except (ValueError, OverflowError) as error:
-        raise LocalFault("{day!r} is not a date.", "Choose one in the calendar.").format(
-            day=day
+        return int((midnight + timedelta(days_later)).timestamp()) * SECOND or 1
+    except (ValueError, OverflowError, OSError) as error:
+        raise LocalFault("{text!r} is no date.", "Choose one in the calendar.").format(
+            text=day
         ) from error

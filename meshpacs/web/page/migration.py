@@ -60,9 +60,6 @@ class MigrationViews(Views):
         return redirect(request, "/settings/migration")
 
     async def _start(self, form: Mapping[str, str], *, verify: bool) -> None:
-        def lines(name: str) -> tuple[str, ...]:
-            return tuple(filter(None, map(str.strip, form.get(name, "").splitlines())))
-
         migration = self._node.migration
         user, secret = form.get("user", "").strip(), form.get("secret", "")
         secret = secret if user else plain_key(secret)  # a token
@@ -72,8 +69,8 @@ class MigrationViews(Views):
         await migration.start(
             form.get("source", ""),
             verify=verify,
-            hours=lines("hours"),
-            speed=lines("speed"),
+            hours=(form.get("hours", ""),),
+            speed=(form.get("speed", ""),),
             follow="follow" in form,
             release_new="release_new" in form,
             **({} if keeps and same_source else {"user": user, "secret": secret}),

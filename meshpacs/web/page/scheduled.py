@@ -12,11 +12,11 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import short
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.dataset.attributes import first_text, stripped_text, tag_of
+from meshpacs.dataset.attributes import stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.dicom.ae_registry import read_ae_registry
 from meshpacs.dicom.scp.modality_worklist import Worklist
-from meshpacs.dicom.scp.worklist_day import Examination, as_study, read_day
+from meshpacs.dicom.scp.worklist_day import PAGE_ROWS, Examination, read_day, timelines_of
 from meshpacs.dicom.scp.worklist_entries import (
     Entry,
     cancel_entry,
@@ -25,22 +25,19 @@ from meshpacs.dicom.scp.worklist_entries import (
     find_entry,
     save_entry,
 )
-from meshpacs.dicom.scp.worklist_files import STUDY_UID
 from meshpacs.node.patients.identity import InUse
-from meshpacs.node.patients.person import Person, study_uid_of
-from meshpacs.node.patients.timeline import Timeline, find_timelines
+from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.patients.timeline import Timeline
 from meshpacs.node.patients.views import Relation
 from meshpacs.node.prefetch.views import PriorsView
 from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.mpps_store import PerformedView
-from meshpacs.query.merge import Match
-from meshpacs.web.page.study_filters import MODALITIES, day_in
+from meshpacs.typed.modalities import MODALITIES, codes_of, unusual_modality
+from meshpacs.web.page.study_filters import day_in
 from meshpacs.web.page.study_rows import StudyRow, study_row
 from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
-
-PAGE_ROWS = 100
 
 PRIORS_SHOWN = 3
 """Certain priors of an entry that are listed, and as many possible ones."""
@@ -88,9 +85,8 @@ class ScheduledViews(Views):
         found = await read_day(self._worklist, self._node.performed_steps, day)
         of_day, counts, names = found.examinations, found.counts, self._node.names()
         shown = of_day[start : start + PAGE_ROWS]
-        people = [self._node.patients.person(as_study(each.step, self._node)) for each in shown]
         await self._node.prefetch.catch_up()
-        timelines = await self._timelines(people)
+        timelines = await timelines_of(shown, self._node)
         offered = {today, day, *sorted(each for each in counts if each > today)[: DAYS_SHOWN - 1]}
         return self._writer.page(
             request,
@@ -106,37 +102,11 @@ class ScheduledViews(Views):
             iso_day=_iso_day,
         )
 
-    async def _timelines(self, people: Sequence[Person]) -> list[Timeline]:
-        """The timeline of each person. No clinic is asked about one who lacks a needed consent."""
-        node, found = self._node, []
-        views = [await node.consents.if_required(each.patient.patient_id) for each in people]
-        is_inside = [view is not None and view.consent is None for view in views]
-        shared = [each for each, inside in zip(people, is_inside, strict=True) if not inside]
-        from_mesh = iter(await find_timelines(node.patients, shared))
-        for person, inside in zip(people, is_inside, strict=True):
-            if inside:
-                (timeline,) = await find_timelines(node.patients, [person], local_only=True)
-                withholding = tuple(node.context.other_archives())
-            else:
-                timeline = next(from_mesh)
-                withholding = await node.naming.withholding(person.described)
-            found.append(replace(timeline, withholding=withholding))
-        return found
-
     async def _row(self, examination: Examination, timeline: Timeline) -> _Row:
         step, progress = examination.step, examination.progress
-        entry, uid, names = entry_of(step), first_text(step.record, STUDY_UID), self._node.names()
-        uids = {uid, *(each.orders[0].study_uid for each in progress.steps)}
-
-        def is_own(match: Match) -> bool:
-            """Whether a study is this entry's. Some modalities keep only the accession number."""
-            accession = stripped_text(match.record, tag_of("AccessionNumber"))
-            here = self._node.node in match.holders
-            return study_uid_of(match) in uids or (here and entry.accession == accession != "")
-
-        same, possible = timeline.of(Relation.SAME), timeline.of(Relation.POSSIBLE)
-        certain = [match for match in same if not is_own(match)]
-        own = next((study_uid_of(match) for match in same if is_own(match)), "")
+        entry, names = entry_of(step), self._node.names()
+        own, certain = examination.own_and_priors(self._node, timeline)
+        possible = timeline.of(Relation.POSSIBLE)
         prefetched = examination.priors(self._node, own)
         selected = prefetched.studies if prefetched else ()
         certain.sort(key=lambda match: study_uid_of(match) not in selected)
@@ -192,6 +162,9 @@ class ScheduledViews(Views):
         home, old, typed = self._node.context.home, "" if name == "new" else name, _entry_in(form)
         try:
             entry = checked_entry(typed, datetime.now(UTC).astimezone())
+            meant = {form.get("unusual"), *await self._node.finder.modalities()}
+            if entry.modality not in meant and (unusual := unusual_modality(entry.modality)):
+                raise unusual
             if "anyway" not in form:
                 await self._node.patients.check_unused(entry.patient, entry.accession)
             if "consent" in form:  # first, as sending the form again repeats it without harm
@@ -216,6 +189,7 @@ class ScheduledViews(Views):
         agrees: bool = False,
     ) -> Response:
         family, _, given = entry.patient_name.partition("^")
+        code = entry.modality.strip().upper()
         usual = sorted(await self._node.finder.modalities())
         return self._writer.page(
             request,
@@ -229,6 +203,7 @@ class ScheduledViews(Views):
             error=error,
             asks_consent=self._node.consents.is_required,
             agrees=agrees,
+            unusual=code if error and codes_of(code) == (code,) and unusual_modality(code) else "",
             doubtful=isinstance(error, InUse),
             iso_day=_iso_day,
         )

@@ -1,6 +1,5 @@
 """The forms under "Settings" that change `config.toml`, as `meshpacs config set` does."""
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -28,7 +27,6 @@ from meshpacs.node.core.config import (
     DEFAULTS,
     NOTIFY_SMTP,
     SETTINGS,
-    WEEKDAYS,
     Config,
     Value,
     mail_server,
@@ -39,6 +37,7 @@ from meshpacs.node.core.init_join import default_issuer
 from meshpacs.node.health.channels import SMTP_PORTS
 from meshpacs.node.s3.setup import S3Setup
 from meshpacs.node.service import NodeService
+from meshpacs.typed.weekly_hours import WEEKDAYS
 from meshpacs.web.listeners import (
     EVERY_NETWORK,
     THIS_HOST,
@@ -263,7 +262,7 @@ class BackupForm(Form):
         ticks = dict.fromkeys(config.backup_days, "on")
         if config.backup_encrypt or self._suggests_encryption(config):
             ticks["encrypt"] = "on"
-        return {**super().fields(config), "backup.time": config.backup_time.zfill(5), **ticks}
+        return {**super().fields(config), **ticks}
 
     def _suggests_encryption(self, config: Config) -> bool:
         """Whether the tick is only a suggestion for the next folder, and not the setting."""
@@ -321,7 +320,7 @@ class MailForm(Form):
         place += f":{port}" if (port := fields.get("port", "").strip()) else ""
         webhook = fields.get("webhook", "").strip() or config.notify_webhook
         return {
-            "notify.mail": tuple(re.findall(r"[^\s,;]+", fields.get("recipients", ""))),
+            "notify.mail": typed_value("notify.mail", fields.get("recipients", "")),
             **super().values(fields, config),
             "notify.smtp": f"{fields.get('scheme')}://{login}{place}" if server else NOTIFY_SMTP,
             "notify.webhook": "" if "no_webhook" in fields else webhook,

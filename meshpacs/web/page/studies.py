@@ -19,9 +19,9 @@ from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.search.study_search import FoundStudies, search_all_clinics, search_own_archive
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import MemberAnswer, Position, ReaderLimits, Status
+from meshpacs.typed.modalities import MODALITIES
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.study_filters import (
-    MODALITIES,
     PERIODS,
     X_RAY,
     Filters,
@@ -102,12 +102,12 @@ class Studies(Views):
         if fault is None:
             found = await search_own_archive(node.finder, search.read(), search.order)
         usual = sorted(await node.finder.modalities())
-        others = {*MODALITIES, search.filters.modality} - {*usual, X_RAY[0], ""}
+        others = {*MODALITIES, search.filters.modality} - {*usual, X_RAY, ""}
         return self._writer.page(
             request,
             "studies.html",
             periods=("any", *reversed(PERIODS)),
-            modalities=([X_RAY[0], *usual], sorted(others)),
+            modalities=([X_RAY, *usual], sorted(others)),
             columns=COLUMNS,
             fault=fault,
             kept_filters=await self._kept_filters(request),

@@ -13,25 +13,17 @@ from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import Value, tag_of
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import Order, Position
-from meshpacs.query.text import with_text
 from meshpacs.query.typed_search import TypedSearch, read_search
+from meshpacs.query.typed_text import with_text
+from meshpacs.typed.days import read_day
+from meshpacs.typed.lists import read_list
+from meshpacs.typed.modalities import codes_of
 
 PERIODS = {"today": 1, "week": 7, "year": 366}
 """Number of days whose studies are listed; any other period is all time."""
 
-X_RAY = "X-ray", ("CR", "DX", "RF", "XA")
+X_RAY = "X-ray"
 """A choice of the filter that stands for several modalities."""
-
-MODALITIES = (
-    "ANN", "AR", "ASMT", "AU", "BDUS", "BI", "BMD", "CFM", "CR", "CT", "CTPROTOCOL", "DG", "DMS",
-    "DOC", "DX", "ECG", "EEG", "EMG", "EOG", "EPS", "ES", "FID", "GM", "HC", "HD", "IO", "IOL",
-    "IVOCT", "IVUS", "KER", "KO", "LEN", "LS", "M3D", "MG", "MR", "NM", "OAM", "OCT", "OP", "OPM",
-    "OPT", "OPTBSV", "OPTENF", "OPV", "OSS", "OT", "PA", "PLAN", "POS", "PR", "PT", "PX", "REG",
-    "RESP", "RF", "RG", "RTDOSE", "RTIMAGE", "RTINTENT", "RTPLAN", "RTRAD", "RTRECORD",
-    "RTSEGANN", "RTSTRUCT", "RWV", "SEG", "SM", "SMR", "SR", "SRF", "STAIN", "TEXTUREMAP", "TG",
-    "US", "VA", "XA", "XAPROTOCOL", "XC",
-)  # fmt: skip
-"""The defined terms of PS3.3 C.7.3.1.1.1."""
 
 PAGE_ROWS = 100
 
@@ -59,8 +51,10 @@ class Filters(Frozen):
         if since or self.until:
             yield tag_of("StudyDate"), (f"{since.replace('-', '')}-{self.until.replace('-', '')}",)
         if self.modality:
-            wanted = X_RAY[1] if self.modality == X_RAY[0] else (self.modality,)
-            yield tag_of("ModalitiesInStudy"), wanted
+            typed = read_list(self.modality, r",;\\")
+            # The list offers the archive's own values, which may be no defined terms.
+            wanted = (code for each in typed for code in (*codes_of(each), each) if code != X_RAY)
+            yield tag_of("ModalitiesInStudy"), tuple(dict.fromkeys(wanted))
 
 
 class Search(Frozen):
@@ -157,20 +151,17 @@ def filters_in(pairs: Iterable[str]) -> Filters:
             raise LocalFault("{key} cannot be {value}.", "Use {names}.").format(
                 key=key, value=value, names=", ".join(choices[key])
             )
-        form[key] = value.upper() if key == "modality" and value != X_RAY[0] else value
+        form[key] = value.upper() if key == "modality" and value != X_RAY else value
     return search_in(form).filters
 
 
 def day_in(text: str) -> str:
-    """A day as browsers send it, YYYY-MM-DD; an empty text stays empty.
+    """A typed day as YYYY-MM-DD; an empty text stays empty.
 
     Raises:
-        LocalFault: there is no such day.
+        LocalFault: it is no date, or is ambiguous.
     """
-    try:
-        return text.strip() and date.fromisoformat(text.strip()).isoformat()
-    except ValueError:
-        raise LocalFault("There is no such day.", "Write it like 2026-01-31.") from None
+    return text.strip() and str(read_day(text, datetime.now(UTC).astimezone().date()))
 
 
 class _Document(Frozen):

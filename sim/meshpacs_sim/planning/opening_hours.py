@@ -11,7 +11,8 @@ from datetime import UTC, datetime, timedelta
 from fractions import Fraction
 from zoneinfo import ZoneInfo
 
-from meshpacs.mesh.replication import weekly_hours
+from meshpacs.common.errors import LocalFault
+from meshpacs.typed.weekly_hours import read_hours
 from meshpacs_sim.churn.schedule import FOREVER, Span
 from meshpacs_sim.units import MINUTE_US
 
@@ -46,17 +47,15 @@ def parse_hours(text: str) -> Spans:
         return ALL_WEEK
     if text.strip().lower() == "never":
         return ()
+    try:
+        parts = read_hours(text)
+    except LocalFault as error:
+        raise ValueError(error.what.removesuffix(".")) from error
     spans = []
-    text = weekly_hours.with_plain_dashes(text)
-    days, position = weekly_hours.EVERY_DAY, 0
-    for hours in weekly_hours.HOURS.finditer(text):
-        days = weekly_hours.days_of(text[position : hours.start()]) or days
-        begin, end = weekly_hours.minutes_of(hours)
-        spans += [(day * DAY + begin, day * DAY + end) for day in days]
-        position = hours.end()
-    rest = text[position:].strip(" ,;")
-    if rest or not position:
-        raise ValueError(f"{rest!r} has no hours")
+    for part in parts:
+        if part.span is None:
+            raise ValueError(f"{str(part) if parts[1:] else text!r} has no hours")
+        spans += [(day * DAY + part.span[0], day * DAY + part.span[1]) for day in part.days]
     return shifted(spans, 0)
 
 

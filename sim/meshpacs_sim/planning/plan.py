@@ -20,7 +20,7 @@ from meshpacs.common.limits import (
     PREFETCH_PRIORS,
 )
 from meshpacs.common.text_files import parse_toml, read_text
-from meshpacs.mesh.replication.speed_limits import read_limits, speed_at
+from meshpacs.typed.speed_limits import read_limits, speed_at
 from meshpacs_sim.lab import toml_tables
 from meshpacs_sim.lab.toml_tables import InvalidValue
 from meshpacs_sim.planning.opening_hours import (

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Iterator
-from datetime import UTC, date, datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -12,7 +12,6 @@ from click import UsageError
 from click.testing import _NamedTextIOWrapper
 
 from meshpacs.cli.commands import conflicts, copies, peers, status
-from meshpacs.cli.commands.away import parse_day
 from meshpacs.cli.output import print_lines
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import QueryId
@@ -374,25 +373,6 @@ def test_revoke_asks_for_confirmation(node: Served) -> None:
     assert node.mesh.asked == [("retire", "Süd", False)]  # which changes nothing
     assert "Süd (0b0b0b0b) is no longer a member." in node.run("revoke", "Süd", "--yes").stdout
     assert json.loads(node.run("revoke", "Süd", "--yes", "--json").stdout)["name"] == "Süd"
-
-
-@pytest.mark.parametrize(
-    ("text", "day"),
-    [
-        ("2027-01-07", date(2027, 1, 7)),
-        ("7.1.2027", date(2027, 1, 7)),
-        ("20270107", date(2027, 1, 7)),
-        ("7 January", date(2027, 1, 7)),
-        ("Jan 7, 2027", date(2027, 1, 7)),
-        ("7.1.", date(2027, 1, 7)),
-        ("31 dec", date(2026, 12, 31)),
-        ("29 February", None),
-        ("7/1/2027", None),
-        ("soon", None),
-    ],
-)
-def test_dates_are_read_as_people_write_them(text: str, day: date | None) -> None:
-    assert parse_day(text, date(2026, 12, 23)) == day
 
 
 def test_copies_shows_what_each_clinic_keeps(node: Served) -> None:

@@ -59,6 +59,7 @@ def test_an_entry_keeps_its_study_uid_unless_it_gets_another_patient(home):
         ({"patient_name": ""}, "name is empty"),
         ({"description": "a\\b"}, "forbids"),
         ({"modality": ""}, "modality is missing"),
+        ({"modality": "X-ray"}, "several modalities: CR, DX"),
         ({"station": "x" * 17}, "no AE title"),
         ({"date": "2999-02-30"}, "is no date"),
         ({"date": "2001-01-01"}, "days ago"),
@@ -100,6 +101,30 @@ def test_the_patient_id_of_somebody_else_needs_anyway_and_an_erasure_names_entri
         assert run("schedule", "change", "NEXT", "--name", "Anders, Bela").exit_code
         erased = run("erase", "1.1", "--reason", "requested", "--yes")
     assert "The name stays in the worklist: NEXT." in erased.output
+
+
+def test_a_command_says_how_it_has_read_values_and_warns_of_an_unknown_modality(home):
+    def add(*words):
+        words = (
+            "schedule",
+            "add",
+            "--name",
+            "A, B",
+            "--patient-id",
+            "7",
+            "--description",
+            "x",
+            *words,
+        )
+        return CliRunner().invoke(meshpacs, [*words, "--json", "--home", str(home.folder)])
+
+    done = add("--modality", "MRI", "--time", "2:30pm", "--date", "2999-01-31")
+    assert done.stderr.splitlines()[:2] == [
+        "Read --modality 'MRI' as 'MR'.",
+        "Read --time '2:30pm' as '14:30'.",
+    ]
+    assert [json.loads(done.stdout)[key] for key in ("modality", "time")] == ["MR", "143000"]
+    assert "CTT is no modality of DICOM" in add("--modality", "ctt").stderr
 
 
 def test_an_entry_keeps_the_id_of_its_step_with_another_accession_number(home):

@@ -66,7 +66,7 @@ GOOD = 'name = "Nord"\n'
         (GOOD + '[copies]\nleast = "two"', "copies.least: expected a whole number", "least = 2"),
         (
             GOOD + '[copies]\nlimits = ["mon-fry 2 Mbit/s"]',
-            "copies.limits: 'mon-fry 2 M",
+            "copies.limits: 'fry' is no day",
             "mon-fri",
         ),
         (GOOD + f"[copies]\nmembers = {['x'] * 10_001}", "copies.members has 10001", "all members"),

@@ -11,6 +11,7 @@ import click
 from meshpacs.cli.commands.dicom.remote_ae import shared_by_others
 from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.cli.tables import Table
+from meshpacs.cli.typed_options import WORDS
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ def ae() -> None:
     "--service",
     "services",
     multiple=True,
+    callback=WORDS,
     help="Services of the AE: echo, store, find, get, move, worklist, commit. Repeat the "
     "option for several. Default for a new AE: everything.",
 )

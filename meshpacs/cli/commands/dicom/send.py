@@ -5,13 +5,14 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, listed
+from meshpacs.cli.typed_options import LIST
 from meshpacs.cli.wording import plural
 from meshpacs.node.core.home import Home
 
 
 @node_command()
 @click.argument("title")
-@click.argument("studies", nargs=-1, required=True, metavar="STUDY_UID…")
+@click.argument("studies", nargs=-1, callback=LIST, required=True, metavar="STUDY_UID…")
 def send(title: str, studies: tuple[str, ...], home: Home) -> Output:
     """Send studies to the AE TITLE, whichever clinic has them.
 

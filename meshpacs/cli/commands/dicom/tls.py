@@ -13,6 +13,7 @@ import click
 from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Lines
+from meshpacs.cli.typed_options import WORDS
 from meshpacs.cli.wording import clock
 from meshpacs.common.disk import make_folder, sync_folder, write_durably, write_secret
 from meshpacs.common.errors import LocalFault
@@ -32,6 +33,7 @@ def tls() -> None:
     "--host",
     "hosts",
     multiple=True,
+    callback=WORDS,
     help="A name or address by which other AEs reach this node. Repeat the option for "
     "several. Default: all of this host, or with --renew those of the old certificate.",
 )
@@ -73,6 +75,7 @@ def page_authority(home: Home) -> Output:
     "--host",
     "hosts",
     multiple=True,
+    callback=WORDS,
     required=True,
     help="A name or address of the AE. Repeat the option for several.",
 )

@@ -23,6 +23,7 @@ from meshpacs.node.research.collections.cohorts import Cohorts
 from meshpacs.node.research.collections.registry import Registry
 from meshpacs.node.research.collections.views import CountView
 from meshpacs.query.text import parse_text, terms_of
+from meshpacs.query.typed_text import clean_text
 
 NOISE = 5
 STEP = 10
@@ -116,7 +117,7 @@ class Counts:
         Raises:
             LocalFault: no clinic would answer this query.
         """
-        check_terms(text)
+        check_terms(text := clean_text(text))
         context, outdated = self._context, self._context.outdated_members()
         answers = await ask_members(
             context.connections,

@@ -32,6 +32,9 @@ from meshpacs.node.research.collections.state import State
 from meshpacs.node.research.collections.views import OptOutView
 from meshpacs.node.research.reviews.reviews import Reviews
 from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.query.typed_text import clean_text
+from meshpacs.typed.days import read_day
+from meshpacs.typed.lists import read_list
 
 ROUND_S = 3600.0
 
@@ -121,12 +124,12 @@ class Collections(Registry):
                 "The role of this node does not allow that.",
                 "Clinics form communities. Clinics and researchers ask for projects.",
             )
-        sources = [*([context.node] if community else ()), *map(self._clinic, clinics)]
-        try:
-            until = until and date.fromisoformat(until.strip()).isoformat()
-        except ValueError:
-            raise LocalFault("There is no such day.", "Write it like 2026-01-31.") from None
+        names = context.names().values()
+        listed = (name for text in clinics for name in read_list(text, names=names))
+        sources = [*([context.node] if community else ()), *map(self._clinic, listed)]
+        until = until and str(read_day(until, self._today(), ahead=True))
         purpose, permit, query = (" ".join(text.split()) for text in (purpose, permit, query))
+        query = query and clean_text(query)
         definition = Definition(
             name.strip(), context.node, context.clock.wall(), community,
             tuple(dict.fromkeys(sources)), purpose, permit, query, until,

@@ -11,6 +11,7 @@ from meshpacs.node.outgoing.gate import Withheld
 from meshpacs.node.research.datasets.labels import TECHNIQUE, Labels
 from meshpacs.node.research.datasets.studies import CollectionStudies
 from meshpacs.node.research.datasets.views import GalleryView, SeriesView
+from meshpacs.query.typed_text import clean_text
 
 PAGE_SERIES = 48
 
@@ -81,7 +82,7 @@ async def gallery(
     ]
     if text.strip():
         await collection.executor.read(archive.text.catch_up)
-        matching = await collection.executor.read(archive.text.series, text)
+        matching = await collection.executor.read(archive.text.series, clean_text(text))
         found = [each for each in found if each[0] in matching]
     shown: list[SeriesView] = []
     for series_uid, study_uid in found[(page - 1) * PAGE_SERIES : page * PAGE_SERIES]:

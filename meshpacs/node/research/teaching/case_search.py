@@ -33,7 +33,7 @@ from meshpacs.node.research.teaching.case import (
     similarity,
 )
 from meshpacs.query.delivery import is_uid
-from meshpacs.query.text import parse_text
+from meshpacs.query.typed_text import clean_text
 from meshpacs.transcoding.jobs import Rendering
 
 ASK_S = 8.0
@@ -166,7 +166,7 @@ class CaseSearch:
         """
         chosen = self.chosen(name)
         if text := text.strip():
-            parse_text(text)
+            text = clean_text(text)
         rank, _, uid = after.partition("_")
         last = (int(rank), uid) if rank.isdecimal() and len(rank) < 18 else None
         wanted, members = FindCases(text, like, last), self._context.roster.members()

@@ -1,0 +1,101 @@
+"""Callbacks for options that take a list, date, time, rate or modality.
+
+The command gets the clean value, and says how it has read one that it has rewritten. Readers that
+need msgspec are imported late, so that `--help` stays quick.
+"""
+
+from collections.abc import Callable
+from datetime import date
+from typing import Any, NamedTuple
+
+import click
+
+from meshpacs.cli.output import print_lines, warning
+from meshpacs.common.errors import LocalFault
+from meshpacs.typed import days, lists, modalities, times
+
+Clean = str | tuple[str, ...]
+
+
+class Reader(NamedTuple):
+    """The `callback` of an option or argument. A repeated one gets all entries of its values."""
+
+    read: Callable[[str], Clean]
+
+    def __call__(self, ctx: click.Context, option: click.Parameter, value: Any) -> Any:
+        if isinstance(value, tuple):
+            return tuple(e for text in value for e in _entries(self._read(ctx, option, text)))
+        return value and self._read(ctx, option, value)
+
+    def _read(self, ctx: click.Context, option: click.Parameter, text: str) -> Clean:
+        try:
+            # An empty list stays an entry: `--series ""` must not come to mean all series.
+            clean = self.read(text) or text
+        except LocalFault as fault:
+            raise click.BadParameter(str(fault)) from None
+        name = option.opts[0] if isinstance(option, click.Option) else ""
+        ctx.meta.setdefault(__name__, []).append((name, text, clean))
+        return clean
+
+
+def say_readings() -> None:
+    """Say what the callbacks have rewritten. They cannot: another user may run the command anew."""
+    for reading in click.get_current_context().meta.pop(__name__, ()):
+        say_reading(*reading)
+
+
+def say_reading(name: str, typed: str, clean: Clean) -> None:
+    """Say on standard error how a value was read, unless only its case or spaces differ."""
+    entries = _entries(clean)
+    if [each.casefold().split() for each in entries] != [typed.casefold().split()]:
+        read = " and ".join(map(repr, entries))
+        print_lines(warning(" ".join(filter(None, ("Read", name, f"{typed!r} as {read}.")))))
+
+
+def _entries(clean: Clean) -> tuple[str, ...]:
+    return (clean,) if isinstance(clean, str) else clean
+
+
+def _hours(text: str) -> Clean:
+    from meshpacs.typed.weekly_hours import clean_hours
+
+    return clean_hours(text)
+
+
+def _speed(text: str) -> Clean:
+    from meshpacs.typed.speed_limits import clean_limits
+
+    return clean_limits(text)
+
+
+def _key(word: str) -> str:
+    from meshpacs.query.parser import clean_key
+
+    return clean_key(word, today())
+
+
+def read_query(text: str) -> str:
+    """Read a text query that a command has joined from its arguments."""
+    from meshpacs.query.typed_text import clean_text
+
+    say_reading("", text, clean := text and clean_text(text))
+    return clean
+
+
+def today() -> date:
+    return date.today()  # noqa: DTZ011 - the local day
+
+
+LIST = Reader(lists.read_list)
+WORDS = Reader(lists.read_words)
+"""For a list whose entries have no spaces."""
+DAY = Reader(lambda text: str(days.read_day(text, today())))
+DAY_AHEAD = Reader(lambda text: str(days.read_day(text, today(), ahead=True)))
+BIRTH_DATE = Reader(lambda text: str(days.read_birth_day(text, today())))
+TIME = Reader(times.read_time)
+DURATION = Reader(times.read_duration)
+HOURS = Reader(_hours)
+SPEED = Reader(_speed)
+MODALITY = Reader(modalities.read_modality)
+KEYS = Reader(_key)
+"""For `KEY=VALUE` arguments of a query; other words stay."""

@@ -1,0 +1,203 @@
+"""Rewrites a text query, as users type and paste it, in the syntax of `text.py`.
+
+Members get the text and parse it themselves. Release 0.3.0 would read `PatientAge:>60` as the age
+60, so the origin sends `PatientAge:61..`, and the syntax on the wire never grows.
+"""
+
+import re
+import unicodedata
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import date, timedelta
+from decimal import Decimal
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_VALUE_CHARACTERS
+from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import replace
+from meshpacs.dataset.attributes import NUMBER_VRS, Level
+from meshpacs.query import text as syntax
+from meshpacs.query.query import Query
+from meshpacs.typed.days import DASHES, possible_days
+from meshpacs.typed.modalities import ATTRIBUTES, MODALITIES, codes_of
+from meshpacs.typed.times import clock_time
+from meshpacs.typed.weekly_hours import span_of
+
+_SIGNS = {"≥": ">=", "≤": "<=", "≠": "!=", "‟": '"', "『": '"', "』": '"'}
+_PLAIN = DASHES | syntax.QUOTES | str.maketrans(_SIGNS)
+_COMPARISON = "[<>]=?|=[<>]"
+
+_TOKEN = re.compile(
+    rf"""(?P<kept>"[^"]*"\*?|\[[^\]]*\sTO\s[^\]]*\])
+    | (?<!\w)['‘‚](?P<quoted>\w[^'‘’‚"]*)['’‘](?!\w)
+    | (?P<name>{syntax.ATTRIBUTE})(?P<sign>:|\s*!?=(?![<>])=?|(?=\s*(?:{_COMPARISON})))
+    | (?P<comparison>{_COMPARISON})\s*(?P<bound>[-.]?\d[^\s()"]*)
+    | (?P<minus>-|!(?=[\w("]))
+    | (?P<word>[^\s()"<>]+)
+    | [()]""",
+    re.VERBOSE | re.IGNORECASE,
+)
+_VALUE = re.compile(r"""(?P<word>(?![<>=\['‘‚])[^\s()"]+)""")
+"""After an attribute a minus is a sign, and a colon is part of the value."""
+
+_FURTHER = re.compile(r"(?<=,)\s*([\w-]+)(?:,|(?![^\s)]))")
+"""A word after a comma."""
+
+_OPERATORS = {
+    "or": "OR", "oder": "OR", "|": "OR", "||": "OR", "and": "AND", "und": "AND", "not": "NOT",
+    "nicht": "NOT",
+}  # fmt: skip
+_WHOLE_VRS = {"IS", "SL", "SS", "SV", "UL", "US", "UV"}
+_STEP = Decimal("0.000001")
+"""Ranges include their ends, so `<2` ends this much before 2."""
+
+_NOT = phrase("Write NOT to exclude a word, or put the text in quotes.")
+_NUMBER = phrase("Write a number without a unit, or a range as 1..5.")
+_NO_ATTRIBUTE = phrase("A comparison needs an attribute, as in PatientAge:>60. Put text in quotes.")
+
+
+def with_text(query: Query, text: str) -> Query:
+    """A query whose matches must also contain a typed text.
+
+    Raises:
+        LocalFault: the text is invalid, or the query is not for studies.
+    """
+    if query.level is not Level.STUDY:
+        raise LocalFault("A text query lists studies.", "Leave out the level.")
+    return replace(query, text=clean_text(text))
+
+
+def clean_text(typed: str) -> str:
+    """The query in the syntax that all members read alike.
+
+    Raises:
+        LocalFault: it has an error, can mean different things, or is beyond the limits.
+    """
+    text = unicodedata.normalize("NFKC", typed[: MAX_VALUE_CHARACTERS + 1]).translate(_PLAIN)
+    places = [*range(len(text) + 1)]
+    for start, end, written in reversed([*_changes(text)]):
+        if written != text[start:end]:
+            text = text[:start] + written + text[end:]
+            places[start:end] = [start] * len(written)
+    syntax.parse_text(typed if typed[MAX_VALUE_CHARACTERS:] else text, places)
+    return text
+
+
+def _changes(text: str) -> Iterator[tuple[int, int, str]]:
+    """Start, end and new text of tokens."""
+    groups: list[int | None] = [None]  # the attribute of each open parenthesis
+    tag, at, is_value, after_term = None, 0, False, False
+    while token := (is_value and _VALUE.match(text, at)) or _TOKEN.search(text, at):
+        (start, at), kind, is_value = token.span(), token.lastgroup, False
+        if kind == "minus":
+            yield start, at, "-"
+            continue
+        if kind == "sign" and (named := syntax.tag_named(token["name"])):
+            tag, is_value, after_term = named, True, False
+            if token["sign"] != ":" or re.match(r"\s*([<>=]|-\d)", text[at:]):
+                at = len(text) - len(text[at:].lstrip())
+            yield start, at, "-" * ("!" in token["sign"]) + token["name"] + ":"
+            continue
+        operator = _OPERATORS.get(token[0].lower(), "")
+        if operator and token[0] != operator:  # at an end, `or` is a word such as operating room
+            is_between = after_term or operator == "NOT"
+            is_between = is_between and text[at:].lstrip()[:1] not in ("", ")")
+            operator = operator if is_between and text[start - 1 : start] != ":" else ""
+        if operator == "NOT" != token[0]:
+            raise syntax.error_at(start, _NOT)
+        if token[0] == "(":
+            groups.append(tag)
+        elif token[0] == ")":
+            groups = groups[:-1] or groups
+        elif kind == "quoted":
+            yield start, at, f'"{token["quoted"]}"'
+        elif kind == "bound":
+            yield start, at, _range(tag, token["comparison"], token["bound"], start)
+        elif operator:
+            yield start, at, operator
+        elif kind == "word" and tag is not None:
+            while tag in ATTRIBUTES and (more := _FURTHER.match(text, at)):
+                if codes_of(more[1])[0] not in MODALITIES:
+                    break
+                at = more.end()
+            yield start, at, _value(tag, text[start:at], start)
+        after_term = token[0] != "(" and not operator
+        tag = tag if operator == "NOT" else groups[-1]
+
+
+def _value(tag: int, text: str, place: int) -> str:
+    """A value of an attribute, with lists, ranges, dates and modalities as members read them."""
+    vr = syntax.vr_of(tag)
+    if vr == "CS":
+        values = re.findall(r"[^\s,;\\]+" if tag in ATTRIBUTES else "[^,;]+", text) or [text]
+        if tag in ATTRIBUTES:
+            codes = [(each, codes_of(each)) for each in values]
+            values = [c for each, its in codes for c in ([each] if its == (each.upper(),) else its)]
+        return f"({' OR '.join(values)})" if values[1:] else values[0]
+    if (vr not in NUMBER_VRS and vr not in ("AS", "DA", "TM")) or text.endswith("*"):
+        return text
+    text = text.replace("...", "..").rstrip(",;")
+    if ".." in text:
+        return "..".join(_single(vr, each) or each for each in text.split("..", 1))
+    if single := _single(vr, text):
+        return single
+    if text.endswith("+") and (low := _single(vr, text[:-1])):
+        return f"{low}.."
+    if vr == "TM" and re.fullmatch("[^-]+-[^-]+", text) and re.search("[ap]", text.lower()):
+        with suppress(LocalFault):
+            text = "-".join(f"{each // 60 % 24:02}:{each % 60:02}" for each in span_of(text))
+    for dash in re.finditer("-", text):
+        low, high = _single(vr, text[: dash.start()]), _single(vr, text[dash.end() :])
+        if low and high and (vr != "TM" or low <= high):
+            return f"{low}..{high}"
+    if vr in ("DA", "TM"):
+        raise syntax.error_at(place, syntax.DATE_FORMS)
+    raise syntax.error_at(place, _NUMBER)
+
+
+def _single(vr: str, text: str) -> str:
+    """One date, time or number; empty if the text is none, or can mean several."""
+    if vr not in syntax.MOMENTS:
+        return text if syntax.number_in(text) is not None else ""
+    if re.fullmatch(syntax.MOMENTS[vr], text):
+        return text
+    days = possible_days(text)
+    return clock_time(text) if vr == "TM" else str(days[0]) if len(days) == 1 else ""
+
+
+def _range(tag: int | None, comparison: str, typed: str, place: int) -> str:
+    if tag is None:
+        raise syntax.error_at(place, _NO_ATTRIBUTE)
+    vr, step = syntax.vr_of(tag), 1 if ">" in comparison else -1
+    bound = _single(vr, typed)
+    if bound and "=" not in comparison:
+        bound = _next_moment(vr, bound, step) if vr in syntax.MOMENTS else _next(vr, bound, step)
+    if not bound:
+        raise syntax.error_at(place, syntax.DATE_FORMS if vr in syntax.MOMENTS else _NUMBER)
+    return f"{bound}.." if step > 0 else f"..{bound}"
+
+
+def _next(vr: str, bound: str, step: int) -> str:
+    """The next number. Who is 60 years and some months old is not older than 60."""
+    number = Decimal(repr(syntax.number_in(bound)))
+    if not abs(number) < 10**15:
+        return ""
+    is_whole = number % 1 == 0 and (vr in _WHOLE_VRS or (vr == "AS" and step > 0))
+    return f"{(number + step * (1 if is_whole else _STEP)).normalize():f}"
+
+
+def _next_moment(vr: str, bound: str, step: int) -> str:
+    """The next second, day, month or year; empty if there is none."""
+    digits = re.sub(r"\D", "", bound)
+    if vr == "TM":
+        hours, minutes, seconds = map(int, re.findall("..", digits.ljust(6, "0")))
+        second = 3600 * hours + 60 * minutes + seconds + step
+        return f"{second // 3600:02}:{second // 60 % 60:02}:{second % 60:02}" * (second >= 0)
+    if len(digits) == 4:
+        return f"{int(digits) + step:04}"
+    if len(digits) == 6:
+        year, month = divmod(12 * int(digits[:4]) + int(digits[4:]) - 1 + step, 12)
+        return f"{year:04}-{month + 1:02}"
+    with suppress(ValueError, OverflowError):
+        return str(date.fromisoformat(digits if len(digits) == 8 else "") + timedelta(days=step))
+    return ""

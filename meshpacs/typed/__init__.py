@@ -1,0 +1,1 @@
+"""Reads lists, dates, times, rates and modalities as users type them; no I/O."""

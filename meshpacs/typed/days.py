@@ -1,0 +1,113 @@
+"""Reads dates: `2026-12-28`, `28.12.26`, `28122026`, `12/28/2026`, `28 Dec 2026`, `tomorrow`."""
+
+import re
+import unicodedata
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import date, timedelta
+
+from meshpacs.common.errors import LocalFault
+
+FIRST_YEAR = 1850
+"""Digits that mean a year before this one are no date."""
+
+YEARS_AHEAD = 20
+"""A year of two digits that would be further ahead is one of the last century."""
+
+MONTHS = (
+    "january januar", "february februar", "march märz maerz mrz", "april", "may mai", "june juni",
+    "july juli", "august", "september", "october oktober", "november", "december dezember",
+)  # fmt: skip
+
+RELATIVE = {"yesterday": -1, "today": 0, "tomorrow": 1, "gestern": -1, "heute": 0, "morgen": 1}
+
+_DAY, _MONTH, _NAME = r"(?P<day>\d\d?)", r"(?P<month>\d\d?)", r"(?P<month>[^\W\d]{3,9})\.?"
+_YEAR, _ORDINAL = r"(?P<year>\d{4}|\d\d)", r"(?:\.|st|nd|rd|th)?"
+_FORMS = (
+    r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)",
+    r"(?P<day>\d\d)(?P<month>\d\d)(?P<year>(?:1[89]|2[0-9])\d\d)",
+    rf"(?P<year>\d{{4}})(?P<sign>[-./]){_MONTH}(?P=sign){_DAY}",
+    rf"{_DAY}(?P<sign>[-./]){_MONTH}(?P=sign){_YEAR}",
+    rf"{_MONTH}(?P<sign>[-/]){_DAY}(?P=sign){_YEAR}",  # as in the USA
+    r"(?P<year>\d\d)-(?P<month>\d\d)-(?P<day>\d\d)",
+    rf"{_DAY}{_ORDINAL}[ /-]?{_NAME}[ /-]?{_YEAR}",
+    rf"{_NAME} ?{_DAY}{_ORDINAL} {_YEAR}",
+)
+
+_MIDNIGHT = r"[t ]00:00(?::00(?:\.0+)?)?$"
+"""A time that spreadsheets add to dates. With a time zone the date could be another one."""
+
+DASHES = str.maketrans(dict.fromkeys("\u2010\u2011\u2012\u2013\u2014\u2212", "-"))
+"""Replaces the dashes and the minus sign of word processors by a hyphen."""
+
+
+def plain(text: str) -> str:
+    """The text in one line, with the digits, spaces and hyphens of ASCII."""
+    return " ".join(unicodedata.normalize("NFKC", text).translate(DASHES).split())
+
+
+def possible_days(text: str, years: range = range(FIRST_YEAR, 10_000)) -> tuple[date, ...]:
+    """The days within these years that a text can mean. `14.2.70` is in 2070 and in 1970."""
+    text = re.sub(_MIDNIGHT, "", plain(text.replace(",", " ")).lower())
+    text = re.sub(r"(?<=\d\.) (?=\d)", "", text)
+    found = (day for form in _FORMS for day in _days(re.fullmatch(form, text)))
+    return tuple(dict.fromkeys(day for day in found if day.year in years))
+
+
+def _days(written: re.Match[str] | None) -> Iterator[date]:
+    if written is None:
+        return
+    year, month = written["year"], written["month"]
+    named = (number for number, names in enumerate(MONTHS, 1) if f" {month}" in f" {names}")
+    number = int(month) if month.isdecimal() else next(named, 0)
+    for century in ("20", "19") if len(year) == 2 else ("",):
+        with suppress(ValueError):
+            yield date(int(century + year), number, int(written["day"]))
+
+
+def read_day(text: str, today: date, *, ahead: bool = False) -> date:
+    """Read a date. Without a year it is the nearest such day, or with `ahead` the next one.
+
+    Raises:
+        LocalFault: it is no date, or can mean several days.
+    """
+    if (offset := RELATIVE.get(text.strip().lower())) is not None:
+        return today + timedelta(days=offset)
+    days = possible_days(text)
+    if days:
+        latest = today.year + (99 - YEARS_AHEAD if ahead else YEARS_AHEAD)
+        days = possible_days(text, range(latest - 99, latest + 1)) or days
+    elif not re.search(r"\d{3}", text):
+        years = range(today.year - 1, today.year + 2)
+        dated = (day for year in years for day in possible_days(f"{text} {year}"))
+        near = [day for day in dated if day >= today or not ahead]
+        days = tuple(sorted(near, key=lambda day: abs(day - today))[:1])
+    return _only_day(text, days)
+
+
+def birth_days(text: str, today: date) -> tuple[date, ...]:
+    """The birth dates that a text can mean."""
+    return tuple(day for day in possible_days(text) if day <= today)
+
+
+def read_birth_day(text: str, today: date) -> date:
+    """Read a birth date.
+
+    Raises:
+        LocalFault: there is no such day until today, or it is not clear which one is meant.
+    """
+    if not (days := birth_days(text, today)):
+        raise LocalFault("{text!r} is no birth date.", "Write it like 1964-02-29.").format(
+            text=text
+        )
+    return _only_day(text, days)
+
+
+def _only_day(text: str, days: tuple[date, ...]) -> date:
+    if not days:
+        raise LocalFault("{text!r} is no date.", "Write it like 2026-01-31.").format(text=text)
+    if days[1:]:
+        raise LocalFault(
+            "{text!r} can mean several days: {days}.", "Write it like 2026-01-31."
+        ).format(text=text, days=", ".join(map(str, sorted(days))))
+    return days[0]

@@ -1,0 +1,45 @@
+"""How dates are read. `tests/cli/test_typed_options.py` tries generated spellings."""
+
+from datetime import date
+
+import pytest
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.typed.days import read_day
+
+TODAY = date(2026, 12, 23)
+
+
+@pytest.mark.parametrize(
+    ("text", "near", "ahead"),
+    [
+        ("28.12.26", "2026-12-28", "2026-12-28"),
+        ("1.1.70", "1970-01-01", "2070-01-01"),
+        ("7.1.", "2027-01-07", "2027-01-07"),
+        ("3rd Dec", "2026-12-03", "2027-12-03"),
+        ("December 3", "2026-12-03", "2027-12-03"),
+        ("Tomorrow", "2026-12-24", "2026-12-24"),
+        ("2026-01-31 00:00:00", "2026-01-31", "2026-01-31"),
+    ],
+)
+def test_a_missing_year_or_century_is_the_nearest_or_the_next(text, near, ahead):
+    assert str(read_day(text, TODAY)) == near
+    assert str(read_day(text, TODAY, ahead=True)) == ahead
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("7/1/2027", "several days: 2027-01-07, 2027-07-01"),
+        ("28-12-26", "several days: 2026-12-28, 2028-12-26"),
+        ("29 February", "is no date"),
+        ("31.2.2027", "is no date"),
+        ("Dec 2026", "is no date"),
+        ("12.26", "is no date"),
+        ("3 Decimal 2026", "is no date"),
+        ("soon", "is no date"),
+    ],
+)
+def test_what_is_not_exactly_one_day_is_refused(text, cause):
+    with pytest.raises(LocalFault, match=cause):
+        read_day(text, TODAY)
