@@ -177,8 +177,13 @@ MAX_RETRIEVALS_PER_DAY = 2_048
 are kept for 112 days: 25 MB."""
 
 MAX_NOTES_PER_MEMBER = 20_000
-"""Notes about studies of one signer, 300 bytes each: 15 years of an erasure a day that two members
-confirm."""
+"""Notes about studies of one signer until 2027, and for ever in releases before 0.4.0."""
+MAX_NOTES_PER_YEAR = 20_000
+"""By how many notes that limit grows in each later year."""
+MAX_NOTE_NAMES = 50_000
+"""Names of notes, 16 bytes each, after which an answer takes no further group, or cuts one."""
+MAX_LISTED_ERASURES = 1_000
+"""Expired studies that a list of erasures names one by one; older ones appear as their batches."""
 MAX_NOTES_PER_MESSAGE = 1_024
 """Notes in one message, about 250 bytes each."""
 

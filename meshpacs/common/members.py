@@ -71,13 +71,12 @@ class Member:
         return () < version_number(self.version) < CURRENT_SINCE
 
     @property
-    def ignores_reader_lists(self) -> bool:
-        """Whether the member's release shows its copies to everybody (5.12)."""
-        return () < version_number(self.version) < (0, 4)
+    def is_before_0_4(self) -> bool:
+        """Whether the member's release is older than 0.4.0.
 
-    @property
-    def keeps_own_trees(self) -> bool:
-        """Whether the member's release ignores the `tree_of` of a query (4.8)."""
+        It then ignores the `tree_of` of a query (4.8), lists of readers (5.12), opt-outs (11.8)
+        and batches (11.10).
+        """
         return () < version_number(self.version) < (0, 4)
 
     @property

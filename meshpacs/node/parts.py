@@ -40,6 +40,8 @@ from meshpacs.node.corrections.patient_corrections import PatientCorrections
 from meshpacs.node.corrections.study_corrections import Corrections, use_notes
 from meshpacs.node.delivery import DeliveryService
 from meshpacs.node.erasure.apply_erasures import ErasedCopies
+from meshpacs.node.erasure.erasure_list import ErasureList
+from meshpacs.node.erasure.expired_erasure import ExpiredStudies
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import StudyDeletion
@@ -229,6 +231,10 @@ class NodeParts:
         )
         self.holds = LegalHolds(context, exchange, audit)
         self._retention = Retention(context, ownership)
+        traces = PatientTraces(
+            context, self.patients, ownership, exchange.store, self.performed_steps
+        )
+        self.erasure_list = ErasureList(context, exchange, ownership)
         self.erasures = erasures = Erasures(
             context,
             exchange,
@@ -239,7 +245,11 @@ class NodeParts:
             self._retention,
             ownership,
             audit,
-            PatientTraces(context, self.patients, ownership, exchange.store, self.performed_steps),
+            traces,
+            self.erasure_list,
+        )
+        self.expired = ExpiredStudies(
+            context, exchange, erasures, self.holds, self._retention, ownership, traces
         )
         resolver = PatientStudies(context, stores.decisions, stores.notes, ownership, self._links)
         search = CopySearch(context, self.manifest_store, ownership)
@@ -315,7 +325,7 @@ class NodeParts:
             self._codecs,
         )  # fmt: skip
         self.collections = Collections(shared, cohorts, self.reviews, self._exchange)
-        self.erasures.laboratories = self.collections.sent.laboratories
+        self.erasure_list.laboratories = self.collections.sent.laboratories
         self.collections.notify = self.notifier.send
         self.datasets = Datasets(self.collections)
         self.cases = CaseSearch(self.collections, self.retrievals)
@@ -433,7 +443,7 @@ class NodeParts:
             self.list_notes.worker,
         )
         yield Worker("expired_grants", self.access.grants.load, DAY_S, delay_s=DAY_S)
-        yield from archive_workers(context)
+        yield from (*archive_workers(context), self._exchange.check_worker)
         yield last_heard.last_heard_worker(context)
         yield manifest_worker(context, self._services, self._exchange, self.erasures)
         yield Worker("absent_reviews", self.reviews.forget_absent, UNTIL_WOKEN)

@@ -155,7 +155,8 @@ from meshpacs.mesh.protocol.messages import (
     WantRows,
     Welcome,
 )
-from meshpacs.mesh.signed_notes.note_sync import NoteTable, answer
+from meshpacs.mesh.signed_notes.note_sync import answer
+from meshpacs.mesh.signed_notes.note_table import NoteTable
 from meshpacs.mesh.signed_notes.study_notes import (
     Act,
     SignedNote,

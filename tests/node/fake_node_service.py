@@ -26,6 +26,8 @@ from meshpacs.node.backup.partial_restore import Backups, RestoredImages
 from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.corrections.study_corrections import Corrections
 from meshpacs.node.delivery import DeliveryService, OrderHandler, SharedDestinationView
+from meshpacs.node.erasure.erasure_list import ErasureList
+from meshpacs.node.erasure.expired_erasure import ExpiredStudies
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import StudyDeletion
 from meshpacs.node.erasure.mesh_erasure import Erasures
@@ -377,9 +379,12 @@ class FakeNodeService:
         )
         self.erasures = part(
             Erasures, erase=erase, stop=(replace(ERASURE, state="stopped"),), approve=(ERASURE,),
-            erase_expired=ExpiredErasure(("1.2.1",), ("1.2.2",), {"1.2.3": "It has a legal hold."}),
-            erasures=(ERASURE, replace(ERASURE, study_uid="", state="waiting")),
         )  # fmt: skip
+        expired = ExpiredErasure(("1.2.1",), ("1.2.2",), {"1.2.3": "It has a legal hold."})
+        self.expired = part(ExpiredStudies, erase=expired)
+        self.erasure_list = part(
+            ErasureList, erasures=(ERASURE, replace(ERASURE, study_uid="", state="waiting"))
+        )
         self.holds = part(LegalHolds, hold=HOLD, end_hold=(HOLD,), holds=(HOLD,))
         self.corrections = part(
             Corrections, conflicts=(CONFLICT,), studies=(VERSIONS,), use=1, remove=2

@@ -18,7 +18,7 @@ COMMANDS = {
 
 NONE_EXPIRED = "All studies must still be kept."
 
-EXPIRED_AT_ONCE = 500
+EXPIRED_AT_ONCE = 2_800
 """Maximum expired studies in one request."""
 
 
@@ -101,19 +101,22 @@ def _erase_expired(client: Client, studies: list[Json], *, yes: bool) -> Output:
     uids = list(dict.fromkeys(each["study_uid"] for each in studies))
     if uids and not yes:
         ask(f"Erase {count_studies(len(uids))} whose retention period has ended at all clinics?")
-    done: Json = {"erased": [], "waiting": [], "left": {}}
+    done: Json = {"erased": [], "waiting": [], "left": {}, "unsupporting": []}
     for at in range(0, len(uids), EXPIRED_AT_ONCE):
         body = {"studies": uids[at : at + EXPIRED_AT_ONCE]}
         some = client.post("/v1/expired/erase", body, answer_s=None)
         done["erased"] += some["erased"]
         done["waiting"] += some["waiting"]
         done["left"] |= some["left"]
-    yield Answer(done, incomplete=done["waiting"] or done["left"])
+        done["unsupporting"] = sorted({*done["unsupporting"], *some.get("unsupporting", ())})
+    yield Answer(done, incomplete=done["waiting"] or done["left"] or done["unsupporting"])
     yield f"{count_studies(len(done['erased']))} erased." if uids else NONE_EXPIRED
     if done["waiting"]:
         yield (
             f"The founding clinic must approve the erasure of {len(done['waiting'])} more: "
             "meshpacs erase expired --approve"
         )
+    if names := ", ".join(done["unsupporting"]):
+        yield f"Ask {names} to update: releases before 0.4.0 keep their copies of these studies."
     for uid, why in done["left"].items():
         yield f"{uid}: {why}"

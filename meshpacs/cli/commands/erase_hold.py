@@ -1,5 +1,7 @@
 """`meshpacs erase` and `meshpacs hold`: erase a study at all clinics, or put a legal hold on it."""
 
+from urllib.parse import quote
+
 import click
 
 from meshpacs.cli.client import FIND_S, Client
@@ -77,26 +79,29 @@ def erase(
         meshpacs erase 1.2.826.0.1.17 --reason wrong-patient
 
     All copies are hidden at once, and deleted after seven days. Until then --stop brings them back.
-    The corrected study can be stored at any time. --list shows what each clinic has done. For
-    --stop and --approve, STUDY_UID can also be an id from this list, or `expired` for all
-    erasures with that reason.
+    The corrected study can be stored at any time. --list shows what each clinic has done, for all
+    studies or one. For --stop and --approve, STUDY_UID can also be an id from this list, or
+    `expired` for all erasures with that reason.
 
     If several clinics have received the study, each erases its own part. The founding clinic can
     erase the studies of a clinic that has left without a successor.
 
     Exits with 1 if something is left to do for some clinic.
     """
-    if list_all + stop + approve + (reason is not None) != 1 or (study_uid is None) != list_all:
-        raise click.UsageError("Give a study and --reason, --stop or --approve; or only --list.")
+    if list_all + stop + approve + (reason is not None) != 1 or not (study_uid or list_all):
+        raise click.UsageError("Give a study and --reason, --stop or --approve; or --list.")
     if (series or instance) and reason is None:
         raise click.UsageError("--series and --instance need --reason. --stop takes an id.")
     client = Client(home)
     if reason is None:
         if list_all:
-            document = client.get("/v1/erasures")
+            document = client.get(
+                "/v1/erasures" + (f"?study_uid={quote(study_uid, safe='')}" if study_uid else ""),
+                may_take_long=True,
+            )
         else:
             action = "stop" if stop else "approve"
-            document = client.post(f"/v1/erasures/{action}", {"which": study_uid})
+            document = client.post(f"/v1/erasures/{action}", {"which": study_uid}, answer_s=None)
         yield Answer(document)
         for erasure in document["erasures"]:
             yield from _erasure_lines(erasure)
@@ -155,7 +160,9 @@ def _erasure_lines(document: Json) -> Lines:
 
     erasure = from_json(ErasureView, document)
     study = erasure.study_uid or "a study that was never here"
-    if erasure.instances:
+    if erasure.studies > 1:
+        study = f"{erasure.studies} studies"
+    elif erasure.instances:
         study = f"{plural(erasure.instances, 'instance')} of {study}"
     yield (f"{erasure.id}  {clock(erasure.at_us)}  {study}, by {erasure.name} ({erasure.reason})")
     states = STATES | RESTRICTION_STATES if erasure.kept_by else STATES

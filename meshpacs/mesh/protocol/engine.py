@@ -173,9 +173,7 @@ class Engine:
             and not any(each.outdated and each.carries for each in self._newest_members().values())
         )
         tree_of = self._flood.pruning.tree_to_take(now) if pruned else None
-        if tree_of and any(
-            m.keeps_own_trees and m.answers for m in self._newest_members().values()
-        ):
+        if tree_of and any(m.is_before_0_4 and m.answers for m in self._newest_members().values()):
             tree_of = None
         own = self._own_queries.begin(query, scope, now, budget_us, pruned=pruned, tree_of=tree_of)
         query_id, ttl = own.query_id, own.ttl

@@ -12,8 +12,10 @@ from itertools import chain
 
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
 from meshpacs.common.structs import Frozen
-from meshpacs.mesh.signed_notes.note_sync import NoteTable
+from meshpacs.mesh.signed_notes import batches
+from meshpacs.mesh.signed_notes.note_table import NoteTable
 from meshpacs.mesh.signed_notes.study_notes import (
+    ERASURES,
     HOUR_S,
     STOPPABLE_S,
     WITHDRAWALS,
@@ -89,7 +91,7 @@ def delete_s(table: NoteTable, erasures: Collection[SignedNote], now_s: int) -> 
     That note may be an approval or the end of a legal hold. A later retention period wins.
     """
     notes = table.notes
-    needed = [*erasures, *(a for e in erasures for a in notes.about(e.digest, Act.APPROVE))]
+    needed = [*erasures, *(a for e in erasures for a in notes.approvals(e))]
     for erasure in filter(notes.hides, erasures):
         holds = notes.about(erasure.note.about, Act.HOLD)
         needed += [end for hold in holds for end in notes.ends(hold)]
@@ -131,4 +133,34 @@ def due_receipts(
         signed = last is not None and last.note.act == act
         if not signed and notes.hides(erasure):
             due.append(DueReceipt(erasure, act, number))
+    return due
+
+
+def due_batch_receipts(
+    table: NoteTable, node: NodeId, postponed: Collection[Digest], hidden: Mapping[Digest, int]
+) -> list[tuple[SignedNote, batches.Progress]]:
+    """Like `due_receipts`: the batches for which a node has news, with its whole progress."""
+    notes, disk = table.notes, table.disk
+    if not disk.has_batches:
+        return []
+    present: dict[Digest, dict[int, tuple[Act, int]]] = {e.digest: {} for e in disk.unfinished()}
+    for study in dict.fromkeys((*postponed, *hidden)):
+        for each in filter(notes.hides, disk.about(study, ERASURES)):
+            assert each.batch is not None
+            assert each.batch.position is not None
+            entry = Act.POSTPONED if study in postponed else Act.HIDDEN, hidden.get(study, 0)
+            present.setdefault(each.batch.digest, {})[each.batch.position] = entry
+    due: list[tuple[SignedNote, batches.Progress]] = []
+    for digest, progress in present.items():
+        (batch,), last = disk.batches_beginning(digest), disk.batch_receipt(digest, node)
+        former = {} if last is None else batches.progress_of(last.note)
+        erasures = batches.erasures_in(batch)
+        for position, (step, instances) in former.items():
+            # If its erasure was stopped, a study is not hidden because it was restored.
+            if position not in progress and (
+                step == Act.DELETED or any(map(notes.hides, erasures[position : position + 1]))
+            ):
+                progress[position] = Act.DELETED, instances
+        if batches.pack_progress(progress) != batches.pack_progress(former):
+            due.append((batch, progress))
     return due

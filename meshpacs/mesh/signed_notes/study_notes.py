@@ -13,9 +13,9 @@ founders if it has left without one.
 
 import hashlib
 import hmac
-from bisect import bisect_right
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import StrEnum
+from typing import Protocol
 
 from nacl.exceptions import CryptoError
 from nacl.secret import SecretBox
@@ -66,6 +66,12 @@ class Act(StrEnum):
     WITHDRAW = "withdraw"
     """Erases what `sealed` names: some instances, or all of another origin; see `erasure_scope`.
     They are only hidden until the Unix time `number`."""
+    BATCH = "batch"
+    """Erases many whole studies of one origin; see `batches.py`."""
+    BATCH_APPROVE = "batch-approve"
+    """Like `APPROVE`, for a batch."""
+    BATCH_RECEIPT = "batch-receipt"
+    """The signer's `RECEIPTS` for all its copies of the studies of a batch."""
     HOLD = "hold"
     """A legal hold: nobody may erase the study or delete a copy, not even a hidden one."""
     END = "end"
@@ -114,7 +120,7 @@ WITHDRAWALS = (*ERASURES, Act.RESTRICT)
 
 OPT_OUTS = (Act.OPT_OUT, Act.PATIENT_OPT_OUT)
 
-AUTOMATIC = (*RECEIPTS, Act.RECORDED)
+AUTOMATIC = (*RECEIPTS, Act.BATCH_RECEIPT, Act.RECORDED)
 """The acts that nodes sign without a user. They change nothing in other nodes' archives."""
 
 
@@ -135,6 +141,17 @@ class StudyNote(Frozen):
     """For a correction or restriction: see `seal`."""
 
 
+class InBatch(Frozen):
+    """The batch that a stored erasure is, or is a part of."""
+
+    digest: Digest
+    learnt_s: int
+    over: bool
+    """Whether the batch is beyond `ERASURES_AN_HOUR`."""
+    position: int | None = None
+    """The study's place in the batch; None for the batch itself."""
+
+
 class SignedNote(Frozen):
     """A note whose signature was verified."""
 
@@ -142,6 +159,7 @@ class SignedNote(Frozen):
     digest: Digest
     note: StudyNote
     by_founder: bool = False
+    batch: InBatch | None = None
 
 
 class Erasure(Frozen):
@@ -200,7 +218,8 @@ def erasure_scope(origin: NodeId, parts: Iterable[bytes] = ()) -> bytes:
 
 def origin_of(erasure: StudyNote) -> NodeId:
     """The origin whose manifests an erasure or restriction withdraws."""
-    return NodeId(erasure.sealed[:SIGNER_BYTES] if erasure.act == Act.WITHDRAW else erasure.by)
+    is_named = erasure.act in (Act.WITHDRAW, Act.BATCH)
+    return NodeId(erasure.sealed[:SIGNER_BYTES] if is_named else erasure.by)
 
 
 def parts_of(erasure: StudyNote) -> tuple[bytes, ...]:
@@ -295,13 +314,29 @@ def nobody_left(_node: NodeId) -> bool:
     return False
 
 
+class NotesOnDisk(Protocol):
+    """The notes that are not kept in memory; see `disk_notes.py`."""
+
+    def __len__(self) -> int: ...
+
+    def about(self, digest: Digest, acts: Collection[Act]) -> list[SignedNote]: ...
+
+    def receipt(self, batch: InBatch, member: NodeId) -> SignedNote | None: ...
+
+
 class StudyNotes:
     """All notes that a node knows, and the state of studies that follows from them.
 
     One thread may add notes while others read.
     """
 
-    def __init__(self, spares: Spares = spare_nothing, has_left: HasLeft = nobody_left) -> None:
+    def __init__(
+        self,
+        spares: Spares = spare_nothing,
+        has_left: HasLeft = nobody_left,
+        disk: NotesOnDisk | None = None,
+    ) -> None:
+        self._disk = disk
         self._spares = spares
         self._has_left = has_left
         self._notes: dict[Digest, SignedNote] = {}
@@ -325,27 +360,27 @@ class StudyNotes:
             )
         self._about[signed.note.about] = (*self._about.get(signed.note.about, ()), signed)
 
-    def __contains__(self, digest: Digest) -> bool:
-        return digest in self._notes
-
     def __len__(self) -> int:
-        return len(self._notes)
+        return len(self._notes) + len(self._disk or ())
 
     def all(self, act: Act) -> tuple[SignedNote, ...]:
-        """The notes with this act, in the order in which they came."""
+        """The notes in memory with this act, in the order in which they came."""
         return tuple(self._by_act.get(act, ()))
 
     def receipt(self, erasure: SignedNote, member: NodeId) -> SignedNote | None:
         """A member's newest receipt for an erasure."""
+        if erasure.batch and self._disk:
+            return self._disk.receipt(erasure.batch, member)
         return self._receipts.get((erasure.digest, member))
 
     def get(self, digest: Digest) -> SignedNote | None:
-        """A note by its digest."""
+        """A note in memory by its digest."""
         return self._notes.get(digest)
 
     def about(self, digest: Digest, *acts: Act) -> tuple[SignedNote, ...]:
         """The notes with one of these acts that are about a study or another note."""
-        return tuple(signed for signed in self._about.get(digest, ()) if signed.note.act in acts)
+        found = tuple(signed for signed in self._about.get(digest, ()) if signed.note.act in acts)
+        return (*found, *self._disk.about(digest, acts)) if self._disk else found
 
     # ------------------------------------------------------------ succession
 
@@ -384,12 +419,18 @@ class StudyNotes:
     # ------------------------------------------------------------ what applies
 
     def ends(self, signed: SignedNote) -> tuple[SignedNote, ...]:
-        """The valid notes that end another one."""
-        return tuple(
-            end
-            for end in self.about(signed.digest, Act.END)
-            if end.by_founder or end.note.by in self.line_of(signed.note.by)
-        )
+        """The valid notes that end another one, or its whole batch."""
+        ends = self.about(signed.digest, Act.END)
+        if signed.batch and signed.batch.position is not None:
+            ends += self.about(signed.batch.digest, Act.END)
+        return tuple(e for e in ends if e.by_founder or e.note.by in self.line_of(signed.note.by))
+
+    def approvals(self, erasure: SignedNote) -> tuple[SignedNote, ...]:
+        """The notes by which founders have approved an erasure, or its whole batch."""
+        found = self.about(erasure.digest, Act.APPROVE)
+        if erasure.batch and erasure.batch.over:
+            found += self.about(erasure.batch.digest, Act.BATCH_APPROVE)
+        return tuple(each for each in found if each.by_founder)
 
     def ended_s(self, signed: SignedNote) -> int | None:
         """When a legal hold was ended or an erasure stopped; None if it was not."""
@@ -405,9 +446,8 @@ class StudyNotes:
             return ErasureState.STOPPED
         if self._is_void(erasure.note):
             return ErasureState.HELD
-        if erasure.digest in self._over and not any(
-            approval.by_founder for approval in self.about(erasure.digest, Act.APPROVE)
-        ):
+        is_over = erasure.batch.over if erasure.batch else erasure.digest in self._over
+        if is_over and not self.approvals(erasure):
             return ErasureState.WAITING
         return ErasureState.APPLIES
 
@@ -470,12 +510,3 @@ class StudyNotes:
             else:
                 found = replace(was, whole=True)
         return found
-
-
-def is_over_limit(counted_s: int, others_s: Sequence[int]) -> bool:
-    """Whether an erasure at this time exceeds `ERASURES_AN_HOUR`.
-
-    `others_s` are the times of the same member's other erasures that needed no founder, sorted.
-    """
-    within = bisect_right(others_s, counted_s) - bisect_right(others_s, counted_s - HOUR_S)
-    return within >= ERASURES_AN_HOUR

@@ -221,8 +221,8 @@ class AuditLog:
 
     def _signed_digests(self) -> list[StudyNote]:
         """The digests that members know, the oldest first."""
-        found = (signed.note for signed in self._notes.table.notes.all(Act.RECORDED))
-        return sorted((note for note in found if note.by == self._node), key=lambda n: n.at_s)
+        found = self._notes.table.disk.recorded(self._node)
+        return sorted((signed.note for signed in found), key=lambda note: note.at_s)
 
     async def _sign_digest(self) -> None:
         """Give the newest digest to all members, once a day and if there are new entries."""

@@ -168,7 +168,7 @@ class AuditRequests(Component):
         context, members = self._context, self._context.roster.members()
 
         async def ask(link: Link) -> tuple[AccessState, bool, tuple[AccessView, ...]]:
-            is_old = members[link.peer].ignores_reader_lists
+            is_old = members[link.peer].is_before_0_4
             if wanted.listings and is_old:
                 return AccessState.UNSUPPORTED, False, ()
             answer = await request(link, wanted, FoundAccesses)

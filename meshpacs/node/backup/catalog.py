@@ -6,6 +6,7 @@ keeps their index rows, because the images alone do not say who owns them.
 """
 
 import sqlite3
+import weakref
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from enum import StrEnum
@@ -18,7 +19,7 @@ from meshpacs.archive.writers.restoring import SavedCorrection, SavedInstance
 from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
 from meshpacs.mesh.fetching.manifest import read_body, read_signed
-from meshpacs.mesh.signed_notes.note_sync import NoteTable
+from meshpacs.mesh.signed_notes.note_table import NoteTable
 from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, StudyNotes, notes_key, study_digest
 from meshpacs.node.backup.folder import INDEX, BackupFolder, BackupRecord, open_index
 from meshpacs.node.core.init_join import StoredIdentity
@@ -96,16 +97,17 @@ class Decisions(Frozen):
     def read(cls, path: Path | None, identity: StoredIdentity) -> "Decisions":
         """Read a backup's copy of the notes, if it has one."""
         node = identity.identity.node
-        with closing(sqlite3.connect(":memory:")) as con:
-            if path is not None:
-                with closing(open_index(path)) as stored:
-                    stored.backup(con)
-            table: NoteTable = NoteTable(
-                con,
-                lambda note: node in table.notes.line_of(note.by),
-                identity.roster.state.has_left,
-            )
-            return cls(table.notes, identity)
+        con = sqlite3.connect(":memory:", check_same_thread=False)
+        if path is not None:
+            with closing(open_index(path)) as stored:
+                stored.backup(con)
+        table: NoteTable = NoteTable(
+            con,
+            lambda note: node in table.notes.line_of(note.by),
+            identity.roster.state.has_left,
+        )
+        weakref.finalize(table.notes, con.close)  # batches are read as they are needed
+        return cls(table.notes, identity)
 
     @property
     def node(self) -> NodeId:

@@ -4,9 +4,10 @@ It has one connection, which one thread at a time uses. A transaction that has r
 disk.
 """
 
+import math
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
@@ -29,6 +30,9 @@ CLOSE_S = 0.2
 class SqliteStore:
     """A file that its first use opens or creates. Its methods are for trio tasks."""
 
+    CHECKED_AT_ONCE_BYTES = math.inf
+    """A larger file is not checked when it is opened, as that would delay a start; see `check`."""
+
     def __init__(self, path: Path, schema: str, pragmas: str = "") -> None:
         """`pragmas` run after the schema, outside of a transaction."""
         self._path = path
@@ -38,6 +42,8 @@ class SqliteStore:
         self._one_thread = trio.CapacityLimiter(1)
         self._closed = False
         self._was_damaged = False
+        self._is_checked = not path.exists() or path.stat().st_size <= self.CHECKED_AT_ONCE_BYTES
+        self._is_damaged = False
         self.exists = path.exists()
         """Whether the file was there at the start, or has been made since."""
 
@@ -55,7 +61,7 @@ class SqliteStore:
     def connect(self) -> sqlite3.Connection:
         """The connection, for the one thread that uses the file."""
         if self._connection is None:
-            con, self._was_damaged = open_sqlite(self._path, self.schema)
+            con, self._was_damaged = open_sqlite(self._path, self.schema, check=self._is_checked)
             con.executescript(self._pragmas)
             self._connection, self.exists = con, True
         return self._connection
@@ -67,7 +73,34 @@ class SqliteStore:
             async with self._one_thread:  # later transactions see `_closed`
                 pass
         if self._connection is not None:
-            await trio.to_thread.run_sync(self._connection.close)
+            await trio.to_thread.run_sync(self._disconnect)
+
+    def _disconnect(self) -> None:
+        self.connect().close()
+        if self._is_damaged:
+            set_aside(self._path)
+
+    async def check(self) -> None:
+        """Check a large file while it is in use. A damaged one is renamed when it is closed.
+
+        Raises:
+            IndexDamaged: it is damaged.
+        """
+
+        def work() -> None:
+            try:
+                with closing(sqlite3.connect(self._path)) as con:
+                    con.set_progress_handler(lambda: self._closed, 10_000)
+                    _check(con, self._path)
+            except sqlite3.Error as error:
+                raise disk_fault(error, self._path) from error
+
+        try:
+            if not self._is_checked:
+                await trio.to_thread.run_sync(work, abandon_on_cancel=True)
+        except IndexDamaged:
+            self._is_damaged = True
+            raise
 
     async def call(self, work: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> T:
         """`do` for a method of a table, which has the connection already."""
@@ -123,24 +156,29 @@ class SqliteStore:
         """Called in the thread when changes were undone, before the next transaction begins."""
 
 
-def open_sqlite(path: Path, schema: str) -> tuple[sqlite3.Connection, bool]:
+def open_sqlite(path: Path, schema: str, *, check: bool = True) -> tuple[sqlite3.Connection, bool]:
     """Open or create the file. A damaged one is renamed, and the result says so."""
     try:
-        return _connected(path, schema), False
+        return _connected(path, schema, check=check), False
     except IndexDamaged:
-        for suffix in ("", "-wal", "-shm"):
-            with suppress(FileNotFoundError):
-                damaged = path.with_name(path.name + suffix)
-                replace_file(damaged, damaged.with_name(f"{damaged.name}.damaged"))
-        log.warning("store_begun_anew", file=str(path))
-        return _connected(path, schema), True
+        set_aside(path)
+        return _connected(path, schema, check=check), True
 
 
-def _connected(path: Path, schema: str) -> sqlite3.Connection:
+def set_aside(path: Path) -> None:
+    """Rename a damaged file that is closed, so that it is made anew."""
+    for suffix in ("", "-wal", "-shm"):
+        with suppress(FileNotFoundError):
+            damaged = path.with_name(path.name + suffix)
+            replace_file(damaged, damaged.with_name(f"{damaged.name}.damaged"))
+    log.warning("store_begun_anew", file=str(path))
+
+
+def _connected(path: Path, schema: str, *, check: bool) -> sqlite3.Connection:
     try:
         con = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=5.0)
         try:
-            _prepare(con, path, schema)
+            _prepare(con, path, schema, check=check)
             path.chmod(0o600)  # its UIDs can identify patients
             sync_folder(path.parent)
         except BaseException:
@@ -151,13 +189,18 @@ def _connected(path: Path, schema: str) -> sqlite3.Connection:
     return con
 
 
-def _prepare(con: sqlite3.Connection, path: Path, schema: str) -> None:
-    con.execute(FULL_FLUSH)
-    con.execute("PRAGMA journal_mode = WAL")
-    con.execute("PRAGMA synchronous = FULL")
+def _check(con: sqlite3.Connection, path: Path) -> None:
     (found,) = con.execute("PRAGMA quick_check(1)").fetchone()
     if found != "ok":
         raise IndexDamaged("{path} is damaged.").format(path=path)
+
+
+def _prepare(con: sqlite3.Connection, path: Path, schema: str, *, check: bool) -> None:
+    con.execute(FULL_FLUSH)
+    con.execute("PRAGMA journal_mode = WAL")
+    con.execute("PRAGMA synchronous = FULL")
+    if check:
+        _check(con, path)
     if not con.execute("SELECT 1 FROM sqlite_schema").fetchone():
         # By this number a backup tells a file that was made anew from the one that it has.
         schema += f"\nPRAGMA application_id = {wall_us() % 2**31};"

@@ -7,6 +7,7 @@ import re
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 
 import trio
 
@@ -23,10 +24,11 @@ from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
-from meshpacs.mesh.signed_notes import erasure_steps
+from meshpacs.mesh.signed_notes import batches, erasure_steps
 from meshpacs.mesh.signed_notes.study_notes import (
     ALL_VERSIONS,
     AUTOMATIC,
+    STOPPABLE_S,
     WITHDRAWALS,
     Act,
     Erasure,
@@ -127,7 +129,7 @@ class ErasedCopies(Component):
                 postponed = await self._hide_erased()
                 hidden = await self._context.executor.read(self._hidden)
                 table = self._store.table
-                uids = await self._store.call(table.study_uids) if hidden else {}
+                uids = await self._store.call(table.study_uids, hidden) if hidden else {}
                 for study in hidden:
                     with logged("erasures_not_applied"):
                         await self._finish(study, uids.get(study, ""))
@@ -146,7 +148,7 @@ class ErasedCopies(Component):
     def _find_erased(self) -> dict[str, Digest]:
         """The erased studies that are here or were fetched in part. Runs in a worker thread."""
         archive, notes, digest = self._context.archive, self._store.table.notes, self._store.digest
-        if not any(map(notes.all, WITHDRAWALS)):
+        if not self._store.table.count((*WITHDRAWALS, Act.BATCH)):
             return {}
         uids = [*archive.study_uids(), *(uid for _, uid, _ in archive.hidden.stages())]
         uids += {loss.study_uid for loss in archive.losses()}
@@ -205,6 +207,7 @@ class ErasedCopies(Component):
                 return False
             if count:
                 log.info("study_hidden", study=study_uid, instances=count)
+                self._exchange.applied_studies += 1
                 await self._store.call(self._store.table.reset_hours, study)
                 acts = {each.note.act for each in self._store.table.notes.erasures(study)}
                 reason = "erased at all clinics"
@@ -370,10 +373,11 @@ class ErasedCopies(Component):
         for path in (*self._context.archive.hidden.damaged_index(), *home.damaged_with_patients()):
             with disk_faults(path):
                 written_s = path.stat().st_mtime
+                whole = table.disk.batches(since_s=int(written_s) - STOPPABLE_S)
+                erasures = chain(*map(table.notes.all, WITHDRAWALS), whole)
                 if any(
                     written_s < erasure_steps.delete_s(table, [each], now_s) <= now_s
-                    for act in WITHDRAWALS
-                    for each in table.notes.all(act)
+                    for each in erasures
                     if table.notes.hides(each) and not table.notes.holds(each.note.about)
                 ):
                     remove_file(path)
@@ -381,14 +385,20 @@ class ErasedCopies(Component):
     async def _sign_receipts(self, postponed: Collection[Digest]) -> None:
         """Sign receipts for the copies here, and send them to the erasing members."""
         node = self._context.node
-        due = await self._context.executor.read(
-            lambda: erasure_steps.due_receipts(
-                self._store.table.notes, node, postponed, self._hidden()
-            )
-        )
+        table, read = self._store.table, self._context.executor.read
+        hidden = await read(self._hidden)
+        due = await read(erasure_steps.due_receipts, table.notes, node, postponed, hidden)
         for each in due:
             last = self._store.table.notes.receipt(each.erasure, node)
             after_s = 0 if last is None else last.note.at_s
             about = each.erasure.digest
             await self._store.write(each.act, about, number=each.number, after_s=after_s)
-        self._exchange.contact({NodeId(each.erasure.note.by): None for each in due})
+        signers = {NodeId(each.erasure.note.by): None for each in due}
+        for batch, progress in await read(
+            erasure_steps.due_batch_receipts, table, node, {*postponed}, hidden
+        ):
+            last = table.disk.batch_receipt(batch.digest, node)
+            after_s, sealed = 0 if last is None else last.note.at_s, batches.pack_progress(progress)
+            await self._store.write(Act.BATCH_RECEIPT, batch.digest, sealed=sealed, after_s=after_s)
+            signers[NodeId(batch.note.by)] = None
+        self._exchange.contact(signers)

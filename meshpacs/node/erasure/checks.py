@@ -6,6 +6,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S
 from meshpacs.node.core.checks import day_of
+from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.erasure.views import ErasureView
 from meshpacs.node.study_state.views import ReceiptState
 
@@ -18,15 +19,16 @@ def erasure_problems(
     *,
     is_founder: bool,
 ) -> Iterator[Problem]:
-    waiting = [erasure for erasure in erasures if erasure.state == "waiting"]
-    if waiting:
+    if waiting := sum(erasure.studies for erasure in erasures if erasure.state == "waiting"):
         yield Problem(
             Health.DEGRADED if is_founder else Health.FINE,
             phrase(
                 "{erasures} for the founding clinic's approval, as there were more than 20 in an "
                 "hour.",
                 erasures=counted(
-                    len(waiting), "erasure or restriction waits", "erasures or restrictions wait"
+                    waiting,
+                    "erasure or restriction waits",
+                    "erasures or restrictions wait",
                 ),
             ),
             "`meshpacs erase --list` shows them. Approve each there with --approve, or --stop it.",
@@ -39,6 +41,19 @@ def erasure_problems(
             "hidden, and are not deleted.",
             "`meshpacs hold --list` shows the legal holds.",
         ).format(names=names, studies=counted(len(held), "study", "studies"))
+    older = {
+        receipt.name
+        for erasure in erasures
+        if erasure.state == "applies" and erasure.reason == EraseReason.EXPIRED
+        for receipt in erasure.receipts
+        if receipt.state is ReceiptState.UNSUPPORTED
+    }
+    if older:
+        yield Problem(
+            Health.DEGRADED,
+            "The release at {names} is too old to erase its copies of expired studies.",
+            "Ask there to update. The node then erases them by itself.",
+        ).format(names=", ".join(sorted(older)))
     times: dict[tuple[NodeId, str, ReceiptState], list[Micros]] = {}
     for erasure in erasures:
         for receipt in erasure.receipts if erasure.state == "applies" else ():
@@ -47,7 +62,7 @@ def erasure_problems(
             ):
                 continue
             member = receipt.node, receipt.name, receipt.state
-            times.setdefault(member, []).append(receipt.at_us or erasure.at_us)
+            times.setdefault(member, []).extend([receipt.at_us or erasure.at_us] * erasure.studies)
     for (node, name, state), since in times.items():
         if state not in UNFINISHED:
             continue

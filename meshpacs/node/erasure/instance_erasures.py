@@ -4,7 +4,8 @@ from collections.abc import Collection
 
 from meshpacs.common.ids import Digest
 from meshpacs.mesh.signed_notes.study_notes import ERASURES
-from meshpacs.node.erasure.mesh_erasure import ID_CHARACTERS, Erasures
+from meshpacs.node.erasure.erasure_list import ID_CHARACTERS
+from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.signed_notes.store import NoteStore
 
 

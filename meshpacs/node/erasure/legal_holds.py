@@ -112,7 +112,7 @@ class LegalHolds:
         return await self._hold_views(found)
 
     async def _hold_views(self, found: Collection[SignedNote]) -> tuple[HoldView, ...]:
-        uids = await self._store.call(self._store.table.study_uids)
+        uids = await self._store.call(self._store.table.study_uids, [e.note.about for e in found])
         if any(hold.note.about not in uids for hold in found):  # another clinic placed the hold
             archive, digest = self._context.archive, self._store.digest
             uids |= await self._context.executor.read(

@@ -1,50 +1,50 @@
-"""`Erasures`: signs, stops and lists erasures (PROTOCOL 11); see also `apply_erasures.py`."""
+"""`Erasures`: signs, approves and stops erasures (PROTOCOL 11); see also `apply_erasures.py`."""
 
+import re
 from calendar import timegm
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Collection
 from datetime import date
-from functools import cache, partial
+from functools import partial
 
 import trio
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.ids import SECOND
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.selection import Selection
-from meshpacs.mesh.signed_notes.erasure_steps import ERASE_OFFSET_S, delete_s
+from meshpacs.mesh.signed_notes.batches import PREFIX_BYTES, erasures_in
+from meshpacs.mesh.signed_notes.erasure_steps import ERASE_OFFSET_S
 from meshpacs.mesh.signed_notes.study_notes import (
     END_OF_TIME_S,
     MOST_PARTS,
+    STOPPABLE_S,
     WITHDRAWALS,
     Act,
     ErasureState,
     SignedNote,
     erasure_scope,
-    parts_of,
 )
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.apply_erasures import ErasedCopies
+from meshpacs.node.erasure.erasure_list import ID_CHARACTERS, ErasureList, erasure_id
 from meshpacs.node.erasure.erasure_plan import ErasurePlan, patients_of, plan_erasure
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.patient_traces import PatientTraces
 from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
-from meshpacs.node.erasure.views import EraseView, ErasureView, ExpiredErasure, Laboratories
+from meshpacs.node.erasure.views import EraseView, ErasureView
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
-from meshpacs.node.study_state.receipts import Receipts
 
 MANIFESTS_AHEAD = 8
 """Further manifest versions that an erasure covers, as some may be signed while it is written. The
 next version has a higher number."""
-
-ID_CHARACTERS = 16
 
 
 class Erasures(Component):
@@ -58,11 +58,10 @@ class Erasures(Component):
     _ownership: Ownership
     _audit: AuditLog
     _traces: PatientTraces
+    listing: ErasureList
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
-        self.laboratories: Callable[..., Awaitable[Mapping[str, Laboratories]]]
-        """`SentStudies.laboratories`, which is created later."""
 
     async def erase(
         self,
@@ -101,7 +100,7 @@ class Erasures(Component):
         plan = await self._context.executor.read(
             lambda: plan_erasure(self._context, self._ownership, selection, seen, rejected=rejected)
         )
-        old = set(self._exchange.unsupporting)
+        old = {*self._exchange.unsupporting, *self._exchange.overfull(self._context.node)}
         if not plan.is_known_to_all(self._context.node):
             old |= self._context.outdated_members()
         name_of, traces = self._context.name_of, await self._traces.find(plan)
@@ -120,7 +119,7 @@ class Erasures(Component):
             patients=await patients_of(self._context, plan) if may_name else (),
             owners=tuple(map(name_of, plan.owners)),
             former_owners=tuple(map(name_of, filter(self._ownership.has_left, plan.owners))),
-            laboratories=(await self.laboratories([study_uid], is_planned=True))[study_uid],
+            laboratories=(await self.listing.laboratories([study_uid], is_planned=True))[study_uid],
             traces=traces.view,
             names=self._context.names(),
         )
@@ -128,11 +127,11 @@ class Erasures(Component):
             return view
         kept_s = 0
         if not rejected:
-            await self._check_clock()
+            await self.check_clock()
             self._holds.check_not_held(study_uid)  # again: a hold may have come meanwhile
         elif until := await self._retention.kept_until(study_uid):
             kept_s = timegm(date.fromisoformat(until).timetuple()) + 2 * 24 * 3600  # in any zone
-        notes = await self._sign(plan, reason, max(0, min(kept_s, END_OF_TIME_S)))
+        notes = await self.sign(plan, reason, max(0, min(kept_s, END_OF_TIME_S)))
         waiting = any(self._state(each) is ErasureState.WAITING for each in notes)
         log.info("erasure_signed", study=study_uid, reason=reason, waiting=waiting)
         if waiting or not plan.covered:  # else it is audited when its images are hidden
@@ -140,47 +139,14 @@ class Erasures(Component):
         await self.erased_copies.apply()
         self._exchange.contact()
         await self._traces.remove(traces)
-        ids = tuple(each.digest.hex()[:ID_CHARACTERS] for each in notes)
+        ids = tuple(map(erasure_id, notes))
         return replace(view, erased=not waiting, waiting=waiting, ids=ids)
-
-    async def erase_expired(self, study_uids: Collection[str]) -> ExpiredErasure:
-        """Erase the given studies whose retention period has ended.
-
-        Raises:
-            LocalFault: no retention period is configured, or the clock is wrong.
-        """
-        expired = {each.study_uid for each in await self._retention.expired()}
-        await self._check_clock()
-        notes: dict[str, list[SignedNote]] = {}
-        left = dict.fromkeys({*study_uids} - expired, "Its retention period has not ended.")
-        for uid in sorted(expired.intersection(study_uids)):
-            try:
-                self._holds.check_not_held(uid)
-                await self._retention.check(uid)  # checks each patient in the study
-                plan = await self._context.executor.read(
-                    plan_erasure, self._context, self._ownership, Selection(uid)
-                )
-                traces = await self._traces.find(plan)
-                notes[uid] = await self._sign(plan, EraseReason.EXPIRED, 0)
-                await self._traces.remove(traces)
-            except LocalFault as fault:
-                left[uid] = fault.what
-                continue
-            if plan.owners:
-                owners = ", ".join(map(self._context.name_of, plan.owners))
-                left[uid] = f"It stays until it is also erased by {owners}."
-        await self.erased_copies.apply()
-        self._exchange.contact()
-        waiting = {
-            uid for uid, some in notes.items() if ErasureState.WAITING in map(self._state, some)
-        }
-        erased = notes.keys() - waiting - left.keys()
-        return ExpiredErasure(tuple(sorted(erased)), tuple(sorted(waiting)), left)
 
     def _state(self, erasure: SignedNote) -> ErasureState:
         return self._store.table.notes.state(erasure)
 
-    async def _check_clock(self) -> None:
+    async def check_clock(self) -> None:
+        """Check the clock before an erasure, and wait for the next second."""
         if not await self.erased_copies.is_clock_right(ERASE_OFFSET_S):
             raise LocalFault(
                 "This node's clock differs from those of other clinics by more than 5 minutes.",
@@ -189,7 +155,7 @@ class Erasures(Component):
         # The present instances must be older than the note's time, which has whole seconds.
         await trio.sleep(1 - self._context.clock.wall() % SECOND / SECOND)
 
-    async def _sign(self, plan: ErasurePlan, reason: str, kept_s: int) -> list[SignedNote]:
+    async def sign(self, plan: ErasurePlan, reason: str, kept_s: int) -> list[SignedNote]:
         """Sign the notes of an erasure. A founder approves them at once.
 
         For a whole study, the archive records the last erased manifest version before the note is
@@ -205,7 +171,7 @@ class Erasures(Component):
             at_s += 1
         for origin, names in plan.names.items():
             if origin == node and not names:
-                version = await self._context.executor.write(self._end_manifest, study_uid)
+                version = await self._context.executor.write(self.end_manifests, [study_uid])
                 write = partial(store.write, Act.ERASE, number=version)
             else:
                 as_founder = not self._ownership.is_ours(origin)
@@ -218,12 +184,15 @@ class Erasures(Component):
                 await store.write(Act.APPROVE, each.digest, as_founder=True)
         return notes
 
-    def _end_manifest(self, study_uid: str) -> int:
+    def end_manifests(self, study_uids: Collection[str]) -> int:
         """Record and return the last own manifest version that is erased. For worker threads."""
-        self._services.manifest_store.signed(study_uid)
-        version, _ = self._context.archive.manifests(study_uid)[self._context.node]
-        self._context.archive.hidden.note_erasure(study_uid, version + MANIFESTS_AHEAD)
-        return version + MANIFESTS_AHEAD
+        archive, version = self._context.archive, 0
+        for uid in study_uids:
+            self._services.manifest_store.signed(uid)
+            version = max(version, archive.manifests(uid)[self._context.node][0] + MANIFESTS_AHEAD)
+        for uid in study_uids:
+            archive.hidden.note_erasure(uid, version)
+        return version
 
     async def stop(self, which: str) -> tuple[ErasureView, ...]:
         """Stop the erasures of a study, or one by its id: hidden copies are shown again.
@@ -252,7 +221,7 @@ class Erasures(Component):
         """Apply, publish and audit a decision about erasures."""
         await self.erased_copies.apply()
         self._exchange.contact()
-        views = await self._erasure_views(found)
+        views = await self.listing.views(found)
         for study_uid in dict.fromkeys(view.study_uid for view in views):
             self._audit.note(Event.CHANGED, study_uid, detail=how)
         return views
@@ -273,7 +242,8 @@ class Erasures(Component):
                 "Only the node that founded the mesh can do this; ask its operator.",
             )
         for erasure in found:
-            await self._store.write(Act.APPROVE, erasure.digest, as_founder=True)
+            act = Act.BATCH_APPROVE if erasure.note.act == Act.BATCH else Act.APPROVE
+            await self._store.write(act, erasure.digest, as_founder=True)
         return await self._decided(found, "erasure approved")
 
     async def _find(self, which: str, *states: ErasureState) -> list[SignedNote]:
@@ -281,24 +251,26 @@ class Erasures(Component):
 
         "expired" stands for all with that reason.
         """
-        digest, notes = self._store.digest(which), self._store.table.notes
-        named = {
-            (each.note.about, each.note.at_s)
-            for each in self._withdrawals()
-            if each.digest.hex()[:ID_CHARACTERS] == which
-        }
-        found = [
-            erasure
-            for erasure in self._withdrawals()
-            if notes.state(erasure) in states
-            if erasure.note.about == digest
-            or erasure.digest.hex()[:ID_CHARACTERS] == which
-            or (
-                erasure.note.act == Act.WITHDRAW
-                and (erasure.note.about, erasure.note.at_s) in named
+        digest, table = self._store.digest(which), self._store.table
+
+        def search() -> list[SignedNote]:
+            single = self.listing.withdrawals()
+            if which == EraseReason.EXPIRED:  # of the batches only those that can still matter
+                recent = table.disk.batches(since_s=self._store.now_s - STOPPABLE_S)
+                whole = dict.fromkeys((*table.disk.unfinished(), *recent))
+                return [each for each in (*single, *whole) if each.note.reason == which]
+            named = {(e.note.about, e.note.at_s) for e in single if erasure_id(e) == which}
+            same = (
+                each
+                for each in single
+                if erasure_id(each) == which
+                or (each.note.act == Act.WITHDRAW and (each.note.about, each.note.at_s) in named)
             )
-            or erasure.note.reason == which == EraseReason.EXPIRED
-        ]
+            return [*table.notes.about(digest, *WITHDRAWALS), *same, *self._in_batches(which)]
+
+        found = await trio.to_thread.run_sync(
+            lambda: [each for each in search() if table.notes.state(each) in states]
+        )
         # A study that is erased and restricted stays restricted.
         found = [each for each in found if each.note.act != Act.RESTRICT] or found
         if not found:
@@ -309,6 +281,14 @@ class Erasures(Component):
             await self._store.name_study(which)
         return found
 
+    def _in_batches(self, which: str) -> list[SignedNote]:
+        """The batch with this id, or the erasure of one of its studies."""
+        if not re.fullmatch("[0-9a-f]" * ID_CHARACTERS, which):
+            return []
+        found = self._store.table.disk.batches_beginning(bytes.fromhex(which)[:PREFIX_BYTES])
+        found += [each for batch in found for each in erasures_in(batch)]
+        return [each for each in found if erasure_id(each) == which]
+
     def is_restricted(self, study_uid: str) -> bool:
         """Whether another clinic has restricted the study to itself."""
         erasures = self._store.table.notes.erasures(self._store.digest(study_uid))
@@ -317,68 +297,3 @@ class Erasures(Component):
     def is_erased(self, study_uid: str) -> bool:
         """Whether the study was erased. It may have been stored again."""
         return bool(self._store.table.notes.erasures(self._store.digest(study_uid)))
-
-    # ------------------------------------------------------------ lists
-
-    async def erasures(self) -> tuple[ErasureView, ...]:
-        """All erasures and restrictions, the newest first, with the receipts of all members."""
-        return await self._erasure_views(self._withdrawals())
-
-    def _withdrawals(self) -> list[SignedNote]:
-        return [each for act in WITHDRAWALS for each in self._store.table.notes.all(act)]
-
-    async def own_restrictions(self, study_uids: Collection[str]) -> tuple[ErasureView, ...]:
-        """This node's restrictions of these studies, with the receipts of all members."""
-        notes, node = self._store.table.notes, self._context.node
-        found = [
-            each
-            for study_uid in study_uids
-            for each in notes.about(self._store.digest(study_uid), Act.RESTRICT)
-            if each.note.by == node and notes.ended_s(each) is None
-        ]
-        return await self._erasure_views(found)
-
-    async def open_erasures(self) -> tuple[ErasureView, ...]:
-        """Erasures of this node, and others that wait for a founder or could not be done here."""
-        node, notes = self._context.node, self._store.table.notes
-
-        def is_open(erasure: SignedNote) -> bool:
-            receipt = notes.receipt(erasure, node)
-            return (
-                self._is_ours(erasure)
-                or (erasure.by_founder and self._context.is_founder)
-                or (receipt is not None and receipt.note.act == Act.POSTPONED)
-                or notes.state(erasure) is ErasureState.WAITING
-            )
-
-        found = await trio.to_thread.run_sync(
-            lambda: [erasure for erasure in self._withdrawals() if is_open(erasure)]
-        )
-        return await self._erasure_views(found)
-
-    async def _erasure_views(self, found: Collection[SignedNote]) -> tuple[ErasureView, ...]:
-        uids = await self._store.call(self._store.table.study_uids)
-        name_of, receipts = cache(self._context.name_of), Receipts(self._context, self._exchange)
-        holders = [each.node for each in self._context.roster.members().values() if each.answers]
-        sent = await self.laboratories({uids.get(each.note.about, "") for each in found})
-
-        def view(erasure: SignedNote) -> ErasureView:
-            by, holds = NodeId(erasure.note.by), self._store.table.notes.holds(erasure.note.about)
-            return ErasureView(
-                id=erasure.digest.hex()[:ID_CHARACTERS],
-                study_uid=uids.get(erasure.note.about, ""),
-                node=by,
-                name=name_of(by),
-                reason=erasure.note.reason,
-                at_us=erasure.note.at_s * SECOND,
-                delete_us=delete_s(self._store.table, [erasure], self._store.now_s) * SECOND,
-                state=self._store.table.notes.state(erasure).value,
-                receipts=tuple(receipts.of(erasure, each) for each in holders),
-                kept_by=name_of(self._ownership.owner_of(by)) * (erasure.note.act == Act.RESTRICT),
-                instances=len(parts_of(erasure.note)),
-                laboratories=sent[uids.get(erasure.note.about, "")],
-                held_by=tuple(sorted(name_of(hold.note.by) for hold in holds)),
-            )
-
-        ordered = sorted(found, key=lambda erasure: -erasure.note.at_s)
-        return await trio.to_thread.run_sync(lambda: tuple(map(view, ordered)))

@@ -5,6 +5,7 @@ entry for today or later is an appointment, and stays unless it is that of the e
 a performed step that is in progress today.
 """
 
+from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from functools import partial
 
@@ -42,13 +43,17 @@ class PatientTraces(Component):
     _store: NoteStore
     _performed: PerformedSteps
 
-    async def find(self, plan: ErasurePlan) -> Traces:
-        """The decisions and entries that name the patients of a study, and which of them go."""
+    async def find(self, plan: ErasurePlan, others: Collection[ErasurePlan] = ()) -> Traces:
+        """The decisions and entries that name the patients of a study, and which of them go.
+
+        `others` are signed together with `plan`.
+        """
         links, read = self._patients.decisions, self._context.executor.read
         entries = await trio.to_thread.run_sync(entry_files, self._context.home)
         if not (entries or links.all() or links.rejected() or self._performed.may_have_steps):
             return Traces(TracesView())
-        is_gone, today = partial(self._is_gone, plan), f"{datetime.now(UTC).astimezone():%Y%m%d}"
+        is_gone = partial(self._is_gone, {each.study_uid: each for each in (*others, plan)})
+        today = f"{datetime.now(UTC).astimezone():%Y%m%d}"
         is_whole = await read(partial(is_gone, plan.study_uid))
         decisions: dict[PatientLink, bool] = {}
         removed = {each: is_whole for each in entries if each.study_uid == plan.study_uid}
@@ -82,10 +87,10 @@ class PatientTraces(Component):
             frozenset(steps),
         )
 
-    def _is_gone(self, plan: ErasurePlan, study_uid: str) -> bool:
+    def _is_gone(self, plans: Mapping[str, ErasurePlan], study_uid: str) -> bool:
         """Whether nothing of a study is left after this erasure. Runs in a worker thread."""
         left = {entry for each in self._ownership.origins(study_uid).values() for entry in each}
-        if study_uid == plan.study_uid:
+        if plan := plans.get(study_uid):
             return not plan.owners and left <= {*plan.covered}
         # A holder may not have heard of an earlier erasure yet.
         erasure = self._store.erased(study_uid, self._context.node, restricted=False)

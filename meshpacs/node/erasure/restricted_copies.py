@@ -110,7 +110,7 @@ class RestrictedCopies(Component):
         archive, read = self._context.archive, self._context.executor.read
         if study == WITHOUT_CONSENT:
             return HiddenPart("", (await self._withheld_from(peer))[offset : offset + PART_BYTES])
-        study_uid = (await self._store.call(table.study_uids)).get(study, "")
+        study_uid = (await self._store.call(table.study_uids, [study])).get(study, "")
         lacks_consent = await read(lambda: study_uid in self.without_consent())
         if not study_uid or not (lacks_consent or table.notes.restrictions(study)):
             return HiddenPart("", b"")
@@ -136,8 +136,9 @@ class RestrictedCopies(Component):
             return peer in map(self._ownership.owner_of, origins)
 
         uids = await context.executor.read(lambda: {*filter(is_shared, self.without_consent())})
-        for uid in uids.difference((await store.call(store.table.study_uids)).values()):
-            await store.name_study(uid)
+        named = await store.call(store.table.study_uids, map(store.digest, uids))
+        if unnamed := uids.difference(named.values()):
+            await store.name_study(*unnamed)
         return b"".join(sorted(map(store.digest, uids)))
 
     # ------------------------------------------------------------ as the owner
@@ -181,7 +182,7 @@ class RestrictedCopies(Component):
         hidden = await trio.to_thread.run_sync(self._hidden_elsewhere)
         if not hidden:
             return
-        named = await self._store.call(table.study_uids)
+        named = await self._store.call(table.study_uids, {study for study, _ in hidden})
         uids = {study: named[study] for study, _ in hidden if study in named}
         count_here = partial(self._context.archive.instance_counts, uids.values())
         here = await self._context.executor.read(count_here)

@@ -1,9 +1,9 @@
 """Retention periods of this clinic's studies: `[retention]` in config.toml."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from datetime import date, datetime, timedelta
 
-from meshpacs.archive.index.search import START
+from meshpacs.archive.index.search import START, Position
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, tag_of
 from meshpacs.dataset.attributes import first_text as text_of
@@ -11,7 +11,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.views import ExpiredView
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.search.finder import ask_everyone
-from meshpacs.query.query import Query
+from meshpacs.query.query import Query, Row
 
 STUDY_DATE, BIRTH_DATE = tag_of("StudyDate"), tag_of("PatientBirthDate")
 
@@ -95,8 +95,10 @@ class Retention:
         )
         return max((day.isoformat() for day in days if day is not None), default="")
 
-    async def expired(self) -> tuple[ExpiredView, ...]:
+    async def expired(self, among: Collection[str] | None = None) -> tuple[ExpiredView, ...]:
         """This clinic's studies whose retention period has ended, the oldest first.
+
+        With `among`, only those of these studies.
 
         Raises:
             LocalFault: no time is configured.
@@ -106,23 +108,31 @@ class Retention:
             raise LocalFault(
                 "No retention period is configured.", "Set years under [retention] in config.toml."
             )
-        found = await self._context.executor.read(lambda: list(self._expired()))
+        found = await self._context.executor.read(lambda: list(self._expired(among)))
         return tuple(sorted(found, key=lambda each: (each.kept_until, each.study_uid)))
 
-    def _expired(self) -> Iterator[ExpiredView]:
+    def _expired(self, among: Collection[str] | None) -> Iterator[ExpiredView]:
         archive, config = self._context.archive, self._context.config.config
-        today, after = self._today(), START
-        latest = f"-{_after(today, -config.retention_years):%Y%m%d}"
-        query = Query(Level.STUDY, ((STUDY_DATE, (latest,)),))
-        while True:
-            page = archive.search_page(query, after)
-            for row in page.rows:
-                until = keep_until(row.record, config.retention_years, config.retention_birthday)
-                study_uid = text_of(row.record, STUDY_INSTANCE_UID)
-                if until is not None and until < today and self._ownership.owns(study_uid):
-                    yield ExpiredView(study_uid, until.isoformat())
-            if page.end is None:
-                return
+        today = self._today()
+        old = (STUDY_DATE, (f"-{_after(today, -config.retention_years):%Y%m%d}",))
+        if among is None:
+            rows = self._all_rows(Query(Level.STUDY, (old,)))
+        else:
+            queries = (
+                Query(Level.STUDY, (old, (STUDY_INSTANCE_UID, (uid,)))) for uid in among if uid
+            )
+            rows = (row for query in queries for row in archive.search(query).rows)
+        for row in rows:
+            until = keep_until(row.record, config.retention_years, config.retention_birthday)
+            study_uid = text_of(row.record, STUDY_INSTANCE_UID)
+            if until is not None and until < today and self._ownership.owns(study_uid):
+                yield ExpiredView(study_uid, until.isoformat())
+
+    def _all_rows(self, query: Query) -> Iterator[Row]:
+        after: Position | None = START
+        while after is not None:
+            page = self._context.archive.search_page(query, after)
+            yield from page.rows
             after = page.end
 
     def _today(self) -> date:

@@ -3,6 +3,8 @@
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.routes import Routes, SendEvents
 from meshpacs.node.core.view_json import Json, counts_json, member_json, to_json
+from meshpacs.node.erasure.erasure_list import ErasureList
+from meshpacs.node.erasure.expired_erasure import ExpiredStudies
 from meshpacs.node.erasure.leave_mesh import CopiesRemoval
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import StudyDeletion
@@ -12,10 +14,15 @@ from meshpacs.node.erasure.views import DeleteView, EraseView
 from meshpacs.node.ownership.owners import Ownership
 
 ROUTES = Routes()
-ROUTES.call("GET /v1/erasures", "erasures", Erasures.erasures, "erasures")
 ROUTES.call("POST /v1/erasures/stop", "erasures", Erasures.stop, "erasures")
 ROUTES.call("POST /v1/erasures/approve", "erasures", Erasures.approve, "erasures")
 ROUTES.call("GET /v1/holds", "holds", LegalHolds.holds, "holds")
+
+
+@ROUTES.add("GET /v1/erasures")
+async def _erasures(erasure_list: ErasureList, *, study_uid: str = "") -> object:
+    """Beyond 1,000 expired studies, an entry stands for a batch of `studies`."""
+    return {"erasures": await erasure_list.erasures(study_uid)}
 
 
 @ROUTES.add("POST /v1/delete")
@@ -47,8 +54,8 @@ async def _expired(deletion: StudyDeletion) -> object:
 
 
 @ROUTES.add("POST /v1/expired/erase")
-async def _erase_expired(erasures: Erasures, *, studies: tuple[str, ...]) -> object:
-    return await erasures.erase_expired(studies)
+async def _erase_expired(expired: ExpiredStudies, *, studies: tuple[str, ...]) -> object:
+    return await expired.erase(studies)
 
 
 @ROUTES.add("POST /v1/erase")

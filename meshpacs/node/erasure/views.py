@@ -44,6 +44,17 @@ class ExpiredErasure(Frozen):
     """Studies that wait for a founder's approval."""
     left: Mapping[str, str]
     """The reason for each study that stays."""
+    unsupporting: tuple[str, ...] = ()
+    """Clinics that keep their copies until they are updated."""
+
+
+class ErasedStudy(Frozen):
+    """An erasure that is in force."""
+
+    study_uid: str
+    instances: int
+    """The number of erased instances; 0 if it is about the whole study."""
+    is_ours: bool
 
 
 class Laboratories(Frozen):
@@ -84,6 +95,8 @@ class ErasureView(Frozen):
     kept_by: str = ""
     """For a restriction: the owner, which keeps its copy."""
     laboratories: Laboratories = Laboratories()
+    studies: int = 1
+    """More than 1 for a batch of expired studies, which has no `study_uid`."""
 
 
 class ErasedPatient(Frozen):

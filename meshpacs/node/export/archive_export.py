@@ -173,11 +173,10 @@ class ArchiveExport:
 
     async def _read_decisions(self) -> None:
         self._erased = {}
-        for each in await self._node.erasures.erasures():
-            if each.study_uid and not each.kept_by and each.state in ("applies", "held"):
-                self._erased[each.study_uid] = self._erased.get(each.study_uid, 0) + each.instances
-                if self._node.ownership.is_ours(each.node):
-                    self._erased_here.add(each.study_uid)
+        for each in await self._node.erasures.listing.erased_studies():
+            self._erased[each.study_uid] = self._erased.get(each.study_uid, 0) + each.instances
+            if each.is_ours:
+                self._erased_here.add(each.study_uid)
         conflicts = await self._read(self._archive.conflicts)
         self._inactive = Counter(each.study_uid for each in conflicts if not each.equal)
         self._restricted = await self._read(self._node.recipients.kept_inside)

@@ -70,7 +70,7 @@ class HealthReporter(Component):
         peers, copies = await self._status.peers(), await self._copies.overview()
         erasures: Sequence[ErasureView] = ()
         with suppress(MeshError):  # `status` reports errors of the disk
-            erasures = await self._erasures.open_erasures()
+            erasures = await self._erasures.listing.open_erasures()
         now_us = self._context.clock.wall()
         s3 = self._context.archive.s3
         grows = not (s3.is_on and self._context.config.config.s3 and s3.files.is_key_saved())

@@ -208,7 +208,8 @@ class Objections(Component):
         """
         store, node = self._store, self._context.node
         await trio.to_thread.run_sync(self._apply_patient_notes)
-        named = await store.call(store.table.study_uids)
+        noted = (each.note.about for each in store.table.notes.all(self.STUDY_ACT))
+        named = await store.call(store.table.study_uids, noted)
         self._studies.refresh(named)
         await self._object_again(await self.coverage())
         if self._ownership.owner_of(node) != node:

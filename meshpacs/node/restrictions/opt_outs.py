@@ -4,7 +4,6 @@ from collections.abc import Collection, Iterator
 from math import inf
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.members import version_number
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.signed_notes.study_notes import Act
@@ -14,9 +13,6 @@ from meshpacs.node.restrictions.former_files import move_opt_outs
 from meshpacs.node.restrictions.objections import Objections
 from meshpacs.node.restrictions.patient_studies import Coverage, StudiesWhere
 from meshpacs.node.restrictions.table import Purpose
-
-BINDS_SINCE = (0, 4)
-"""The first release that obeys the opt-outs of other clinics."""
 
 
 class OptOuts(Objections):
@@ -73,7 +69,7 @@ class OptOuts(Objections):
         noted = (table.notes.about(self._store.digest(uid), Act.OPT_OUT) for uid in study_uids)
         signed_s = max(max(map(table.learnt_s, each), default=inf) for each in noted)
         members, others = context.roster.members(), context.other_archives()
-        older = {n for n in others if () < version_number(members[n].version) < BINDS_SINCE}
+        older = {n for n in others if members[n].is_before_0_4}
         waiting = {each for each in others if table.compared_s(each) < signed_s} - older
         return (
             tuple(sorted(map(context.name_of, waiting))),
@@ -81,7 +77,7 @@ class OptOuts(Objections):
         )
 
     def problems(self) -> Iterator[Problem]:
-        if self.entries() and not self._store.table.can_sign(self._context.node, Act.OPT_OUT):
+        if self.entries() and not self._store.can_sign(Act.OPT_OUT):
             yield Problem(
                 Health.DEGRADED,
                 "This clinic has signed the maximum number of notes about opt-outs. Further ones "
@@ -90,7 +86,7 @@ class OptOuts(Objections):
             )
 
     async def _write_note(self, study_uid: str, sealed: bytes) -> bool:
-        if can_sign := self._store.table.can_sign(self._context.node, Act.OPT_OUT):
+        if can_sign := self._store.can_sign(Act.OPT_OUT):
             await self._store.name_study(study_uid)
             await self._store.write(Act.OPT_OUT, self._store.digest(study_uid), sealed=sealed)
         return can_sign

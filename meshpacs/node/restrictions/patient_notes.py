@@ -75,9 +75,7 @@ class PatientNotes:
         noted, signed = {entry for _, entry, _ in self._read()}, False
         own = {"own_issuer": self._context.config.config.issuer}
         for entry in (each for each in entries if each not in noted):
-            if self._act in OPT_OUTS and not self._store.table.can_sign(
-                self._context.node, self._act
-            ):
+            if self._act in OPT_OUTS and not self._store.can_sign(self._act):
                 break
             content = msgspec.json.encode(msgspec.to_builtins(entry) | own)
             if len(content) <= MOST_BYTES:

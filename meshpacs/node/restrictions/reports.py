@@ -136,7 +136,7 @@ class RestrictionReports(Component):
         self, view: RestrictionView, studies: Collection[str]
     ) -> RestrictionView:
         states: dict[str, set[ReceiptState]] = {}
-        notes = await self._erasures.own_restrictions(studies)
+        notes = await self._erasures.listing.own_restrictions(studies)
         for note in notes:
             for receipt in note.receipts:
                 if receipt.node != self._context.node:

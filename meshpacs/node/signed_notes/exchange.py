@@ -13,16 +13,18 @@ from functools import partial
 
 import trio
 
+from meshpacs.common.disk import IndexDamaged
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
+from meshpacs.common.limits import MAX_NOTES_PER_MEMBER
 from meshpacs.common.logger import log
 from meshpacs.common.members import Role
-from meshpacs.common.workers import Worker
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.signed_notes.erasure_steps import notes_needed_since
 from meshpacs.mesh.signed_notes.note_sync import NoteConversation, answer, compare_notes
-from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, WITHDRAWALS, Act, SignedNote
+from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, WITHDRAWALS, Act
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.signed_notes.store import NoteStore
@@ -72,6 +74,10 @@ class NoteExchange:
         self._count, self._signed_s = len(store.table.notes), self._newest_withdrawal_s()
         """The number of notes and the time of the newest own withdrawal, at the last step."""
         self.worker = Worker("note_exchange", self._contact_when_due, LINK_CHECK_S)
+        self.check_worker = Worker("notes_check", store.check, UNTIL_WOKEN, fatal=(IndexDamaged,))
+        """Ends the node if the notes are damaged, as it could show erased studies."""
+        self.applied_studies = 0
+        """Studies to which listeners have applied notes; for them to count."""
 
     def on_new(self, acts: Collection[Act], apply: Callable[[], Awaitable[None]]) -> None:
         """Call `apply` when a member has sent new notes with one of these acts."""
@@ -108,7 +114,7 @@ class NoteExchange:
         table, node = self.store.table, self._context.node
         acts = (*WITHDRAWALS, Act.OPT_OUT)
         own = (each for act in acts for each in table.notes.all(act) if each.note.by == node)
-        return max(map(table.learnt_s, own), default=0)
+        return max(map(table.learnt_s, (*own, *table.disk.batches(signer=node, most=1))), default=0)
 
     def contact(self, nodes: Iterable[NodeId] | None = None) -> None:
         """Compare notes with these members, or all, as soon as possible."""
@@ -154,8 +160,8 @@ class NoteExchange:
         known = len(self.store.table.notes)
         try:
             async with self._context.connections.bulk(peer) as link:
-                added = await self._compare(peer, link)
-            await self._apply_new(signed.note.act for signed in added)
+                acts = await self._compare(peer, link)
+            await self._apply_new(acts)
         except MeshError as fault:
             if isinstance(fault, PeerFault):
                 self._context.connections.report_fault(peer, fault.what)
@@ -174,6 +180,8 @@ class NoteExchange:
         applied here first, or a waiting answer could show a study that was erased meanwhile.
         """
         count = self._count_decisions()
+        if self.store.table.disk.has_batches:  # they are counted before they can be read
+            count = await self.store.call(self._count_decisions)
         if self._caught_up_s < self._missed_s() and count != self._applied:
             await self._apply_new(Act)
             self._applied = count
@@ -181,7 +189,7 @@ class NoteExchange:
         self._note_change()
 
     def _count_decisions(self) -> int:
-        return sum(len(self.store.table.notes.all(act)) for act in Act if act not in AUTOMATIC)
+        return self.store.table.count([act for act in Act if act not in AUTOMATIC])
 
     async def _apply_new(self, acts: Iterable[str]) -> None:
         """Apply new notes. Most are receipts and digests, which change nothing here."""
@@ -194,7 +202,7 @@ class NoteExchange:
             self.worker.start_soon(self._apply_new, new)
             raise
 
-    async def _compare(self, peer: NodeId, link: Link) -> tuple[SignedNote, ...]:
+    async def _compare(self, peer: NodeId, link: Link) -> frozenset[str]:
         store, now_s, withdrawals = self.store, self.store.now_s, self.store.withdrawals
         steps = compare_notes(store.table, store.reader(), now_s)
         request, added = await store.do(partial(_next, steps, None))
@@ -207,7 +215,7 @@ class NoteExchange:
             if isinstance(reply, messages.Unsupported):
                 member = self._context.roster.members().get(peer)
                 self.unsupporting[peer] = "" if member is None else member.version
-                return ()
+                return frozenset()
             request, added = await store.do(partial(_next, steps, reply))
         self.unsupporting.pop(peer, None)
 
@@ -236,15 +244,19 @@ class NoteExchange:
     async def catch_up(self) -> None:
         """Wait for the notes of a neighbour, unless this node had some since it was last cut off.
 
-        If none comes in time, continue without: the neighbours may be of older versions.
+        If none comes in time, continue without: the neighbours may be of older versions. As long
+        as notes are arriving or being applied, as after years, the time begins anew.
         """
         links, missed_s = self._control_links(), self._missed_s()
         if max(self._caught_up_s, self._gave_up_s) >= missed_s:
             return
         self.contact(link.peer for link in links)
-        with trio.move_on_after(CATCH_UP_S):
-            while self._caught_up_s < missed_s and self._can_tell(links):
-                await self._changed.wait()
+        progress = None
+        while progress != (progress := (len(self.store.table.notes), self.applied_studies)):
+            with trio.move_on_after(CATCH_UP_S):
+                while self._caught_up_s < missed_s and self._can_tell(links):
+                    await self._changed.wait()
+                break
         if self._caught_up_s < missed_s:
             self._gave_up_s = trio.current_time()
 
@@ -263,6 +275,12 @@ class NoteExchange:
         since_s = notes_needed_since(trio.current_time(), ())
         return not self._members() or self._caught_up_s >= since_s
 
+    def overfull(self, signer: bytes) -> list[NodeId]:
+        """The members whose older release takes no further notes of a signer."""
+        if self.store.table.signed_by(signer) <= MAX_NOTES_PER_MEMBER:
+            return []
+        return [node for node, each in self._context.roster.members().items() if each.is_before_0_4]
+
     def _control_links(self) -> list[Link]:
         links = self._context.connections.links()
         return [link for link in links if link.purpose is messages.LinkPurpose.CONTROL]
@@ -270,9 +288,9 @@ class NoteExchange:
 
 def _next(
     steps: NoteConversation, reply: Message | None, _con: object
-) -> tuple[Message | None, tuple[SignedNote, ...]]:
-    """The next request of a conversation; at the end None, and the new notes."""
+) -> tuple[Message | None, frozenset[str]]:
+    """The next request of a conversation; at the end None, and the acts of the new notes."""
     try:
-        return (next(steps) if reply is None else steps.send(reply)), ()
+        return (next(steps) if reply is None else steps.send(reply)), frozenset()
     except StopIteration as end:
         return None, end.value

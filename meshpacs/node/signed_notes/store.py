@@ -3,20 +3,27 @@
 A damaged file is renamed. Other members then send the notes again.
 """
 
-from collections.abc import Callable, Collection
+import sqlite3
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
+from threading import Lock
+from typing import Any
 
-from meshpacs.common.errors import LocalFault
+from meshpacs.common.disk import IndexDamaged, disk_fault
+from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import Digest, Micros, NodeId
 from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.signed_notes import study_notes
-from meshpacs.mesh.signed_notes.note_sync import SCHEMA, NoteTable, ReadNote
+from meshpacs.mesh.signed_notes.note_sync import ReadNote
+from meshpacs.mesh.signed_notes.note_table import SCHEMA, NoteTable
 from meshpacs.node.core.init_join import StoredIdentity
-from meshpacs.node.core.sqlite_store import SqliteStore
+from meshpacs.node.core.sqlite_store import SqliteStore, set_aside
 
 
 class NoteStore(SqliteStore):
+    CHECKED_AT_ONCE_BYTES = 8_000_000
+
     def __init__(
         self,
         path: Path,
@@ -34,9 +41,39 @@ class NoteStore(SqliteStore):
         self._borrowed = borrowed
         self._crypto = RosterCrypto(identity.identity, identity.roster)
         self._key = study_notes.notes_key(identity.secret, identity.mesh)
-        self.table = NoteTable(self.connect(), self._spares, self.has_left)
+        self._reading = Lock()
+        try:
+            self.table = self._load()
+        except IndexDamaged:
+            set_aside(path)
+            self.table = self._load()
         self.withdrawals = 0
         """Erasures, restrictions and opt-outs that this node has signed since its start."""
+
+    def _load(self) -> NoteTable:
+        con = self.connect()
+        try:
+            self._reader = sqlite3.connect(self._path, check_same_thread=False)
+            return NoteTable(con, self._spares, self.has_left, self._query)
+        except (sqlite3.Error, PeerFault) as error:
+            self._disconnect()
+            self._connection = None
+            if isinstance(error, PeerFault):
+                raise IndexDamaged("{path} is damaged.").format(path=self._path) from error
+            raise disk_fault(error, self._path) from error
+
+    def _query(self, statement: str, values: Sequence[object]) -> list[Any]:
+        """Read in any thread. A connection of its own does not wait for a commit."""
+        try:
+            with self._reading:
+                return self._reader.execute(statement, values).fetchall()
+        except sqlite3.Error as error:
+            raise disk_fault(error, self._path) from error
+
+    def _disconnect(self) -> None:
+        with self._reading:
+            self._reader.close()
+        super()._disconnect()
 
     def _spares(self, restriction: study_notes.StudyNote) -> bool:
         """Whether a restriction does not concern this node. For any thread."""
@@ -60,9 +97,18 @@ class NoteStore(SqliteStore):
         """The digest by which notes refer to a study."""
         return study_notes.study_digest(self._key, study_uid)
 
-    async def name_study(self, study_uid: str) -> None:
-        """Store the UID behind a study's digest, so that its notes can be shown to users."""
-        await self.do(lambda _: self.table.name_study(self.digest(study_uid), study_uid))
+    async def name_study(self, *study_uids: str) -> None:
+        """Store the UIDs behind the digests of studies, so that notes can be shown to users."""
+        await self.call(self.table.name_studies, {self.digest(uid): uid for uid in study_uids})
+
+    def signer(self, *, as_founder: bool = False) -> bytes:
+        """`by` of the notes that this node signs."""
+        founder = self._identity.founder
+        return founder.public if as_founder and founder else self._identity.identity.node
+
+    def can_sign(self, act: study_notes.Act, *, as_founder: bool = False) -> bool:
+        """Whether this node is below its limit of notes."""
+        return self.table.can_sign(self.signer(as_founder=as_founder), act, self.now_s)
 
     def erased(
         self, study_uid: str, origin: NodeId, *, restricted: bool = True
@@ -109,7 +155,7 @@ class NoteStore(SqliteStore):
         Raises:
             LocalFault: the signer has reached the limit of notes.
         """
-        node, founder = self._identity.identity.node, self._identity.founder
+        by, founder = self.signer(as_founder=as_founder), self._identity.founder
 
         def sign(context: bytes, body: bytes) -> bytes:
             if not as_founder:
@@ -117,28 +163,26 @@ class NoteStore(SqliteStore):
             assert founder is not None
             return founder.sign(context, self._identity.mesh, body)
 
-        by = founder.public if as_founder and founder is not None else node
-        note = study_notes.StudyNote(
-            by, act, about, max(at_s or self.now_s, after_s + 1), number, reason, sealed
-        )
-        signed = study_notes.write_note(note, sign, by_founder=as_founder)
-        while signed.digest in self.table.notes:  # e.g. a hold placed again within a second
-            note = replace(note, at_s=note.at_s + 1)
-            signed = study_notes.write_note(note, sign, by_founder=as_founder)
+        signed_s = max(at_s or self.now_s, after_s + 1)
 
-        def store() -> None:
-            if not self.table.can_sign(by, act):
+        def store(_con: object) -> study_notes.SignedNote:
+            if not self.can_sign(act, as_founder=as_founder):
                 raise LocalFault(
                     "This clinic has signed the maximum number of erasures, legal holds and "
                     "receipts.",
-                    "Join the mesh again with a new home, and import the old one's archive.",
+                    "The limit grows by 54 a day. Try again later, and check this host's clock.",
                 )
             now_s = self.now_s
+            note = study_notes.StudyNote(by, act, about, signed_s, number, reason, sealed)
+            signed = study_notes.write_note(note, sign, by_founder=as_founder)
+            while self.table.has(signed.digest):  # e.g. a hold placed again within a second
+                note = replace(note, at_s=note.at_s + 1)
+                signed = study_notes.write_note(note, sign, by_founder=as_founder)
             self.table.add([signed], now_s)
             # Or members would seem to have this note already.
-            if act in (*study_notes.WITHDRAWALS, study_notes.Act.OPT_OUT):
+            if act in (*study_notes.WITHDRAWALS, study_notes.Act.BATCH, study_notes.Act.OPT_OUT):
                 self.table.compare_again(now_s)
                 self.withdrawals += 1
+            return signed
 
-        await self.do(lambda _: store())
-        return signed
+        return await self.do(store)

@@ -17,6 +17,8 @@ class Receipts:
         self._exchange = exchange
         self._name_of = cache(context.name_of)
         self._outdated = context.outdated_members()
+        self._no_batches = {n for n, each in context.roster.members().items() if each.is_before_0_4}
+        self._overfull = cache(exchange.overfull)
 
     def of(self, erasure: SignedNote, node: NodeId) -> ReceiptView:
         """A member's receipt for an erasure, or why there is none."""
@@ -24,8 +26,11 @@ class Receipts:
         if (receipt := table.notes.receipt(erasure, node)) is not None:
             note = receipt.note
             return ReceiptView(node, name, ReceiptState(note.act), note.number, note.at_s * SECOND)
-        if node in self._exchange.unsupporting or (
-            erasure.note.act == Act.WITHDRAW and node in self._outdated
+        if (
+            node in self._exchange.unsupporting
+            or (erasure.note.act == Act.WITHDRAW and node in self._outdated)
+            or (erasure.batch and node in self._no_batches)
+            or node in self._overfull(erasure.note.by)
         ):
             return ReceiptView(node, name, ReceiptState.UNSUPPORTED)
         knows = {self._node, erasure.note.by}

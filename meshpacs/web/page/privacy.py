@@ -44,7 +44,7 @@ class PrivacyViews(Views):
             # Restrictions that apply have a list of their own, or are another clinic's matter.
             erasures=[
                 each
-                for each in await node.erasures.erasures()
+                for each in await node.erasure_list.erasures()
                 if not each.kept_by or each.state == "waiting"
             ],
             shown=SHOWN,
@@ -108,7 +108,7 @@ class PrivacyViews(Views):
     async def study(self, request: Request, error: MeshError | None = None) -> Response:
         node, uid = self._node, _study_in(request)
         state = await node.study_states.of(uid)
-        erasures = await node.erasures.erasures()
+        erasures = await node.erasure_list.erasures(uid)
         return self._writer.page(
             request,
             "privacy_study.html",
@@ -117,7 +117,7 @@ class PrivacyViews(Views):
             study=(await self._described(uid)).get(uid),
             state=state,
             holds=[each for each in await node.holds.holds() if each.study_uid == uid],
-            erasures=[each for each in erasures if each.study_uid == uid and not each.kept_by],
+            erasures=[each for each in erasures if not each.kept_by],
             founder=node.context.is_founder,
             hold_reasons=list(HoldReason),
             erase_reasons=list(EraseReason),

@@ -20,7 +20,8 @@ from meshpacs.mesh.signed_notes.erasure_steps import (
     is_clock_right,
     notes_needed_since,
 )
-from meshpacs.mesh.signed_notes.note_sync import NoteTable, answer, compare_notes
+from meshpacs.mesh.signed_notes.note_sync import answer, compare_notes
+from meshpacs.mesh.signed_notes.note_table import NoteTable
 from meshpacs.mesh.signed_notes.study_notes import (
     RECEIPTS,
     Act,

@@ -48,7 +48,7 @@ class ErasureRules:
         knowing = {
             peer: any(
                 self._heard_s.get((peer.node, erasure.digest), since_s) < since_s
-                and erasure.digest not in host.notes.notes
+                and host.notes.notes.get(erasure.digest) is None
                 for erasure in peer.withdrawing(uid, version)
             )
             for peer in host.linked()

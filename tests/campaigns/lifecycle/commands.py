@@ -352,6 +352,27 @@ async def erase_image(world: World, owner: Clinic, image: Image) -> None:
     await _erase(world, owner, [image], "--instance", image.uid)
 
 
+@step(1.5)
+async def erase_expired(world: World, owner: Clinic) -> None:
+    """The retention period of all studies ends, and a clinic erases its own by one batch."""
+    model = world.model
+    needs(has_command("expired", "--erase") and model.owned(owner))
+    await owner.configure("years", 1)
+    result = await owner.command("expired", "--erase", "--yes")
+    await owner.configure("years", 0)
+    if result.refused:
+        return
+    shared = [uid for uid, why in result.document["left"].items() if "also erased by" in why]
+    signed = {*result.document["erased"], *result.document["waiting"], *shared}
+    for study in sorted({each.study for each in world.patients if study_uid(each.study) in signed}):
+        erasure = model.decide("erase", owner, study)
+        model.end(model.decisions("correct", study), None)
+        for receipt in model.receipts:
+            if receipt.image.study == study and decides(world, owner, receipt):
+                receipt.erasures.append(erasure)
+    await world.settle()
+
+
 async def _erase(world: World, clinic: Clinic, images: list[Image], *options: str) -> None:
     model, study = world.model, images[0].study
     own = [each for each in model.receipts if each.image in images and decides(world, clinic, each)]

@@ -688,17 +688,17 @@ def test_erasures_are_listed_with_what_each_clinic_has_done(node: Served) -> Non
     assert "was stopped" in node.run("erase", "1.2.3", "--stop").stdout
     assert len(json.loads(node.run("erase", "1.2.3", "--approve", "--json").stdout)) == 1
     assert node.mesh.asked[-2:] == [("stop", "1.2.3"), ("approve", "1.2.3")]
-    for wrong in (["1.2.3"], ["--stop"], ["1.2.3", "--list"], ["1.2.3", "--stop", "--approve"]):
+    for wrong in (["1.2.3"], ["--stop"], ["--list", "--stop"], ["1.2.3", "--stop", "--approve"]):
         assert isinstance(node.run("erase", *wrong).exception, UsageError)
 
 
 def test_the_owner_of_a_restricted_study_is_not_listed_as_lacking_it(node: Served) -> None:
     receipts = [replace(each, state=ReceiptState.HEARD) for each in ERASURE.receipts]
 
-    async def erasures() -> tuple[object, ...]:
+    async def erasures(_study_uid: str) -> tuple[object, ...]:
         return (replace(ERASURE, reason="restricted", kept_by="Nord", receipts=tuple(receipts)),)
 
-    node.mesh.erasures.erasures = erasures
+    node.mesh.erasure_list.erasures = erasures
     assert node.run("erase", "--list").stdout.splitlines()[1:] == [
         "  applies to all clinics but its owner, Nord",
         "  No copy reported by Süd.",

@@ -2,6 +2,7 @@
 
 import sqlite3
 from contextlib import suppress
+from itertools import permutations
 
 import pytest
 
@@ -17,9 +18,17 @@ from meshpacs.mesh.protocol.messages import (
     NoteNames,
     Unsupported,
 )
+from meshpacs.mesh.signed_notes import batches, note_table
 from meshpacs.mesh.signed_notes import note_sync as note_book
-from meshpacs.mesh.signed_notes.note_sync import NoteTable, answer, compare_notes
-from meshpacs.mesh.signed_notes.study_notes import ERASURES_AN_HOUR, HOUR_S, Act, ErasureState
+from meshpacs.mesh.signed_notes.note_sync import answer, compare_notes
+from meshpacs.mesh.signed_notes.note_table import NoteTable
+from meshpacs.mesh.signed_notes.study_notes import (
+    ERASURES_AN_HOUR,
+    HOUR_S,
+    MOST_NOTE_BYTES,
+    Act,
+    ErasureState,
+)
 from tests.mesh.signed_notes.test_study_notes import (
     ERASE,
     KEY,
@@ -43,14 +52,14 @@ def notes_about(count: int, by: NodeId = NORTH, act: str = Act.HOLD, at_s: int =
 
 def compare(one: NoteTable, other: NoteTable) -> tuple[int, int]:
     """Let one node ask the other; return the new notes here, and the requests."""
-    conversation = compare_notes(one, read, NOW)
+    conversation, known = compare_notes(one, read, NOW), len(one.notes)
     request, requests = next(conversation), 1
     while True:
         reply, _ = answer(other, read, decode(encode(request)), NOW)
         try:
             request = conversation.send(decode(encode(reply)))
-        except StopIteration as end:
-            return len(end.value), requests
+        except StopIteration:
+            return len(one.notes) - known, requests
         requests += 1
 
 
@@ -61,12 +70,12 @@ def test_notes_survive_a_restart():
     assert table.add([ERASE, stop], NOW) == (ERASE, stop)
     assert table.add([ERASE], NOW + 1) == ()
     table.set_compared(SOUTH, NOW)
-    table.name_study(ERASE.note.about, "1.2.3")
+    table.name_studies({ERASE.note.about: "1.2.3"})
     again = NoteTable(con)
     assert again.notes.state(ERASE) is ErasureState.STOPPED
     assert again.learnt_s(ERASE) == NOW
     assert (again.compared_s(SOUTH), again.compared_s(NORTH)) == (NOW, 0)
-    assert again.study_uids() == {ERASE.note.about: "1.2.3"}
+    assert again.study_uids([ERASE.note.about, bytes(32)]) == {ERASE.note.about: "1.2.3"}
 
 
 @pytest.mark.parametrize("count", [0, 1, 500])
@@ -78,7 +87,7 @@ def test_two_members_have_the_same_notes_after_a_comparison(count, monkeypatch):
     other.add([*common, ERASE], NOW)
     assert compare(one, other)[0] == 1
     assert len(one.notes) == len(other.notes) == 51 + count
-    assert one.digests() == other.digests()
+    assert note_book.digests(one) == note_book.digests(other)
     assert compare(one, other) == (0, 1)
 
 
@@ -110,15 +119,85 @@ def test_a_thief_cannot_date_erasures_back():
     assert {table.notes.state(each) for each in older} == {ErasureState.WAITING}
 
 
+def batch_of(numbers, about=KEY, by=NORTH, origin=NORTH, at_s=NOW):
+    scope = batches.batch_scope(origin, (study_digest(KEY, f"1.2.{each}") for each in numbers))
+    return note(by, Act.BATCH, about, at_s, number=9, sealed=scope)
+
+
+def state_in(table, number):
+    (erasure,) = table.notes.about(study_digest(KEY, f"1.2.{number}"), Act.ERASE, Act.WITHDRAW)
+    return table.notes.state(erasure)
+
+
+def test_each_study_of_a_batch_counts_for_the_hourly_limit():
+    table = new_book()
+    table.add([batch_of(range(100, 115))], NOW)
+    table.add([batch_of(range(200, 206)), *notes_about(6, act=Act.ERASE)], NOW)
+    waiting = [n for n in (100, 200, 4, 5) if state_in(table, n) is ErasureState.WAITING]
+    assert waiting == [200, 5]
+    assert (table.allowance(NORTH, NOW), table.allowance(NORTH, NOW + HOUR_S)) == (0, 20)
+
+
+@pytest.mark.parametrize("order", [*permutations(range(4))])
+def test_batches_have_one_effect_in_any_order(order):
+    late, approved = batch_of([1], batches.ASKS_APPROVAL), batch_of(range(100, 240))
+    assert len(approved.packed) + len("expired") <= MOST_NOTE_BYTES
+    notes = [batch_of(range(10, 30)), late, approved]
+    notes.append(founder_note(Act.BATCH_APPROVE, approved.digest))
+    table = new_book()
+    for each in order:
+        table.add([notes[each]], NOW)
+    assert [state_in(table, n) for n in (10, 1, 239)] == ["applies", "waiting", "applies"]
+    assert [each.digest for each in table.disk.unfinished()] == [late.digest]
+    assert table.notes.erased(study_digest(KEY, "1.2.239"), NORTH).version == 9
+    assert table.notes.erased(study_digest(KEY, "1.2.240"), NORTH) is None
+
+
+def test_only_founders_approve_a_batch_and_only_its_origin_signs_one():
+    table, waiting = new_book(), batch_of([1], batches.ASKS_APPROVAL)
+    table.add([waiting, note(NORTH, Act.BATCH_APPROVE, waiting.digest)], NOW)
+    table.add([batch_of([2], by=SOUTH)], NOW)
+    assert [state_in(table, 1), state_in(table, 2)] == ["waiting", "stopped"]
+
+
+def test_a_batch_that_an_older_release_has_stored_applies_after_the_update():
+    con, batch = sqlite3.connect(":memory:"), batch_of(range(3))
+    con.executescript(note_table.SCHEMA)
+    for each in (batch, batch_of(range(100, 130))):
+        row = each.digest, each.packed, NOW
+        con.execute("INSERT INTO notes VALUES (NULL, ?1, ?2, 0, ?3, ?3, 0)", row)
+    for table in (NoteTable(con), NoteTable(con)):
+        assert [state_in(table, 2), state_in(table, 100)] == ["applies", "waiting"]
+        assert (len(table.notes), table.notes.get(batch.digest)) == (2, None)
+
+
+@pytest.mark.parametrize("asks", ["empty", "full"])
+def test_more_notes_than_one_answer_can_name_are_compared_in_several(monkeypatch, asks):
+    monkeypatch.setattr(note_book, "MAX_NOTE_NAMES", 20)
+    monkeypatch.setattr(note_book, "GROUP_NOTES", 1)
+    empty, full = new_book(), new_book()
+    full.add(notes_about(300, act=Act.RECORDED), NOW)
+    reply, _ = answer(full, read, CompareNotes((b"",) * 64), NOW)
+    assert sum(len(names) for _, names in reply.groups) < 40 * note_table.NAME_BYTES
+    compare(*((empty, full) if asks == "empty" else (full, empty)))
+    assert len(empty.disk.recorded(NORTH)) == 300
+
+
+def test_the_limit_of_notes_grows_with_the_years():
+    start_s = note_table.GROWS_SINCE_S
+    limit = [note_table.most_notes(start_s + n * note_table.YEAR_S) for n in (-1, 0, 30)]
+    assert limit == [20_000, 20_000, 620_000]
+
+
 def test_no_member_can_fill_the_disk(monkeypatch):
-    monkeypatch.setattr(note_book, "MAX_NOTES_PER_MEMBER", 3)
+    monkeypatch.setattr(note_table, "most_notes", lambda _: 3)
     table = new_book()
     assert len(table.add(notes_about(5), NOW)) == 3
     assert len(table.add(notes_about(2, SOUTH), NOW)) == 2
 
 
 def test_notes_beyond_the_limit_are_not_sent_again_and_again(monkeypatch):
-    monkeypatch.setattr(note_book, "MAX_NOTES_PER_MEMBER", 3)
+    monkeypatch.setattr(note_table, "most_notes", lambda _: 3)
     one, other = new_book(), new_book()
     notes = notes_about(5)
     one.add(notes[:3], NOW)

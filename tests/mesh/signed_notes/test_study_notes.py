@@ -10,8 +10,6 @@ from meshpacs.common.ids import Digest, MeshId, NodeId
 from meshpacs.mesh.membership.keys import FounderKey
 from meshpacs.mesh.protocol.codec import pack
 from meshpacs.mesh.signed_notes.study_notes import (
-    ERASURES_AN_HOUR,
-    HOUR_S,
     KEEPS_HIDDEN,
     STOPPABLE_S,
     Act,
@@ -21,7 +19,6 @@ from meshpacs.mesh.signed_notes.study_notes import (
     StudyNote,
     StudyNotes,
     erasure_scope,
-    is_over_limit,
     notes_key,
     read_note,
     seal,
@@ -143,7 +140,6 @@ def test_an_erasure_applies_to_the_manifests_that_it_names():
     assert notes.erased(STUDY, NORTH) == Erasure(version=5, at_s=NOW + 9)
     assert notes.erased(study_digest(KEY, "1.2.4"), NORTH) is None
     assert notes.get(ERASE.digest) == ERASE
-    assert ERASE.digest in notes
     assert len(notes.all(Act.ERASE)) == len(notes) == 3
 
 
@@ -183,26 +179,6 @@ def test_an_erasure_beyond_the_limit_waits_for_a_founder():
     assert state_of(ERASE, forged, over=True) is ErasureState.WAITING
     approval = founder_note(Act.APPROVE, ERASE.digest)
     assert state_of(ERASE, approval, over=True) is ErasureState.APPLIES
-
-
-def test_twenty_erasures_an_hour_need_no_founder():
-    others = sorted(NOW - each for each in range(ERASURES_AN_HOUR))
-    assert is_over_limit(NOW, others)
-    assert not is_over_limit(NOW, others[1:])
-    assert not is_over_limit(NOW + HOUR_S, others)
-
-
-def test_the_hourly_limit_takes_no_look_at_each_of_a_members_erasures():
-    class Times(list[int]):
-        looks = 0
-
-        def __getitem__(self, at):
-            self.looks += 1
-            return super().__getitem__(at)
-
-    times = Times(range(NOW - 20_000, NOW))
-    assert is_over_limit(NOW, times)
-    assert times.looks < 50
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,6 @@ import trio
 
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.patient_id import PatientId
-from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit import audit_log
 from meshpacs.node.audit.messages import Event
 from tests.node.whole_nodes import local_mesh, study
@@ -216,5 +215,5 @@ async def test_after_the_clock_was_set_back_the_newest_file_goes_on(tmp_path):
 
 
 def _digests(node):
-    notes = node.service.erasures._store.table.notes
-    return notes.all(Act.RECORDED)
+    disk = node.service.erasures._store.table.disk
+    return [each for signer in node.context.roster.members() for each in disk.recorded(signer)]

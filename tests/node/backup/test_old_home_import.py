@@ -45,7 +45,7 @@ async def imported(node, path):
 
 async def same_notes(*nodes):
     tables = [node.service.holds._store.table for node in nodes]
-    await until(lambda: len({table.digests() for table in tables}) == 1)
+    await until(lambda: len({table.groups(1)[0] for table in tables}) == 1)
 
 
 async def correct(node, uid, number):

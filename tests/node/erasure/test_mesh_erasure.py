@@ -42,7 +42,7 @@ async def pass_a_week(node, monkeypatch):
 
 async def receipts(node):
     """The state of each member's receipt, by name."""
-    (erasure,) = await node.service.erasures.erasures()
+    (erasure,) = await node.service.erasure_list.erasures()
     return {receipt.name: receipt.state for receipt in erasure.receipts}
 
 
@@ -554,7 +554,11 @@ async def test_work_that_grows_with_the_number_of_notes_runs_in_other_threads(
         await store.do(lambda _: store.table.add(many, store.now_s))
         monkeypatch.setattr(StudyNotes, "state", count)
         await erasures.erased_copies.apply()
-        assert len(await erasures.erasures()) == len(await erasures.open_erasures()) + 20 == 50
+        assert (
+            len(await erasures.listing.erasures())
+            == len(await erasures.listing.open_erasures()) + 20
+            == 50
+        )
         assert calls.count(False) >= 50
         assert not any(calls)
 

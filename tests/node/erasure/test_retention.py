@@ -10,7 +10,6 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
 from meshpacs.node.erasure.retention import BIRTH_DATE, STUDY_DATE, keep_until
 from tests.node.whole_nodes import local_mesh, study
-from tests.waiting import until
 
 UID = "1.2.826.0.1.1"
 
@@ -38,7 +37,7 @@ def test_a_patient_is_no_minor_from_the_eighteenth_birthday_on():
     assert keep_until(record, 5, 28) == date(2021, 1, 5)
 
 
-def _dated(file, day):
+def dated(file, day):
     data = dcmread(BytesIO(file))
     data.StudyDate = day
     written = BytesIO()
@@ -50,7 +49,7 @@ async def test_only_the_clinic_where_a_study_came_in_must_keep_it(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         north = await mesh.founder()
         south = await mesh.member("Sued", north)
-        await north.take_in(tmp_path / "files", {"a.dcm": _dated(study(1), "20160105")})
+        await north.take_in(tmp_path / "files", {"a.dcm": dated(study(1), "20160105")})
         await south.fetch(UID)
         for node in (north, south):
             with pytest.raises(LocalFault, match="No retention period"):
@@ -68,22 +67,3 @@ async def test_only_the_clinic_where_a_study_came_in_must_keep_it(tmp_path):
         (expired,) = await north.service.deletion.retention.expired()
         assert expired.study_uid == UID
         await north.service.deletion.delete(UID, even_if_last=True, confirmed=True)
-
-
-@pytest.mark.expensive
-async def test_expired_studies_are_erased_with_one_approval(tmp_path):
-    async with local_mesh(tmp_path) as mesh:
-        nord = await mesh.founder()
-        sued = await mesh.member("Sued", nord)
-        config = sued.context.config
-        config.config = replace(config.config, retention_years=1)
-        await sued.take_in(
-            tmp_path / "in", {str(n): _dated(study(n), "20160105") for n in range(100, 124)}
-        )
-        uids = [each.study_uid for each in await sued.service.deletion.retention.expired()]
-        await sued.service.holds.hold(uids[0], "legal")
-        done = await sued.service.erasures.erase_expired([*uids, "1.2.3"])
-        assert (len(done.erased), len(done.waiting), {*done.left}) == (20, 3, {uids[0], "1.2.3"})
-        await until(lambda: len(nord.service.erasures._withdrawals()) == 23)
-        assert len(await nord.service.erasures.approve("expired")) == 3
-        await until(lambda: sued.context.archive.study_uids() == (uids[0],))

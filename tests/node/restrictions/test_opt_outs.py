@@ -35,13 +35,13 @@ async def test_an_opt_out_names_absent_and_older_clinics(nord, monkeypatch):
     await nord.service.opt_outs.add([SEVEN])
     (view,) = await nord.service.collections.reports.opt_outs()
     assert (view.waiting, view.unsupporting) == (("Sued",), ())
-    monkeypatch.setattr("meshpacs.node.restrictions.opt_outs.BINDS_SINCE", (99,))
+    monkeypatch.setattr("meshpacs.common.members.Member.is_before_0_4", True)
     (view,) = await nord.service.collections.reports.opt_outs()
     assert (view.waiting, view.unsupporting) == ((), ("Sued",))
 
 
 async def test_opt_outs_leave_room_for_the_notes_of_erasures(nord, monkeypatch):
-    monkeypatch.setattr("meshpacs.mesh.signed_notes.note_sync.MAX_NOTES_PER_MEMBER", 20)
+    monkeypatch.setattr("meshpacs.mesh.signed_notes.note_table.most_notes", lambda _: 20)
     await nord.service.opt_outs.add([PatientId(str(each), "") for each in range(30)])
     assert FIRST in nord.service.recipients.kept_from_research()
     assert "hold only here" in next(nord.service.opt_outs.problems()).what

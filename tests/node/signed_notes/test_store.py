@@ -3,9 +3,10 @@
 import pytest
 
 from meshpacs.common.clock import wall_us
+from meshpacs.common.disk import IndexDamaged
 from meshpacs.common.errors import LocalFault
 from meshpacs.mesh.membership.founder_chains import Founder, Remove
-from meshpacs.mesh.signed_notes import note_sync as note_book
+from meshpacs.mesh.signed_notes import note_table
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.core.init_join import StoredIdentity
 from meshpacs.node.signed_notes.store import NoteStore
@@ -36,7 +37,7 @@ async def test_who_has_signed_too_many_notes_is_told_and_receipts_leave_room_for
     anna, monkeypatch
 ):
     _, store = anna
-    monkeypatch.setattr(note_book, "MAX_NOTES_PER_MEMBER", 10)
+    monkeypatch.setattr(note_table, "most_notes", lambda _: 10)
     study = store.digest("1.2.3")
     for _ in range(9):
         last = await store.write(Act.HIDDEN, study)
@@ -47,3 +48,27 @@ async def test_who_has_signed_too_many_notes_is_told_and_receipts_leave_room_for
     with pytest.raises(LocalFault, match="maximum number"):
         await store.write(Act.END, hold.digest)
     assert len(store.table.notes) == 10
+
+
+@pytest.mark.parametrize("table", ["studies", "notes"])
+async def test_a_large_damaged_file_is_found_after_the_start_and_begun_anew(
+    anna, tmp_path, monkeypatch, table
+):
+    _, store = anna
+    await store.write(Act.ERASE, store.digest("1.2.3"))
+    ((page,),) = await store.execute("SELECT rootpage FROM sqlite_schema WHERE name = ?", table)
+    await store.close()
+    with (path := tmp_path / "notes.sqlite").open("r+b") as file:
+        file.seek((page - 1) * 4096)
+        file.write(b"damage")
+    monkeypatch.setattr(NoteStore, "CHECKED_AT_ONCE_BYTES", 0)
+    if table == "studies":  # a start does not read it
+        store = await NoteStore.open(path, store._identity, wall_us)
+        with pytest.raises(IndexDamaged):
+            await store.check()
+        await store.close()
+    store = await NoteStore.open(path, store._identity, wall_us)
+    await store.check()
+    assert not len(store.table.notes)
+    assert path.with_name("notes.sqlite.damaged").exists()
+    await store.close()

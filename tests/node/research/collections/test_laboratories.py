@@ -28,7 +28,10 @@ async def test_a_laboratory_is_named_until_it_has_confirmed_the_deletion(release
     assert "from Lab" in (await north.collections.sent.problems())[0].what
     await released.lab.start()
     await released.settled(released.north)
-    assert [each.laboratories.unconfirmed for each in await north.erasures.erasures()] == [(), ()]
+    assert [each.laboratories.unconfirmed for each in await north.erasure_list.erasures()] == [
+        (),
+        (),
+    ]
     assert not await north.collections.sent.problems()
     await until(lambda: not north.collections.sent.readers_of(north.node))
 

@@ -1,0 +1,169 @@
+"""`ErasureList`: the erasures and restrictions that a node knows, with the members' receipts."""
+
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from functools import cache
+
+import trio
+
+from meshpacs.common.ids import SECOND, Digest, NodeId
+from meshpacs.common.limits import MAX_LISTED_ERASURES
+from meshpacs.common.structs import Component
+from meshpacs.mesh.signed_notes import batches
+from meshpacs.mesh.signed_notes.erasure_steps import delete_s
+from meshpacs.mesh.signed_notes.study_notes import (
+    ERASURES,
+    WITHDRAWALS,
+    Act,
+    ErasureState,
+    SignedNote,
+    parts_of,
+)
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.erasure.views import ErasedStudy, ErasureView, Laboratories
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.node.study_state.receipts import Receipts
+
+ID_CHARACTERS = 16
+
+
+def erasure_id(erasure: SignedNote) -> str:
+    """The name of an erasure or batch in commands."""
+    return erasure.digest.hex()[:ID_CHARACTERS]
+
+
+class ErasureList(Component):
+    _context: NodeContext
+    _exchange: NoteExchange
+    _ownership: Ownership
+
+    def __post_init__(self) -> None:
+        self._store = self._exchange.store
+        self.laboratories: Callable[..., Awaitable[Mapping[str, Laboratories]]]
+        """`SentStudies.laboratories`, which is created later."""
+
+    def withdrawals(self) -> list[SignedNote]:
+        """The erasures and restrictions that are in no batch."""
+        return [each for act in WITHDRAWALS for each in self._store.table.notes.all(act)]
+
+    async def erasures(self, study_uid: str = "") -> tuple[ErasureView, ...]:
+        """All erasures and restrictions, or those of a study, the newest first.
+
+        Beyond 1,000 expired studies, one entry stands for a batch of up to 140.
+        """
+        table = self._store.table
+        if study_uid:
+            found = table.notes.about(self._store.digest(study_uid), *WITHDRAWALS)
+            return await self.views(found, study_uid)
+        return await self.views(
+            [*self.withdrawals(), *await trio.to_thread.run_sync(table.disk.batches)]
+        )
+
+    async def erased_studies(self) -> list[ErasedStudy]:
+        """The erasures in force of all studies whose UIDs this node knows."""
+        table = self._store.table
+
+        def read(erasures: Collection[SignedNote]) -> Iterator[ErasedStudy]:
+            uids = table.study_uids(each.note.about for each in erasures)
+            for each in erasures:
+                uid = uids.get(each.note.about)
+                if uid and table.notes.state(each) in (ErasureState.APPLIES, ErasureState.HELD):
+                    is_ours = self._ownership.is_ours(each.note.by)
+                    yield ErasedStudy(uid, len(parts_of(each.note)), is_ours)
+
+        single = [each for act in ERASURES for each in table.notes.all(act)]
+        found = await self._store.call(list, read(single))
+        for batch in await trio.to_thread.run_sync(table.disk.batches):
+            found += await self._store.call(list, read(batches.erasures_in(batch)))
+        return found
+
+    async def own_restrictions(self, study_uids: Collection[str]) -> tuple[ErasureView, ...]:
+        """This node's restrictions of these studies."""
+        notes, node = self._store.table.notes, self._context.node
+        found = [
+            each
+            for study_uid in study_uids
+            for each in notes.about(self._store.digest(study_uid), Act.RESTRICT)
+            if each.note.by == node and notes.ended_s(each) is None
+        ]
+        return await self.views(found)
+
+    async def open_erasures(self) -> tuple[ErasureView, ...]:
+        """Erasures of this node, and others that wait for a founder or could not be done here.
+
+        Batches are not split into studies, and finished ones are left out. The newest own one
+        stays: its receipts name the members that have not heard of it, or cannot follow.
+        """
+        node, table = self._context.node, self._store.table
+
+        def is_own(erasure: SignedNote) -> bool:
+            is_founders = erasure.by_founder and self._context.is_founder
+            return is_founders or self._ownership.is_ours(erasure.note.by)
+
+        def is_open(erasure: SignedNote) -> bool:
+            receipt = table.notes.receipt(erasure, node)
+            return (
+                is_own(erasure)
+                or (receipt is not None and receipt.note.act == Act.POSTPONED)
+                or table.notes.state(erasure) is ErasureState.WAITING
+            )
+
+        def find() -> list[SignedNote]:
+            heard_s = min(map(table.compared_s, self._context.other_archives()), default=2**62)
+            unheard = table.disk.batches(since_s=heard_s + 1, most=MAX_LISTED_ERASURES)
+            found = (*table.disk.unfinished(), *unheard, *table.disk.batches(signer=node, most=1))
+            return [*filter(is_open, (*self.withdrawals(), *dict.fromkeys(found)))]
+
+        return await self.views(await trio.to_thread.run_sync(find), most_split=0)
+
+    async def views(
+        self,
+        found: Collection[SignedNote],
+        study_uid: str = "",
+        most_split: int = MAX_LISTED_ERASURES,
+    ) -> tuple[ErasureView, ...]:
+        """Describe erasures, the newest first. `study_uid` is that of all, if it is known.
+
+        The newest batches are split into their studies, up to `most_split` of them.
+        """
+        table, ordered = self._store.table, list[SignedNote]()
+        for each in sorted(found, key=lambda erasure: -erasure.note.at_s):
+            most_split -= (studies := _studies_in(each))
+            ordered += batches.erasures_in(each) if studies and most_split >= 0 else [each]
+        subjects = [each.note.about for each in ordered if not _studies_in(each)]
+        uids = await self._store.call(table.study_uids, subjects)
+        uids |= dict.fromkeys(subjects if study_uid else (), study_uid)
+        held = {hold.note.about for hold in table.notes.all(Act.HOLD)}
+        digests = {Digest(study[: batches.KEY_BYTES]): study for study in held}
+        name_of, receipts = cache(self._context.name_of), Receipts(self._context, self._exchange)
+        holders = [each.node for each in self._context.roster.members().values() if each.answers]
+        sent = await self.laboratories({"", *uids.values()})
+
+        def view(erasure: SignedNote) -> ErasureView:
+            note, by = erasure.note, NodeId(erasure.note.by)
+            keys = batches.keys_of(note) if _studies_in(erasure) else [note.about]
+            studies = (digests.get(Digest(key), Digest(key)) for key in keys) if held else ()
+            holds = [hold for study in studies for hold in table.notes.holds(study)]
+            return ErasureView(
+                id=erasure_id(erasure),
+                study_uid=uids.get(note.about, ""),
+                node=by,
+                name=name_of(by),
+                reason=note.reason,
+                at_us=note.at_s * SECOND,
+                delete_us=delete_s(table, [erasure], self._store.now_s) * SECOND,
+                state=table.notes.state(erasure).value,
+                receipts=tuple(receipts.of(erasure, each) for each in holders),
+                kept_by=name_of(self._ownership.owner_of(by)) * (note.act == Act.RESTRICT),
+                instances=len(parts_of(note)),
+                laboratories=sent[uids.get(note.about, "")],
+                held_by=tuple(sorted({name_of(hold.note.by) for hold in holds})),
+                studies=_studies_in(erasure) or 1,
+            )
+
+        return await trio.to_thread.run_sync(lambda: tuple(map(view, ordered)))
+
+
+def _studies_in(erasure: SignedNote) -> int:
+    """The number of studies in a batch; 0 for any other erasure."""
+    return len(batches.keys_of(erasure.note)) if erasure.note.act == Act.BATCH else 0
