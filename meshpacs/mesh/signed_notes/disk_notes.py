@@ -5,7 +5,7 @@ the table `notes` like all others, with further columns and an index of their su
 """
 
 import sqlite3
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
 
 from meshpacs.common.ids import Digest, NodeId
@@ -189,6 +189,14 @@ class DiskNotes:
         """The batches whose digests have this prefix."""
         condition = "WHERE digest BETWEEN ? AND ? AND act = ?"
         return self._select(condition, prefix, prefix + b"\xff" * 32, Act.BATCH)
+
+    def batches_of(self, keys: Iterable[bytes]) -> list[SignedNote]:
+        """The batches that have one of these studies."""
+        query = f"SELECT number FROM notes {_ABOUT}"  # noqa: S608
+        numbers = {number for key in keys for (number,) in self._query(query, (key, Act.BATCH))}
+        return [
+            batch for each in sorted(numbers) for batch in self._select("WHERE number = ?", each)
+        ]
 
     def unfinished(self) -> list[SignedNote]:
         """The batches that lack an approval, or of which some member has not deleted its copies."""

@@ -6,16 +6,16 @@ crash between two steps only delays them. The node and the simulator share this 
 """
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import StrEnum
 from itertools import chain
 
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.signed_notes import batches
+from meshpacs.mesh.signed_notes.batches import KEY_BYTES
 from meshpacs.mesh.signed_notes.note_table import NoteTable
 from meshpacs.mesh.signed_notes.study_notes import (
-    ERASURES,
     HOUR_S,
     STOPPABLE_S,
     WITHDRAWALS,
@@ -140,27 +140,38 @@ def due_batch_receipts(
     table: NoteTable, node: NodeId, postponed: Collection[Digest], hidden: Mapping[Digest, int]
 ) -> list[tuple[SignedNote, batches.Progress]]:
     """Like `due_receipts`: the batches for which a node has news, with its whole progress."""
-    notes, disk = table.notes, table.disk
-    if not disk.has_batches:
+    if not table.disk.has_batches:
         return []
-    present: dict[Digest, dict[int, tuple[Act, int]]] = {e.digest: {} for e in disk.unfinished()}
-    for study in dict.fromkeys((*postponed, *hidden)):
-        for each in filter(notes.hides, disk.about(study, ERASURES)):
-            assert each.batch is not None
-            assert each.batch.position is not None
-            entry = Act.POSTPONED if study in postponed else Act.HIDDEN, hidden.get(study, 0)
-            present.setdefault(each.batch.digest, {})[each.batch.position] = entry
+    here = {study[:KEY_BYTES]: (Act.HIDDEN, count) for study, count in hidden.items()}
+    here |= {study[:KEY_BYTES]: (Act.POSTPONED, hidden.get(study, 0)) for study in postponed}
     due: list[tuple[SignedNote, batches.Progress]] = []
-    for digest, progress in present.items():
-        (batch,), last = disk.batches_beginning(digest), disk.batch_receipt(digest, node)
+    for batch in dict.fromkeys((*table.disk.unfinished(), *table.disk.batches_of(here))):
+        last = table.disk.batch_receipt(batch.digest, node)
         former = {} if last is None else batches.progress_of(last.note)
-        erasures = batches.erasures_in(batch)
-        for position, (step, instances) in former.items():
-            # If its erasure was stopped, a study is not hidden because it was restored.
-            if position not in progress and (
-                step == Act.DELETED or any(map(notes.hides, erasures[position : position + 1]))
-            ):
-                progress[position] = Act.DELETED, instances
+        # If its erasure was stopped, a study is not hidden because it was restored.
+        progress = {at: entry for at, entry in former.items() if entry[0] == Act.DELETED}
+        for at, key in _applying(table.notes, batch):
+            if key in here or at in former:
+                progress[at] = here.get(key) or (Act.DELETED, former[at][1])
         if batches.pack_progress(progress) != batches.pack_progress(former):
             due.append((batch, progress))
     return due
+
+
+def _applying(notes: StudyNotes, batch: SignedNote) -> Iterator[tuple[int, bytes]]:
+    """Position and key of a batch's studies whose erasure applies."""
+    applies = notes.hides(batch)  # read from the disk once for all
+    for at, each in enumerate(batches.erasures_in(batch)):
+        if not notes.ends(each) if applies else notes.hides(each):
+            yield at, each.note.about
+
+
+def not_due_yet(table: NoteTable, studies: Iterable[Digest], now_s: int) -> list[Digest]:
+    """Those hidden studies that a batch keeps hidden, and whose week is not over."""
+    keys = {
+        key
+        for batch in table.disk.unfinished()
+        if now_s < delete_s(table, [batch], now_s)
+        for _, key in _applying(table.notes, batch)
+    }
+    return [study for study in studies if study[:KEY_BYTES] in keys]

@@ -53,6 +53,9 @@ CLOCK_S = 10.0
 POSTPONED_S = 5.0
 """Seconds until hiding is retried for a study that is being fetched."""
 
+WAITING_AT_ONCE = 100
+"""Hidden studies of batches that are looked at in one pass before their deletion is due."""
+
 
 class ErasedCopies(Component):
     """Hides, restores and deletes the instances of erased and restricted studies."""
@@ -69,6 +72,7 @@ class ErasedCopies(Component):
         self._store = self._exchange.store
         self._changes = StudyChanges(self._context.executor, self._hide_arrived)
         self._applying = trio.Lock()
+        self._last_in_turn = b""
         self._applier = Worker("erasures", self._apply_soon, UNTIL_WOKEN, delay_s=UNTIL_WOKEN)
         self._arrivals = Worker("erased_arrivals", self._changes.poll, LOOK_S)
         self.workers = (
@@ -88,7 +92,7 @@ class ErasedCopies(Component):
 
     async def _count_hour(self) -> None:
         """Count an hour for the hidden studies, and have the notes applied again."""
-        if hidden := await self._context.executor.read(self._hidden):
+        if hidden := await self._context.executor.read(self._hidden_studies):
             await self._store.call(self._store.table.count_hour, hidden)
         self._applier.wake()
 
@@ -127,7 +131,7 @@ class ErasedCopies(Component):
         try:
             async with self._applying:
                 postponed = await self._hide_erased()
-                hidden = await self._context.executor.read(self._hidden)
+                hidden = await self._context.executor.read(self._hidden_in_turn)
                 table = self._store.table
                 uids = await self._store.call(table.study_uids, hidden) if hidden else {}
                 for study in hidden:
@@ -139,11 +143,27 @@ class ErasedCopies(Component):
             self._applier.wake()
             raise
 
+    def _hidden_in_turn(self) -> list[Digest]:
+        """The hidden studies to look at now. Runs in a worker thread.
+
+        A year's expired studies are hidden for a week, in which nearly all only wait. They take
+        turns, so that they delay neither a start nor another erasure.
+        """
+        hidden = self._hidden_studies()
+        waiting = erasure_steps.not_due_yet(self._store.table, hidden, self._store.now_s)
+        in_turn = sorted(waiting, key=lambda study: study <= self._last_in_turn)[:WAITING_AT_ONCE]
+        self._last_in_turn = in_turn[-1] if in_turn else b""
+        skipped = {*waiting} - {*in_turn}
+        return [study for study in hidden if study not in skipped]
+
+    def _hidden_studies(self) -> list[Digest]:
+        names = self._context.archive.hidden.names()
+        return [Digest(bytes.fromhex(name)) for name in names if re.fullmatch("[0-9a-f]{64}", name)]
+
     def _hidden(self) -> dict[Digest, int]:
         """The number of hidden instances of each study. Runs in a worker thread."""
-        hidden = self._context.archive.hidden
-        names = [name for name in hidden.names() if re.fullmatch("[0-9a-f]{64}", name)]
-        return {Digest(bytes.fromhex(name)): hidden.count(name) for name in names}
+        count = self._context.archive.hidden.count
+        return {study: count(study.hex()) for study in self._hidden_studies()}
 
     def _find_erased(self) -> dict[str, Digest]:
         """The erased studies that are here or were fetched in part. Runs in a worker thread."""

@@ -12,6 +12,7 @@ from meshpacs.mesh.signed_notes import batches
 from meshpacs.mesh.signed_notes.erasure_steps import delete_s
 from meshpacs.mesh.signed_notes.study_notes import (
     ERASURES,
+    ERASURES_AN_HOUR,
     WITHDRAWALS,
     Act,
     ErasureState,
@@ -124,12 +125,18 @@ class ErasureList(Component):
     ) -> tuple[ErasureView, ...]:
         """Describe erasures, the newest first. `study_uid` is that of all, if it is known.
 
-        The newest batches are split into their studies, up to `most_split` of them.
+        The newest batches are split into their studies, up to `most_split` of them, except
+        large ones of which no study was ever here.
         """
         table, ordered = self._store.table, list[SignedNote]()
         for each in sorted(found, key=lambda erasure: -erasure.note.at_s):
             most_split -= (studies := _studies_in(each))
-            ordered += batches.erasures_in(each) if studies and most_split >= 0 else [each]
+            is_split = bool(studies) and most_split >= 0
+            if is_split and studies > ERASURES_AN_HOUR:
+                is_split = bool(
+                    await self._store.call(table.study_uids, batches.keys_of(each.note))
+                )
+            ordered += batches.erasures_in(each) if is_split else [each]
         subjects = [each.note.about for each in ordered if not _studies_in(each)]
         uids = await self._store.call(table.study_uids, subjects)
         uids |= dict.fromkeys(subjects if study_uid else (), study_uid)

@@ -222,8 +222,10 @@ class Erasures(Component):
         await self.erased_copies.apply()
         self._exchange.contact()
         views = await self.listing.views(found)
-        for study_uid in dict.fromkeys(view.study_uid for view in views):
+        for study_uid in dict.fromkeys(view.study_uid for view in views if view.studies == 1):
             self._audit.note(Event.CHANGED, study_uid, detail=how)
+        for batch in (view for view in views if view.studies > 1):
+            self._audit.note(Event.CHANGED, "", detail=f"{how}: {batch.studies} expired studies")
         return views
 
     def _is_ours(self, erasure: SignedNote) -> bool:

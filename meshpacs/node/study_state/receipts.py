@@ -34,6 +34,10 @@ class Receipts:
         ):
             return ReceiptView(node, name, ReceiptState.UNSUPPORTED)
         knows = {self._node, erasure.note.by}
-        if node in knows or table.compared_s(node) >= table.learnt_s(erasure):
+        if (
+            node in knows
+            or table.compared_s(node) >= table.learnt_s(erasure)
+            or (erasure.batch and table.disk.batch_receipt(erasure.batch.digest, node))
+        ):
             return ReceiptView(node, name, ReceiptState.HEARD)
         return ReceiptView(node, name, ReceiptState.OPEN)

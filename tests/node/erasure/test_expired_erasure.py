@@ -7,7 +7,7 @@ import pytest
 from meshpacs.common.members import Member
 from meshpacs.common.structs import replace
 from meshpacs.mesh.signed_notes.study_notes import Act
-from meshpacs.node.erasure import erasure_list, expired_erasure
+from meshpacs.node.erasure import apply_erasures, erasure_list, expired_erasure
 from meshpacs.node.erasure.checks import erasure_problems
 from tests.node.erasure.test_mesh_erasure import pass_a_week
 from tests.node.erasure.test_retention import dated
@@ -147,3 +147,17 @@ async def test_an_older_release_gets_single_notes_while_they_last_and_is_then_na
     assert (await receipts(nord, first))["Sued"][0] != "unsupported"
     monkeypatch.setattr("meshpacs.node.signed_notes.exchange.MAX_NOTES_PER_MEMBER", 1)
     assert (await receipts(nord, first))["Sued"][0] == "unsupported"
+
+
+async def test_studies_that_only_wait_take_turns_and_all_are_deleted_when_due(
+    clinics, tmp_path, monkeypatch
+):
+    nord, _ = clinics
+    monkeypatch.setattr(apply_erasures, "WAITING_AT_ONCE", 2)
+    await nord.service.expired.erase(await expired_at(nord, tmp_path, 5))
+    copies = nord.service.erasures.erased_copies
+    async with copies._applying:
+        turns = [copies._hidden_in_turn() for _ in range(3)]
+    assert ([*map(len, turns)], len(set().union(*turns))) == ([2, 2, 2], 5)
+    await pass_a_week(nord, monkeypatch)
+    assert nord.context.archive.hidden.names() == ()
