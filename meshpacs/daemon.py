@@ -275,7 +275,13 @@ async def _source(
     if settings.is_web:
         return WebSource(settings)
     await registry.refresh()  # the AE may have been added a moment ago
-    return AeSource(settings, registry, config.config.ae_titles[0], tls_keys.current)
+    return AeSource(
+        settings,
+        registry,
+        config.config.ae_titles[0],
+        tls_keys.current,
+        lambda: config.config.private_classes,
+    )
 
 
 async def _serve_web(

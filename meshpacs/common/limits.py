@@ -522,6 +522,11 @@ MAX_TALLY_ROWS = 10_000
 
 # ---------------------------------------------------------------- migration
 
+MAX_MIGRATION_CORRECTIONS = 5_000
+"""Correction notes of a node, beyond which a migration corrects no patient: erasures need the rest
+of `MAX_NOTES_PER_MEMBER`."""
+MAX_MIGRATION_REFUSALS = 1_000
+"""Refused instances of a source whose reason is kept until their study is finished."""
 MAX_MIGRATION_MATCHES = 20_000
 """Matches of one query to the source; about 20 MB. A query with more is divided."""
 MAX_MIGRATION_PAGE_BYTES = 16 * MIB

@@ -57,6 +57,7 @@ from meshpacs.node.health.history import MeshHistory
 from meshpacs.node.health.member_monitor import MemberMonitor
 from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_report import StatusReporter
+from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.membership import last_heard
 from meshpacs.node.membership.founders import Founders
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
@@ -367,7 +368,11 @@ class NodeParts:
     def _create_administration(self, context: NodeContext, stores: Stores) -> None:
         services, exchange, audit = self._services, self._exchange, self.audit
         states, unreleased = self.study_states, stores.unreleased
-        self.migration = Migration(context, stores.notes, self.ownership, unreleased, audit)
+        self.dicom_callers = RecentCallers()
+        self.migration = Migration(
+            context, stores.notes, self.ownership, unreleased, audit, self.patient_corrections,
+            self.moves, self.dicom_callers,
+        )  # fmt: skip
         self.s3 = S3Service(context, unreleased)
         self.access_changes = AccessChanges(context, exchange, audit)
         self.audit_requests = AuditRequests(context, audit, self.recipients.withholds, self.access)

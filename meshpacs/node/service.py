@@ -19,7 +19,6 @@ from meshpacs.node.core.config import Value
 from meshpacs.node.core.config_change import Prepare, change_settings
 from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
-from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.membership.relay_links import RelayTimes
 from meshpacs.node.network import Network
 from meshpacs.node.parts import NodeParts, Stores
@@ -41,7 +40,6 @@ class NodeService(NodeParts):
         relay_times: RelayTimes | None,
     ) -> None:
         super().__init__(network, stores, copy_times, relay_times)
-        self.dicom_callers = RecentCallers()
         self.stopping = trio.Event()
         """Set by `stop`. The caller of `open_node` then leaves its context."""
         self.restarting = False

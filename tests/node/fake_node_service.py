@@ -333,7 +333,7 @@ class FakeNodeService:
     """SOP Instance UIDs that too few clinics hold."""
 
     collections = datasets = SimpleNamespace(all=tuple)
-    migration = SimpleNamespace(brings=lambda _study_uid: False)
+    migration = SimpleNamespace(brings=lambda _study_uid: False, note_refused=lambda *_: None)
     is_researcher = False
     links_file: Path = Path("no-linked-patients.json")
 

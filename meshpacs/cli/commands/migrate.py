@@ -2,7 +2,7 @@
 
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +12,7 @@ from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import (
     Json,
+    Lines,
     ask,
     ask_secret,
     if_interrupted,
@@ -19,6 +20,7 @@ from meshpacs.cli.output import (
     print_lines,
     progress_bar,
     safe,
+    tally_lines,
     warning,
 )
 from meshpacs.cli.typed_options import HOURS, LIST, SPEED
@@ -30,7 +32,7 @@ from meshpacs.common.typed_keys import plain_key
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
-    from meshpacs.node.migration.views import MigrationView, VerificationView
+    from meshpacs.node.migration.views import FailedStudy, MigrationView
 
 COMMANDS = {"Studies": {"migrate": "Copy the whole archive of another PACS, and verify it."}}
 
@@ -83,6 +85,11 @@ LINE_S = 30.0
 @click.option(
     "--release-study", multiple=True, callback=LIST, metavar="STUDY_UID", help="The same for one."
 )
+@click.option(
+    "--undecided",
+    is_flag=True,
+    help="With --release: also all studies whose Patient ID differs in the files.",
+)
 @click.option("--yes", is_flag=True, help="Release without asking.")
 def migrate(
     *,
@@ -92,6 +99,7 @@ def migrate(
     stop: bool,
     release: bool,
     release_study: tuple[str, ...],
+    undecided: bool,
     yes: bool,
     home: Home,
     **options: Any,
@@ -107,7 +115,8 @@ def migrate(
 
         meshpacs migrate --release
 
-    Exits with 1 if a study has failed, the list is cut off, or the archives differ.
+    Exits with 1 if a study has failed, its patient needs a decision, the list is cut off, or the
+    archives differ.
     """
     from meshpacs.node.core.view_json import to_json
 
@@ -116,6 +125,8 @@ def migrate(
     starts = bearer or verify or len(body) > 1
     if sum(map(bool, (starts, stop, release, release_study))) > 1:
         raise click.UsageError("Use --stop, --release and --release-study alone.")
+    if undecided and not release:
+        raise click.UsageError("Use --undecided with --release.")
     if bearer and "user" in body:
         raise click.UsageError("Use either --user or --bearer.")
     if report is not None and report.exists():
@@ -124,7 +135,7 @@ def migrate(
         raise LocalFault(f"There is no folder {report.parent}.", "Name a file in another one.")
     client = Client(home)
     if release or release_study:
-        yield from _release(client, release_study, yes=yes)
+        yield from _release(client, release_study, undecided=undecided, yes=yes)
         return
     if bearer or "user" in body:
         secret = plain_key(ask_secret("Token")) if bearer else ask_secret("Password")
@@ -138,8 +149,8 @@ def migrate(
         view = _watch(client, view, verify=verify)
         if verify and report is None:
             report = Path(time.strftime("migration-%Y%m%d-%H%M%S.csv"))
-    yield from sentences(view)
     document = to_json(view)
+    yield from sentences(view, document["tally"])
     if report is not None:
         _write_report(client, report)
         document["report"] = str(report.absolute())
@@ -147,7 +158,8 @@ def migrate(
     if verify:
         has_failed = not (view.verification and view.verification.agrees)
     else:
-        has_failed = view.failed > 0 or (starts and view.phase == "stopped")
+        needs_decision = view.undecided or "patient_not_corrected" in view.remarks
+        has_failed = bool(view.failed or needs_decision) or (starts and view.phase == "stopped")
     is_cut_off = view.completeness == "cut_off"
     yield Answer(document, incomplete=not (stop or detach) and (has_failed or is_cut_off))
 
@@ -159,15 +171,24 @@ def _view(document: Json) -> "MigrationView":
     return from_json(MigrationView, document)
 
 
-def _release(client: Client, studies: tuple[str, ...], *, yes: bool) -> Output:
-    if not (yes or studies) and (count := client.get("/v1/migration")["unreleased"]):
-        ask(
-            f"Other clinics will find, fetch and keep {count_studies(count)}, except those of "
-            "restricted patients. Are the objections from the old PACS entered?"
-        )
-    done = client.post("/v1/migration/release", {"studies": studies or None}, answer_s=None)
-    yield Answer(done)
+def _release(client: Client, studies: tuple[str, ...], *, undecided: bool, yes: bool) -> Output:
+    if not (yes or studies):
+        state = client.get("/v1/migration")
+        if count := state["unreleased"] - (0 if undecided else state["undecided"]):
+            ask(
+                f"Other clinics will find, fetch and keep {count_studies(count)}, except those of "
+                "restricted patients. Are the objections from the old PACS entered"
+                f"{', and the patients checked' * undecided}?"
+            )
+    body = {"studies": studies or None, "undecided": undecided}
+    done = client.post("/v1/migration/release", body, answer_s=None)
+    yield Answer(done, incomplete=not studies and done["undecided"] > 0)
     yield f"{count_studies(done['released'])} released."
+    if done["undecided"]:
+        yield (
+            f"Not released before somebody has checked the patient: "
+            f"{count_studies(done['undecided'])}. `meshpacs migrate` names them."
+        )
 
 
 def _write_report(client: Client, file: Path) -> None:
@@ -216,20 +237,43 @@ def _progress(view: "MigrationView") -> str:
     return f"waiting: {view.obstacle}" if view.obstacle else text
 
 
-def sentences(view: "MigrationView") -> Iterator[str]:
+def sentences(view: "MigrationView", tally: Json | None) -> Lines:
     """The state of a migration, and what is to be done."""
     if view.phase == "none":
         yield "No migration was started. `meshpacs migrate --help` says how."
     else:
         yield f"Migration from {view.source}: {labels('migration')[view.phase]}."
         yield from _copy_sentences(view)
-    if (verified := view.verification) is not None:
-        yield from _verification_sentences(verified)
-    if view.unreleased:
+    if tally is not None:
+        yield from tally_lines(tally, "copied")
+    elif view.failed:
+        yield from _studies("Failed", view.failed, view.failures)
+    if view.phase in ("stopped", "finished") and (view.failed or view.waiting):
+        yield f"`meshpacs migrate {quoting.quote(view.source)}` copies what is missing."
+    for remark, count in view.remarks.items():
+        yield from _studies(labels("migration")[remark], count, view.remarked[remark])
+    if "patient_corrected" in view.remarks:
+        yield "`meshpacs conflicts` shows the values; `meshpacs correct UID --undo` undoes them."
+    yield from _verification_sentences(view)
+    if view.undecided:
+        title = "Not released before somebody has checked the patient"
+        yield from _studies(title, view.undecided, view.undecided_studies, reasons=False)
+        yield "Compare each with the old PACS, then run `meshpacs migrate --release-study UID`."
+    if count := view.unreleased - view.undecided:
         yield (
-            f"Not released: {count_studies(view.unreleased)}. Other clinics neither find nor "
+            f"Not released: {count_studies(count)}. Other clinics neither find nor "
             "keep them until `meshpacs migrate --release`."
         )
+
+
+def _studies(
+    title: str, count: int, studies: Sequence["FailedStudy"], *, reasons: bool = True
+) -> Iterator[str]:
+    yield f"{title}: {count_studies(count)}."
+    for each in studies:
+        yield f"  {each.study_uid} ({each.date or 'no date'})" + f": {each.reason}" * reasons
+    if count > len(studies):
+        yield "  `meshpacs migrate --report FILE` lists all."
 
 
 def _copy_sentences(view: "MigrationView") -> Iterator[str]:
@@ -253,24 +297,17 @@ def _copy_sentences(view: "MigrationView") -> Iterator[str]:
             rest += f", in about {duration(view.remaining_us)}"
         yield f"{rest}."
     yield from migration_findings(view)
-    if view.left_out:
-        yield f"Left out because they were erased or deleted here: {view.left_out}."
-    if view.failed:
-        yield f"Failed: {count_studies(view.failed)}."
-        for each in view.failures:
-            yield f"  {each.study_uid} ({each.date or 'no date'}): {each.reason}"
-        if view.failed > len(view.failures):
-            yield "  `meshpacs migrate --report FILE` lists all."
-    if view.phase in ("stopped", "finished") and (view.failed or view.waiting):
-        yield f"`meshpacs migrate {quoting.quote(view.source)}` copies what is missing."
 
 
-def _verification_sentences(verified: "VerificationView") -> Iterator[str]:
+def _verification_sentences(view: "MigrationView") -> Iterator[str]:
+    if (verified := view.verification) is None:
+        return
     studies, findings = count_studies(verified.studies), verified.findings
     if not verified.ended_us:
         yield f"Verified so far: {studies}."
     else:
-        verdict = " All agree." * verified.agrees
+        doubt = " They agree, but the source may have others."
+        verdict = " All agree." if view.all_agree else doubt * verified.agrees
         yield f"Verified ({clock(verified.ended_us)}): {studies}.{verdict}"
     for name, count in findings.items():
         if count:

@@ -133,7 +133,9 @@ async def serve_association(
         scp.issuer,
         tuple(sorted(service.value for service in refused if service and service not in allowed)),
     )
-    scp.access_control.recent.note(request.calling, host, services=association.refused)
+    scp.access_control.recent.note(
+        request.calling, host, services=association.refused, classes=tuple(unknown)
+    )
     await connection.accept(answer)
     await _Dispatcher(scp, association).run()
 

@@ -155,6 +155,7 @@ class _IncomingInstance:
         self._receiver = None
         self._status = STORE_STATUSES[fault.why]
         self._comment, self._reason = refusal_comment(fault), fault.what
+        self._association.node_service.migration.note_refused(self._request.sop_uid, fault)
 
     async def discard(self) -> None:
         """Remove what was written of an incomplete instance."""

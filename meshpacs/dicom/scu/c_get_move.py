@@ -145,6 +145,7 @@ async def get(
     open_receiver: OpenReceiver,
     report: ReportProgress,
     cancel: trio.Event,
+    private_classes: Sequence[str] = (),
 ) -> RetrieveResult:
     """Have an archive send here, on as many associations as `proposals` yields and it needs.
 
@@ -156,7 +157,7 @@ async def get(
     study_keys = [key for key in order.keys if key[0] in STUDY_KEYS]
     delivered = RetrieveResult()
     can_send = agreed = False
-    for pairs in proposals(await sop_classes_of(endpoint, study_keys, sop_class)):
+    for pairs in proposals(await sop_classes_of(endpoint, study_keys, sop_class), private_classes):
         storage_classes = dict.fromkeys(abstract_syntax for abstract_syntax, _ in pairs)
         roles = tuple(RoleSelection(uid, scu=False, scp=True) for uid in storage_classes)
         async with open_association(endpoint, sop_class, *pairs, roles=roles) as requestor:
@@ -348,19 +349,21 @@ SEGMENTATIONS = (_BASE + "66.4", _BASE + "66.7")
 """Segmentation and Label Map Segmentation, which may be compressed, too."""
 
 
-def proposals(sop_classes: Sequence[str] = ()) -> Iterator[tuple[Pair, ...]]:
+def proposals(
+    sop_classes: Sequence[str] = (), private: Sequence[str] = ()
+) -> Iterator[tuple[Pair, ...]]:
     """The storage contexts that one association after the other proposes.
 
-    `sop_classes`: those of the studies, if they are known.
+    `sop_classes`: those of the studies, if they are known. `private` ones are proposed, too.
     """
     size = MAX_PRESENTATION_CONTEXTS - 1  # one is for the C-GET itself
-    known = [uid for uid in dict.fromkeys(sop_classes) if is_storage(uid)]
-    compressible = (*IMAGES, *SEGMENTATIONS)
+    known = [uid for uid in dict.fromkeys(sop_classes) if is_storage(uid) or uid in private]
+    compressible = (*IMAGES, *SEGMENTATIONS, *private)
     # Uncompressed first, so that they fit. The sender prefers the stored syntax in any order.
     pairs = _uncompressed(known) + _compressed([uid for uid in known if uid in compressible])
     if pairs:
         yield tuple(pairs[:size])
-    for pairs in (_uncompressed(_storage_classes()), _compressed(compressible)):
+    for pairs in (_uncompressed((*private, *_storage_classes())), _compressed(compressible)):
         for at in range(0, len(pairs), size):
             yield tuple(pairs[at : at + size])
 

@@ -1,6 +1,6 @@
 """`AeSource`: a listed AE as the source of a migration, by C-FIND and C-MOVE or C-GET."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import trio
@@ -18,7 +18,7 @@ from meshpacs.dicom.scu.c_get_move import RetrieveOrder, get, move
 from meshpacs.dicom.scu.requestor import AeEndpoint, Requestor, endpoint_of, open_association
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.migration.settings import Settings
-from meshpacs.node.migration.source import Answer, Keys, Part, Sink
+from meshpacs.node.migration.source import Answer, Keys, Part, Sink, refused_here
 
 
 class AeSource:
@@ -30,6 +30,7 @@ class AeSource:
         registry: AeRegistry,
         own_title: str,
         credentials: TlsCredentials | None,
+        private_classes: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         """Raises `LocalFault` unless exactly one AE with the title and a port is listed."""
         title, listed = settings.source, registry.destination(settings.source)
@@ -39,6 +40,7 @@ class AeSource:
                 "Add it with `meshpacs dicom ae add {title} HOST:PORT`.",
             ).format(title=title)
         self._endpoint = endpoint_of(listed[0], own_title, credentials)
+        self._private_classes = private_classes
         # C-MOVE is first: its sender proposes what it has stored, so nothing is converted.
         self.methods: tuple[str, ...] = ("move", "get")
         if settings.method != "auto":
@@ -47,11 +49,14 @@ class AeSource:
     @asynccontextmanager
     async def session(self) -> AsyncIterator["_Session"]:
         async with AsyncExitStack() as associations:
-            yield _Session(self._endpoint, associations)
+            yield _Session(self._endpoint, associations, self._private_classes())
 
 
 class _Session:
-    def __init__(self, endpoint: AeEndpoint, associations: AsyncExitStack) -> None:
+    def __init__(
+        self, endpoint: AeEndpoint, associations: AsyncExitStack, private: Sequence[str]
+    ) -> None:
+        self._private = private
         self._endpoint = endpoint
         self._associations = associations
         self._requestor: Requestor | None = None
@@ -100,12 +105,14 @@ class _Session:
             result = await move(to, order, to.calling, lambda _: None, trio.Event())
             is_whole = result.status == statuses.SUCCESS and not result.failed
         else:
-            result = await get(to, order, sink.instance, lambda _: None, trio.Event())
+            result = await get(
+                to, order, sink.instance, lambda _: None, trio.Event(), self._private
+            )
             is_whole = not result.missing and (
                 result.status == statuses.SUCCESS or bool(result.failed)
             )
         if result.refused:
-            return next(iter(result.refused.values()))
+            return refused_here(next(iter(result.refused.values())))
         if result.status == statuses.MOVE_DESTINATION_UNKNOWN:
             what = "{title} does not know {own} as the destination of a C-MOVE."
             return phrase(what, title=to.called, own=to.calling)

@@ -6,11 +6,12 @@ durable way to follow new studies.
 """
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Generic, TypeVar
 
 from meshpacs.common.ids import NodeId
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, field
 
@@ -53,6 +54,8 @@ class StudyEvents(Frozen):
     """A user has deleted the study from this archive."""
     erased: Listeners[RemovedStudy] = field(default_factory=Listeners)
     """The study is hidden here, because its owner has erased or restricted it."""
+    parts_erased: Listeners[Collection[InstanceEntry]] = field(default_factory=Listeners)
+    """A user has erased these series or instances, which the note names only by digests."""
     restored: Listeners[str] = field(default_factory=Listeners)
     """The study is visible again, because its erasure was stopped."""
     restricted: Listeners[list[str]] = field(default_factory=Listeners)

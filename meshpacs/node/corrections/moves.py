@@ -231,6 +231,11 @@ class SeriesMoves(Component):
         for study_uid in (move.source, move.target):
             self._audit.note(Event.CHANGED, study_uid, detail=detail)
 
+    async def moved_from(self, source: str) -> dict[str, str]:
+        """The study to which each instance of a study was moved, by its SOP Instance UID."""
+        moves = (each for each in await self._read() if each.source == source and each.erasures)
+        return {uid: each.target for each in moves for uid in each.instances}
+
     async def _read(self) -> tuple[_Move, ...]:
         return (await trio.to_thread.run_sync(self._file.read)).moves
 

@@ -97,10 +97,12 @@ class PatientCorrections(Component):
         part: StudyPart = WHOLE_STUDY,
         *,
         confirmed: bool,
+        is_listed: bool = False,
     ) -> PatientCorrectionView:
         """Correct a study, all studies with a Patient ID, or some images of a study.
 
         `values` are from `typed_values`; None withdraws the corrections. Unconfirmed: a dry run.
+        `is_listed`: the source of a migration lists them. No other clinic is asked about them then.
 
         Raises:
             LocalFault: there is no such study, only others can correct it, two people would be
@@ -110,7 +112,7 @@ class PatientCorrections(Component):
             identity.parse_patient_id(patient, self._patients.own_issuer) if patient else None
         )
         if study_uid:
-            one_patient = values is not None
+            one_patient = values is not None and not is_listed
             found = await self._studies_here(study_uid, patient_id, part, one_patient=one_patient)
         elif part:
             raise LocalFault("A series or instance is named without its study.", "Name it, too.")
@@ -138,7 +140,7 @@ class PatientCorrections(Component):
             for uid in studies:
                 self._corrections.check_can_withdraw(uid)
         else:
-            differing = await self._check_one_person(studies, values)
+            differing = await self._check_one_person(studies, values, local_only=is_listed)
         selects, came_from = partial(_is_selected, patient_id, part), self._context.node.hex()
         scope = 2 if part.instances else 1 if part.series else 0
         wanted = {uid: PatientCorrection(uid, values, selects, came_from, scope) for uid in studies}
@@ -163,8 +165,11 @@ class PatientCorrections(Component):
                     what = ", ".join(dict.fromkeys(each.keyword for each in views[-1].differences))
                     verb = "correction withdrawn" if values is None else "corrected"
                     of_part = f" in {', '.join((*part.series, *part.instances))}" if part else ""
+                    verb += " as the old PACS lists it" * is_listed
                     self._audit.note(Event.CHANGED, uid, detail=f"{verb}: {what}{of_part}")
-                    log.info("study_corrected", study=uid, source="staff")
+                    log.info(
+                        "study_corrected", study=uid, source="migration" if is_listed else "staff"
+                    )
         if confirmed:  # at once, as the notes end the share links of a study whose patient changed
             with logged("corrections_stopped"):
                 await self._corrections.publish()
@@ -281,7 +286,7 @@ class PatientCorrections(Component):
                     await self._opt_outs.add([new_id])
 
     async def _check_one_person(
-        self, studies: Mapping[str, Match], values: Mapping[int, str]
+        self, studies: Mapping[str, Match], values: Mapping[int, str], *, local_only: bool
     ) -> int:
         """Check that the corrected studies do not get another person's Patient ID.
 
@@ -294,7 +299,8 @@ class PatientCorrections(Component):
             if not patient_id.number or not values.keys() & PERSON_TAGS:
                 continue
             found = await self._search(
-                _query(attributes.PATIENT_ID, patient_id.number), local_only=not patient_id.issuer
+                _query(attributes.PATIENT_ID, patient_id.number),
+                local_only=local_only or not patient_id.issuer,
             )
             for other in found.matches:
                 uid = first_text(other.record, attributes.STUDY_INSTANCE_UID)

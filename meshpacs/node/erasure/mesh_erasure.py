@@ -131,6 +131,8 @@ class Erasures(Component):
             self._holds.check_not_held(study_uid)  # again: a hold may have come meanwhile
         elif until := await self._retention.kept_until(study_uid):
             kept_s = timegm(date.fromisoformat(until).timetuple()) + 2 * 24 * 3600  # in any zone
+        if series or instances:
+            await self._context.events.parts_erased.tell(plan.covered)
         notes = await self.sign(plan, reason, max(0, min(kept_s, END_OF_TIME_S)))
         waiting = any(self._state(each) is ErasureState.WAITING for each in notes)
         log.info("erasure_signed", study=study_uid, reason=reason, waiting=waiting)

@@ -20,6 +20,8 @@ class RecentCaller(Frozen):
     """Services that it has proposed, and may not use."""
     echo_us: Micros = 0
     """When its last C-ECHO was answered."""
+    unknown_classes: tuple[str, ...] = ()
+    """SOP classes that it has proposed, and that this node does not know."""
 
 
 class RecentCallers:
@@ -35,13 +37,14 @@ class RecentCallers:
         rejected: str = "",
         detail: str = "",
         services: tuple[str, ...] = (),
+        classes: tuple[str, ...] = (),
     ) -> None:
         """Note an association, with the fields of `RecentCaller`."""
         before = self._callers.pop((title, host), None)
         echo_us = before.echo_us if before and not rejected else 0
         now_us = wall_us()
         self._callers[title, host] = RecentCaller(
-            title, host, now_us, rejected, detail, services, echo_us
+            title, host, now_us, rejected, detail, services, echo_us, classes
         )
         if len(self._callers) > MAX_RECENT_CALLERS:
             del self._callers[next(iter(self._callers))]

@@ -1,18 +1,24 @@
 """Lists the studies of a source, and the instances of a study, though answers are cut off.
 
-Many archives limit the number of matches, and do not say so. Their limit is at least as large as
-their largest answer, so a smaller answer is complete. Any other query is divided:
+Many archives limit the number of matches, or narrow a wide query to recent studies, and do not say
+so. So whatever the query for all studies returns, the source is also asked
 
-1. by Study Date and then Study Time, the newest first. This misses studies without a date;
-2. by the beginning of the Patient ID. This misses those whose ID is empty or unusual.
+1. for each year, the newest first, and for each month if it may narrow long ranges. This misses
+   studies without a date;
+2. for each first character of the Patient ID. This misses those whose ID is empty or unusual.
+
+A limit is at least as large as the largest answer, so a smaller answer is not cut off. Any other
+query is divided: by Study Date and then Study Time, or by the next character.
 
 No key divides all studies, as UIDs have no wildcards (PS3.4 C.2.2.2.4). So the list is only proven
-complete if these queries find no study that the first answer lacks.
+complete if these queries find the studies of the first answer again, and no other.
 """
 
 import string
+import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from datetime import date
+from itertools import pairwise
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.structs import Component, Frozen, Mutable, field
@@ -23,12 +29,14 @@ from meshpacs.dataset.attributes import (
     STUDY_INSTANCE_UID,
     Level,
 )
+from meshpacs.dataset.dates import parse_da
 from meshpacs.node.migration.source import Answer, Keys
 from meshpacs.node.migration.views import Completeness
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.order import STUDY_DATE, STUDY_TIME
 from meshpacs.typed.times import DAY_MINUTES
 
+SOP_CLASS_UID = 0x0008_0016
 INSTANCES_OF_STUDY = 0x0020_1208
 INSTANCES_OF_SERIES = 0x0020_1209
 
@@ -37,7 +45,13 @@ RETURNED = dict.fromkeys(
 )
 
 LEAST_LIMIT = 10
-"""The lowest limit on matches that a source is expected to have."""
+"""The lowest usual limit on matches. Only the listing of all studies looks for a lower one."""
+
+FIRST_YEAR = 1980
+"""Earlier studies are asked for together."""
+
+WHOLE_IDS = 20
+"""Patients who are also asked for without a wildcard."""
 
 FIRST_DAY, LAST_DAY = date(1900, 1, 1).toordinal(), date(2099, 12, 31).toordinal()
 
@@ -61,6 +75,11 @@ class ListedStudy(Frozen):
     """Study Date and Study Time; empty without a date."""
     instances: int | None
     """The study's instances; None if the source does not count them."""
+    was_copied: bool = False
+    failure: str = ""
+    """Why the last attempt to copy it has failed."""
+    is_listed: bool = True
+    """Whether the last listing has found it."""
 
 
 def _count(row: Keys, tag: int) -> int | None:
@@ -72,12 +91,31 @@ def _digits(row: Keys, tag: int) -> str:
     return "".join(each for each in row.get(tag, "") if each in string.digits)
 
 
+def _is_findable(row: Keys, tag: int) -> bool:
+    """Whether a range of dates, or a prefix of the Patient ID, must match a study."""
+    value = row.get(tag, "")
+    if tag == PATIENT_ID:
+        return value[:1] not in " *?\\"
+    return parse_da(value) is not None and _day(FIRST_DAY) <= _digits(row, tag) <= _day(LAST_DAY)
+
+
+def _uids(answer: Answer) -> set[str]:
+    return {row.get(STUDY_INSTANCE_UID, "") for row in answer.rows}
+
+
 def _day(ordinal: int) -> str:
     return f"{date.fromordinal(ordinal):%Y%m%d}"
 
 
 def _time(minute: int) -> str:
     return f"{minute // 60:02}{minute % 60:02}"
+
+
+def _periods(months: int) -> list[tuple[int, int]]:
+    """All days as ranges of so many months, the newest first."""
+    starts = range(12 * FIRST_YEAR, 12 * (time.localtime().tm_year + 1) + 1, months)
+    days = FIRST_DAY, *(date(at // 12, at % 12 + 1, 1).toordinal() for at in starts), LAST_DAY + 1
+    return [(begin, end - 1) for begin, end in pairwise(days)][::-1]
 
 
 async def check_answers(find: Find) -> None:
@@ -101,56 +139,102 @@ class StudyLister(Component):
     def __post_init__(self) -> None:
         self.is_limited = False
         """Whether the first answer has turned out to be cut off."""
-        self._first: frozenset[str] | None = None
+        self._first: dict[str, Keys] | None = None
+        self._unconfirmed: dict[int, set[str]] = {STUDY_DATE: set(), PATIENT_ID: set()}
+        """The studies of the first answer that no query with this key has found yet."""
+        self._most_studies = 0
+        """Like `largest`, without repeated matches."""
+        self._least_limit = 1
         self._characters = {*string.digits}
-        self._ignores_case = False
-        self._has_gaps = False
+        self._ignores_case = self._ignores_dates = self._ignores_ids = False
+        self._has_gaps = self._has_bad_uids = False
         self._splits_times: bool | None = None
 
-    async def run(self, dated: Callable[[], object], since: date | None = None) -> Completeness:
-        """List all studies, or those from a day on.
-
-        `dated` is called once those with a date are listed.
-        """
-        first = FIRST_DAY if since is None else since.toordinal()
-        keys = {} if since is None else {STUDY_DATE: f"{_day(first)}-{_day(LAST_DAY)}"}
-        is_full = self._is_full(await self._ask(keys))
-        if is_full:
-            await self._by_date(first, LAST_DAY)
+    async def run(self, dated: Callable[[], object]) -> Completeness:
+        """List all studies. `dated` is called once those with a date are listed."""
+        await self._ask({})
+        await self._by_periods()
         dated()
-        if is_full and not await self._accepts(keys, ""):
-            self._has_gaps = self._has_gaps or self.is_limited
-        elif is_full:
-            await self._by_prefix(keys, "")
-        if is_full and since is None:  # some sources take an empty date for the earliest
-            await self._ask({STUDY_DATE: f"-{_day(FIRST_DAY)}"})
-        if self._has_gaps:
+        if await self._accepts({}, ""):
+            await self._by_prefix({}, "")
+        else:
+            self._has_gaps = True
+        ids = {row.get(PATIENT_ID, "").strip() for row in (self._first or {}).values()}
+        for each in sorted(ids - {""})[:WHOLE_IDS]:
+            await self._ask({PATIENT_ID: each})
+        await self._ask({STUDY_DATE: f"-{_day(FIRST_DAY)}"})  # some sort an empty date first
+        may_be_limited = self.is_limited or (self._ignores_ids and self.largest >= LEAST_LIMIT)
+        if self._has_bad_uids or (self._has_gaps and may_be_limited):
             return Completeness.CUT_OFF
-        return Completeness.UNPROVEN if self.is_limited else Completeness.PROVEN
+        doubts = self.is_limited, self._has_gaps, self._ignores_dates, *self._unconfirmed.values()
+        return Completeness.UNPROVEN if any(doubts) else Completeness.PROVEN
+
+    async def run_since(self, since: date) -> None:
+        """List the studies from a day on, with few queries and without a proof."""
+        self._least_limit, keys = LEAST_LIMIT, {STUDY_DATE: f"{since:%Y%m%d}-{_day(LAST_DAY)}"}
+        if self._is_full(await self._ask(keys)):
+            await self._by_date(since.toordinal(), LAST_DAY)
+            if await self._accepts(keys, ""):
+                await self._by_prefix(keys, "")
 
     async def _ask(self, keys: Keys) -> Answer:
         answer = await self._find(Level.STUDY, {**RETURNED, **keys})
-        self.largest = max(self.largest, len(answer.rows))
-        studies = []
+        rows, studies = {}, []
         for row in answer.rows:
             if not is_uid(uid := row.get(STUDY_INSTANCE_UID, "")) or {"*", "?"} & {*uid}:
-                self._has_gaps = True
+                self._has_bad_uids = True
                 continue
+            rows[uid] = row
             self._characters.update(row.get(PATIENT_ID, ""))
             day = _digits(row, STUDY_DATE)[:8]
             moment = day and day + _digits(row, STUDY_TIME)[:6]
             studies.append(ListedStudy(uid, moment, _count(row, INSTANCES_OF_STUDY)))
-        uids = frozenset(each.uid for each in studies)
+        self.largest = max(self.largest, len(answer.rows))
+        self._most_studies = max(self._most_studies, len(rows))
         if self._first is None:
-            self._first, self.is_limited = uids, answer.cut
-        elif not uids <= self._first:
+            self._first, self.is_limited = rows, answer.cut
+            for tag, uids in self._unconfirmed.items():
+                uids.update(uid for uid, row in rows.items() if _is_findable(row, tag))
+        elif not rows.keys() <= self._first.keys():
             self.is_limited = True
+        for tag in self._unconfirmed.keys() & keys.keys():
+            if "-" in keys[tag] or keys[tag].endswith("*"):
+                self._unconfirmed[tag].difference_update(rows)
         if studies:
             await self._found(studies)
         return answer
 
     def _is_full(self, answer: Answer) -> bool:
-        return answer.cut or len(answer.rows) >= max(self.largest, LEAST_LIMIT)
+        """Whether an answer may be cut off. A limit may or may not count repeated matches."""
+        return (
+            answer.cut
+            or len(answer.rows) >= max(self.largest, self._least_limit)
+            or (self._least_limit == 1 and 0 < self._most_studies <= len(_uids(answer)))
+        )
+
+    async def _by_periods(self) -> None:
+        """Ask for each year; also for each month, unless the source has answered longer ranges."""
+        every = await self._ask({STUDY_DATE: f"{_day(FIRST_DAY)}-{_day(LAST_DAY)}"})
+        found = await self._by_months(12)
+        self._ignores_dates |= bool(self._unconfirmed[STUDY_DATE])
+        days = [int(day) for row in every.rows if len(day := _digits(row, STUDY_DATE)) == 8]
+        if found <= _uids(every):
+            may_narrow = not days or max(days) - min(days) <= 10_000  # a year, as YYYYMMDD
+        else:
+            may_narrow = not self._is_full(every)  # otherwise its limit explains the others
+        if may_narrow:
+            await self._by_months(1)
+
+    async def _by_months(self, months: int) -> set[str]:
+        """Ask for ranges of so many months. Returns the studies of the undivided answers."""
+        found = set[str]()
+        for begin, end in _periods(months):
+            low, high = _day(begin), _day(end)
+            answer = await self._ask({STUDY_DATE: f"{low}-{high}"})
+            found |= _uids(answer)
+            if self._is_divisible(answer, STUDY_DATE, low, high):
+                await self._by_date(begin, end)
+        return found
 
     async def _by_date(self, first: int, last: int) -> None:
         if first == last:
@@ -173,21 +257,30 @@ class StudyLister(Component):
                 await self._by_time(day, begin, end)
 
     async def _is_full_between(self, keys: Keys, tag: int, low: str, high: str) -> bool:
-        """Ask for a range. It is not divided if the source ignores it: that would never end."""
+        answer = await self._ask({**keys, tag: low if low == high else f"{low}-{high}"})
+        return self._is_divisible(answer, tag, low, high)
+
+    def _is_divisible(self, answer: Answer, tag: int, low: str, high: str) -> bool:
+        """Whether to divide a range. Not if the source ignores it: that would never end."""
 
         def matches(row: Keys) -> bool:
             value = _digits(row, tag)
             return bool(value) and low <= value.ljust(len(low), "0")[: len(low)] <= high
 
-        answer = await self._ask({**keys, tag: low if low == high else f"{low}-{high}"})
-        return self._is_full(answer) and (not answer.rows or any(map(matches, answer.rows)))
+        if not answer.rows:
+            return answer.cut
+        if not any(map(matches, answer.rows)):
+            self._ignores_dates = self._ignores_dates or any(_digits(e, tag) for e in answer.rows)
+            return False
+        return self._is_full(answer)
 
     async def _by_prefix(self, keys: Keys, prefix: str) -> None:
         """List the studies whose Patient ID has a prefix, for which one answer is too small."""
         if prefix.strip():
             answer = await self._ask({**keys, PATIENT_ID: prefix})
             has_undated = not (answer.rows and all(row.get(STUDY_DATE) for row in answer.rows))
-            if self._is_full(answer) and has_undated and self.is_limited:
+            may_be_limited = self.is_limited or self.largest >= LEAST_LIMIT
+            if self._is_full(answer) and has_undated and may_be_limited:
                 self._has_gaps = True
         tried, first = {*"*?\\"}, frozenset() if prefix else FIRST_CHARACTERS
         while len(prefix) < LONGEST and (left := (self._characters | first) - tried):
@@ -205,7 +298,7 @@ class StudyLister(Component):
             if matching or (not begins and await self._accepts(keys, longer)):
                 await self._by_prefix(keys, longer)
             elif character.isalnum():
-                self._has_gaps = True
+                self._has_gaps = self._ignores_ids = True
 
     async def _accepts(self, keys: Keys, prefix: str) -> bool:
         """Whether the source answers a query for a prefix that matches nothing."""
@@ -222,7 +315,13 @@ class Contents(Mutable):
     cut: set[str] = field(default_factory=set)
     """Series that may have further instances. An empty text: there may be further series."""
     is_empty: bool = False
-    """The source counts no instances, or no longer has the study."""
+    """The source counts no instances, or does not return the study."""
+    is_gone: bool = False
+    """The source does not return the study."""
+    is_counted: bool = False
+    """The source counts the instances, so that a list that is cut off shows."""
+    classes: dict[str, str] = field(default_factory=dict)
+    """The SOP Class UID by SOP Instance UID, as far as the source lists it."""
 
 
 async def list_instances(
@@ -242,7 +341,8 @@ async def list_instances(
         if answer.refusal and not answer.rows and level is not Level.IMAGE:
             raise Unavailable(answer.refusal)
         rows = {row[unique]: row for row in answer.rows if is_uid(row.get(unique, ""))}
-        return rows, answer.cut or len(answer.rows) == limit >= LEAST_LIMIT
+        count = len(answer.rows)
+        return rows, answer.cut or 0 < limit == count or (0 < limit < count and len(rows) < count)
 
     async def confirmed(series: str, uids: Collection[str], size: int) -> set[str]:
         found, left = set[str](), sorted(uids)
@@ -257,8 +357,9 @@ async def list_instances(
     wanted = {SERIES_INSTANCE_UID: "", INSTANCES_OF_SERIES: ""}
     listed, lacks_series = await ask(Level.SERIES, wanted, SERIES_INSTANCE_UID)
     for series in dict.fromkeys((*listed, *known.values())):
-        keys = {SERIES_INSTANCE_UID: series, SOP_INSTANCE_UID: ""}
+        keys = {SERIES_INSTANCE_UID: series, SOP_INSTANCE_UID: "", SOP_CLASS_UID: ""}
         rows, is_cut = await ask(Level.IMAGE, keys, SOP_INSTANCE_UID)
+        contents.classes |= {uid: row.get(SOP_CLASS_UID, "") for uid, row in rows.items()}
         uids, count = set(rows), _count(listed.get(series, {}), INSTANCES_OF_SERIES)
         if count is None or count > len(rows):
             others = [uid for uid, its in known.items() if its == series and uid not in uids]
@@ -277,5 +378,8 @@ async def list_instances(
         contents.cut.add("")
     elif not contents.unnamed:
         contents.cut.clear()
-    contents.is_empty = not contents.series_of and (total == 0 or not study)
+    contents.is_gone = not contents.series_of and study_uid not in study
+    contents.is_empty = contents.is_gone or (not contents.series_of and total == 0)
+    counts = [_count(row, INSTANCES_OF_SERIES) for row in listed.values()]
+    contents.is_counted = total is not None or (bool(counts) and None not in counts)
     return contents

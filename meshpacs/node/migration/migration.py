@@ -1,43 +1,54 @@
 """`Migration`: starts, stops and reports the one migration of a node, and releases its studies."""
 
-from collections.abc import AsyncIterator, Collection, Iterator
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from contextlib import asynccontextmanager
 from copy import copy
+from itertools import islice
 from typing import Any
 
 import trio
 
 from meshpacs.archive.writers.instance_writer import Admit
-from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import SECOND
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.json_file import JsonFile
+from meshpacs.common.limits import MAX_TALLY_ROWS
 from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
+from meshpacs.common.tally import NotDone, Tally
 from meshpacs.common.workers import STOP_S, Worker, fault_of, logged
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.corrections.moves import SeriesMoves
+from meshpacs.node.corrections.patient_corrections import PatientCorrections
+from meshpacs.node.incoming.recent_callers import RecentCallers
+from meshpacs.node.migration.arrivals import DELETED, Arrivals
 from meshpacs.node.migration.listing import check_answers
+from meshpacs.node.migration.patients import PatientCheck
 from meshpacs.node.migration.report import report_text
 from meshpacs.node.migration.settings import Settings
 from meshpacs.node.migration.source import OpenSource
 from meshpacs.node.migration.store import MigrationStore, State, Totals
-from meshpacs.node.migration.studies import DELETED, Arrivals
 from meshpacs.node.migration.views import (
+    NO_DIFFERENCE,
     Completeness,
-    Finding,
+    FailedStudy,
     MigrationView,
     Phase,
     VerificationView,
 )
 from meshpacs.node.migration.work import Progress, Work, space_left
 from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.restrictions.unreleased import UnreleasedStudies
+from meshpacs.node.restrictions.unreleased import UnreleasedStudies, Wait
 from meshpacs.node.signed_notes.store import NoteStore
 
 SHOWN_FAILURES = 20
+
+ENDS = Phase.FOLLOWING, Phase.FINISHED, Phase.STOPPED
 
 RESTART_S = 10.0
 """Seconds until work begins again after an error of the disk, or if its AE is not listed."""
@@ -56,6 +67,9 @@ class Migration:
         ownership: Ownership,
         unreleased: UnreleasedStudies,
         audit: AuditLog,
+        corrections: PatientCorrections,
+        moves: SeriesMoves,
+        callers: RecentCallers,
     ) -> None:
         """Read the file.
 
@@ -68,7 +82,10 @@ class Migration:
         self._file = JsonFile(context.home.migration_file, Progress, "start the migration again")
         self._progress = self._file.now
         self._arrivals = Arrivals(
-            context, notes, ownership, unreleased, lambda: self.settings.release_new
+            context, notes, ownership, unreleased, moves, callers, lambda: self.settings
+        )
+        self._patients = PatientCheck(
+            context, notes, unreleased, corrections, lambda: self.settings
         )
         self._open_source: OpenSource | None = None
         self._store: MigrationStore | None = None
@@ -80,6 +97,7 @@ class Migration:
         self._deciding, self._working = trio.Lock(), trio.Lock()
         self._saving = trio.Lock()
         context.events.deleted.add(self._note_deleted)
+        context.events.parts_erased.add(self._note_erased)
         self._worker = Worker(
             "migration", self._work_until_changed, RESTART_S, retry_s=(RESTART_S, RESTART_S),
             prepare=self._count_failed, own_event="migration_waits",
@@ -102,6 +120,11 @@ class Migration:
         """The rule for a C-STORE, if it comes from the source of a running migration."""
         is_source = self._progress.copying and calling_ae == self.settings.source
         return self._arrivals.admit if is_source else None
+
+    def note_refused(self, sop_uid: str, fault: MeshError) -> None:
+        """Keep why a C-STORE was refused, which a C-MOVE does not report. For any thread."""
+        if self._progress.copying:
+            self._arrivals.note_refused(sop_uid, fault)
 
     # ------------------------------------------------------------ the task
 
@@ -140,7 +163,9 @@ class Migration:
         store, source = self._running_store(), await self._open_source(self.settings)
         if not await store.totals():  # the file may have been lost
             self._progress.completeness = Completeness.UNKNOWN
-        self._work = Work(self._context, store, source, self._arrivals, self._progress, self._save)
+        self._work = Work(
+            self._context, store, source, self._arrivals, self._patients, self._progress, self._save
+        )
         self._fault = ""
         await self._work.run()
         await self.view()
@@ -159,10 +184,18 @@ class Migration:
         if self.settings.source:
             with logged("migration_waits"):
                 await self._running_store().note_deleted(study.uid, DELETED)
+        if study.uid in self._unreleased.waits:
+            await self._context.executor.write(self._unreleased.set_wait, study.uid, None)
+
+    async def _note_erased(self, entries: Collection[InstanceEntry]) -> None:
+        if self.settings.source:
+            with logged("migration_waits"):
+                await self._running_store().note_erased(entries)
 
     async def _tell_replication(self) -> None:
         """Let replication evaluate released studies again, also after a crash."""
         executor, unreleased = self._context.executor, self._unreleased
+        await self._patients.release_checked()
         while uids := await executor.read(unreleased.untold):
             await executor.write(self._context.archive.note_changed, uids)
             await executor.write(unreleased.note_told, uids)
@@ -241,12 +274,18 @@ class Migration:
             await trio.to_thread.run_sync(self._file.write, progress)
         self._progress, self._fault = progress, ""
 
-    async def release(self, study_uids: Collection[str] | None = None) -> int:
+    async def release(
+        self, study_uids: Collection[str] | None = None, *, undecided: bool = False
+    ) -> int:
         """Let other clinics find and keep these migrated studies, or all. Returns their number.
+
+        Only with `undecided` does all include those whose patient waits for a user's decision.
 
         Raises:
             LocalFault: one is not waiting for that.
         """
+        if undecided and study_uids is None:
+            return await self.release(self.undecided()) + await self.release()
         for uid in study_uids or ():
             if uid not in self._unreleased:
                 raise LocalFault("{uid} is no migrated study that waits for its release.").format(
@@ -262,7 +301,23 @@ class Migration:
 
     # ------------------------------------------------------------ reports
 
+    def undecided(self) -> list[str]:
+        """The studies that stay inside until a user has checked their patient."""
+        running = self._work.running if self._work else ()
+        waits = self._unreleased.waits.copy().items()
+        return [uid for uid, wait in waits if wait is not Wait.NOTHING and uid not in running]
+
     async def view(self) -> MigrationView:
+        view, uids = await self._view(), self.undecided()
+        if not uids:
+            return view
+        shown = dict.fromkeys(islice(uids, SHOWN_FAILURES))
+        remarks = {e.study_uid: e for e in await self._running_store().patient_remarks(shown)}
+        unchecked = phrase("Its patient was not compared with the source's.")
+        studies = tuple(remarks.get(uid) or FailedStudy(uid, "", unchecked) for uid in shown)
+        return replace(view, undecided=len(uids), undecided_studies=studies)
+
+    async def _view(self) -> MigrationView:
         if not self.settings.source:
             return MigrationView(Phase.NONE, len(self._unreleased))
         # First the state, so that the counts are not older than a phase that says they are final.
@@ -275,6 +330,7 @@ class Migration:
             phase = Phase.STOPPED if progress.stopped or waiting.studies else Phase.FINISHED
         else:
             phase = Phase.LISTING if work is None else work.phase(waiting.studies)
+        remarks, is_over = await store.remark_totals(), phase in ENDS
         view = MigrationView(
             phase, len(self._unreleased), settings.source, settings.user, settings.method,
             settings.hours, settings.speed, settings.parallel, settings.follow,
@@ -282,7 +338,9 @@ class Migration:
             waiting.studies, self._failed, totals[State.LEFT_OUT].studies, every.instances,
             every.size_bytes, None if every.uncounted else every.expected,
             obstacle=work.obstacle if work else self._fault,
-            failures=await store.failures(SHOWN_FAILURES),
+            failures=await store.reasons(State.FAILED, SHOWN_FAILURES),
+            remarks=remarks, tally=await _tally(store, totals) if is_over else None,
+            remarked={each: await store.remarked(each, SHOWN_FAILURES) for each in remarks},
             verification=await self._verification(progress, store, every.verified),
         )  # fmt: skip
         if not copied.instances:
@@ -307,7 +365,7 @@ class Migration:
         if not began_us or not (ended_us or progress.verifying):
             return None
         findings = await store.finding_totals()
-        differs = any(n for e, n in findings.items() if e not in (Finding.EQUAL, Finding.ERASED))
+        differs = any(n for e, n in findings.items() if e not in NO_DIFFERENCE)
         agrees = bool(ended_us and not differs)
         return VerificationView(began_us, ended_us, studies, findings, agrees)
 
@@ -320,7 +378,9 @@ class Migration:
         if not self.settings.source:
             raise LocalFault("No migration was started.")
         clinic, now_us = self._context.config.config.name, self._context.clock.wall()
-        return report_text(self._running_store(), await self.view(), clinic, now_us)
+        return report_text(
+            self._running_store(), await self.view(), self.undecided(), clinic, now_us
+        )
 
     def problems_of_status(self) -> Iterator[Problem]:
         """The problems without the notes, which only `health` shows."""
@@ -344,7 +404,13 @@ class Migration:
                 "`meshpacs migrate` shows the reasons, and `meshpacs migrate --stop` ends this "
                 "warning.",
             ).format(studies=counted(failed, "study", "studies"))
-        if count := len(self._unreleased):
+        if count := len(self.undecided()):
+            yield Problem(
+                Health.DEGRADED,
+                "Somebody must check the patient of {studies} from the migration.",
+                "`meshpacs migrate` names them. Other clinics keep no copies until their release.",
+            ).format(studies=counted(count, "study", "studies"))
+        if count := len(self._unreleased) - len(self._unreleased.waits):
             has_holders = context.config.config.copies_least > 1 and context.other_archives()
             is_early = progress.copying and not progress.settings.follow
             studies = counted(count, "study", "studies")
@@ -360,3 +426,15 @@ class Migration:
                 "Enter the patients' objections, then run `meshpacs migrate --release`. Until then "
                 "keep the old PACS or a backup.",
             )
+
+
+async def _tally(store: MigrationStore, totals: Mapping[State, Totals]) -> Tally:
+    """The listed studies, and what has become of them."""
+    rows = [NotDone("", phrase("Left for the next run."), totals[State.WAITING].studies)]
+    for state in (State.FAILED, State.LEFT_OUT):
+        named, is_fault = await store.reasons(state, MAX_TALLY_ROWS // 10), state is State.FAILED
+        rows += (NotDone(each.study_uid, each.reason, is_fault=is_fault) for each in named)
+        rest = max(0, totals[state].studies - len(named))
+        rows.append(NotDone("", phrase("The report names them."), rest, is_fault=is_fault))
+    listed = sum(each.studies for each in totals.values())
+    return Tally.of(listed, totals[State.COPIED].studies, rows, "studies")

@@ -1,4 +1,4 @@
-"""The report of a migration as CSV: a summary, the failed studies, and the last verification.
+"""The report of a migration as CSV: a summary, failures, remarks, and the last verification.
 
 It names studies and instances by their UIDs, and no patients.
 """
@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.node.audit.browsing import csv_text
-from meshpacs.node.migration.store import MigrationStore, State
+from meshpacs.node.migration.store import AT_ONCE, MigrationStore, State
 from meshpacs.node.migration.views import Completeness, MigrationView
 
 COLUMNS = "section", "result", "count", "study_uid", "study_date", "sop_instance_uid", "detail"
@@ -22,7 +22,7 @@ COMPLETENESS = {
 
 
 async def report_text(
-    store: MigrationStore, view: MigrationView, clinic: str, now_us: Micros
+    store: MigrationStore, view: MigrationView, undecided: list[str], clinic: str, now_us: Micros
 ) -> AsyncIterator[str]:
     """The report in pieces."""
     yield csv_text([COLUMNS, *_summary(view, clinic, now_us)], ",")
@@ -35,6 +35,13 @@ async def report_text(
             if state != State.COPIED or not view.verification
         )
         yield csv_text(rows, ",")
+    yield csv_text((("remark", "patient_undecided", "", e, "", "", "") for e in undecided), ",")
+    for remark in view.remarks:
+        after = ""
+        while remarked := await store.remarked(remark, AT_ONCE, after):
+            after = remarked[-1].study_uid
+            rows = (("remark", remark, "", e.study_uid, e.date, "", e.reason) for e in remarked)
+            yield csv_text(rows, ",")
     while view.verification and (findings := await store.findings_after(number)):
         number = findings[-1][0]
         rows = (
@@ -58,6 +65,8 @@ def _summary(view: MigrationView, clinic: str, now_us: Micros) -> Iterator[tuple
     yield row("studies_listed", view.listed, COMPLETENESS[view.completeness])
     for state in State:
         yield row(f"studies_{state}", getattr(view, state))
+    for remark, count in {**view.remarks, "patient_undecided": view.undecided}.items():
+        yield row(f"studies_{remark}", count)
     if (verified := view.verification) is None:
         yield row("verification", detail="none")
         return

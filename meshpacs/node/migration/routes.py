@@ -38,9 +38,12 @@ async def _stop(migration: Migration) -> object:
 
 
 @ROUTES.add("POST /v1/migration/release")
-async def _release(migration: Migration, *, studies: tuple[str, ...] | None) -> object:
-    """With null, all studies are released."""
-    return {"released": await migration.release(studies)}
+async def _release(
+    migration: Migration, *, studies: tuple[str, ...] | None, undecided: bool = False
+) -> object:
+    """With null, all studies are released; those whose patient is `undecided` only on request."""
+    released = await migration.release(studies, undecided=undecided)
+    return {"released": released, "undecided": len(migration.undecided())}
 
 
 @ROUTES.add("POST /v1/migration/report", last_event="exported")

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
+from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import Level
 from meshpacs.node.incoming.receiver import InstanceReceiver
@@ -33,6 +34,11 @@ class Part(Frozen):
     study: str
     series: str = ""
     instances: tuple[str, ...] = ()
+
+
+def refused_here(why: str) -> str:
+    """The failure of a retrieval for which the source is not to blame."""
+    return phrase("This node has refused an instance: {why}", why=why)
 
 
 class Sink(Protocol):

@@ -1,6 +1,6 @@
 """`MigrationStore`: the source's studies, and the state of each.
 
-All of it can be found again by listing the source, so a damaged file is begun anew.
+Listing and comparing the source finds the state again, so a damaged file is begun anew.
 """
 
 import sqlite3
@@ -10,11 +10,13 @@ from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
 
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.phrases import from_stored, to_stored
 from meshpacs.common.structs import Frozen
+from meshpacs.mesh.signed_notes.study_notes import part_name
 from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.migration.listing import ListedStudy
-from meshpacs.node.migration.views import FailedStudy, Finding
+from meshpacs.node.migration.views import FailedStudy, Finding, Remark
 
 _COUNT = """
     INSERT INTO totals VALUES ({row}.state, {sign}1, {sign}({row}.expected IS NULL),
@@ -55,7 +57,20 @@ CREATE TABLE IF NOT EXISTS findings (
     sop_uid TEXT NOT NULL, detail TEXT NOT NULL
 );
 CREATE TABLE IF NOT EXISTS finding_totals (finding TEXT PRIMARY KEY, count INTEGER NOT NULL);
-"""
+
+-- The studies that were found since the last listing of all began.
+CREATE TABLE IF NOT EXISTS listed (uid TEXT PRIMARY KEY) WITHOUT ROWID;
+
+-- `checksum` is that of the listed patient, whose values are not stored.
+CREATE TABLE IF NOT EXISTS remarks (
+    uid TEXT NOT NULL, of_patient INTEGER NOT NULL, remark TEXT NOT NULL, detail TEXT NOT NULL,
+    checksum INTEGER, PRIMARY KEY (uid, of_patient)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS remarks_remark ON remarks (remark);
+
+-- Erased instances: the `part_name` of UID and content, which notes have, and of the UID alone.
+CREATE TABLE IF NOT EXISTS erased (part BLOB PRIMARY KEY, by_uid BLOB NOT NULL) WITHOUT ROWID;
+"""  # noqa: S608
 
 AT_ONCE = 1000
 """Rows of a report that are read together."""
@@ -82,7 +97,7 @@ class Result(Frozen):
 
 
 class Compared(NamedTuple):
-    """A row of `findings`."""
+    """A row of `findings`. Without instances it counts as one study."""
 
     finding: Finding
     instances: int = 1
@@ -109,19 +124,27 @@ class MigrationStore(SqliteStore):
         await self.do(lambda con: [con.execute(each) for each in statements])
 
     async def clear(self) -> None:
-        tables = "studies", "totals", "findings", "finding_totals"
+        tables = "studies", "totals", "findings", "finding_totals", "listed", "remarks"
         await self._run(*(f"DELETE FROM {each}" for each in tables))  # noqa: S608
+
+    async def begin_listing(self) -> None:
+        await self._run("DELETE FROM listed")
 
     async def add(self, studies: Sequence[ListedStudy], *, growing: bool = False) -> None:
         """Add studies. Queue one again if its count has changed, or is unknown and may grow."""
         rows = [(each.uid, each.moment, each.instances, growing) for each in studies]
-        await self.execute_many(
-            "INSERT INTO studies (uid, moment, expected) VALUES (?1, ?2, ?3)"
-            " ON CONFLICT (uid) DO UPDATE SET state = 'waiting', expected = ?3"
-            " WHERE NOT deleted AND ((?3 IS NOT NULL AND expected IS NOT ?3)"
-            " OR (?3 IS NULL AND ?4 AND state = 'copied'))",
-            rows,
-        )
+
+        def add(con: sqlite3.Connection) -> None:
+            con.executemany("INSERT OR IGNORE INTO listed VALUES (?)", (row[:1] for row in rows))
+            con.executemany(
+                "INSERT INTO studies (uid, moment, expected) VALUES (?1, ?2, ?3)"
+                " ON CONFLICT (uid) DO UPDATE SET state = 'waiting', expected = ?3"
+                " WHERE NOT deleted AND ((?3 IS NOT NULL AND expected IS NOT ?3)"
+                " OR (?3 IS NULL AND ?4 AND state = 'copied'))",
+                rows,
+            )
+
+        await self.do(add)
 
     async def try_again(self) -> None:
         """Queue the failed and left-out studies again."""
@@ -143,11 +166,17 @@ class MigrationStore(SqliteStore):
         """The next study to copy, or to verify."""
         condition = "NOT verified" if unverified else "state = 'waiting'"
         rows = await self.execute(
-            f"SELECT uid, moment, expected FROM studies WHERE {condition}"  # noqa: S608
-            " ORDER BY moment DESC LIMIT ?",
+            "SELECT uid, moment, expected, instances, reason, uid IN listed"  # noqa: S608
+            f" FROM studies WHERE {condition} ORDER BY moment DESC LIMIT ?",
             len(but) + 1,
         )
-        return next((ListedStudy(*row) for row in rows if row[0] not in but), None)
+        for uid, moment, expected, here, reason, is_listed in rows:
+            if uid not in but:
+                was_copied = bool(here) and not reason
+                return ListedStudy(
+                    uid, moment, expected, was_copied, from_stored(reason), is_listed
+                )
+        return None
 
     async def finish(self, study: ListedStudy, result: Result) -> bool:
         """Store a result. Returns whether the study had failed before.
@@ -172,13 +201,14 @@ class MigrationStore(SqliteStore):
         rows = await self.execute("SELECT * FROM totals")
         return defaultdict(Totals, {State(row[0]): Totals(*row[1:]) for row in rows})
 
-    async def failures(self, limit: int) -> tuple[FailedStudy, ...]:
-        rows = await self.execute(
-            "SELECT uid, substr(moment, 1, 8), reason FROM studies WHERE state = 'failed'"
-            " ORDER BY moment DESC LIMIT ?",
-            limit,
-        )
+    async def _studies(self, statement: str, *values: object) -> tuple[FailedStudy, ...]:
+        rows = await self.execute(f"SELECT uid, substr(moment, 1, 8), {statement}", *values)
         return tuple(FailedStudy(uid, day, from_stored(reason)) for uid, day, reason in rows)
+
+    async def reasons(self, state: State, limit: int) -> tuple[FailedStudy, ...]:
+        """The newest studies in a state."""
+        newest = "reason FROM studies WHERE state = ? ORDER BY moment DESC LIMIT ?"
+        return await self._studies(newest, state, limit)
 
     async def studies_after(self, uid: str) -> list[tuple[str, str, str, int, str]]:
         """UID, date, state, instances and reason of the next studies, in the order of UIDs."""
@@ -189,6 +219,50 @@ class MigrationStore(SqliteStore):
             AT_ONCE,
         )
         return [(*row[:4], from_stored(row[4])) for row in rows]
+
+    # ------------------------------------------------------------ remarks
+
+    async def remark(
+        self, uid: str, remark: Remark, detail: str, checksum: int | None = None
+    ) -> None:
+        """Store the remark about a study's patient, or about its instances."""
+        of_patient = remark is not Remark.PARTLY_LEFT_OUT
+        row = uid, of_patient, remark, to_stored(detail), checksum
+        await self.execute("REPLACE INTO remarks VALUES (?, ?, ?, ?, ?)", *row)
+
+    async def drop_remarks(self, uid: str, *remarks: Remark) -> None:
+        rows = [(uid, each) for each in remarks]
+        await self.execute_many("DELETE FROM remarks WHERE uid = ? AND remark = ?", rows)
+
+    async def patient_checksum(self, uid: str) -> int | None:
+        rows = await self.execute("SELECT checksum FROM remarks WHERE uid = ? AND of_patient", uid)
+        return rows[0][0] if rows else None
+
+    async def remark_totals(self) -> dict[str, int]:
+        found = dict(await self.execute("SELECT remark, count(*) FROM remarks GROUP BY remark"))
+        return {each.value: found[each] for each in Remark if each in found}
+
+    async def remarked(self, remark: str, limit: int, after: str = "") -> tuple[FailedStudy, ...]:
+        """The next studies with a remark, in the order of UIDs."""
+        statement = "detail FROM remarks JOIN studies USING (uid) WHERE remark = ? AND uid > ?"
+        return await self._studies(f"{statement} ORDER BY uid LIMIT ?", remark, after, limit)
+
+    async def patient_remarks(self, uids: Collection[str]) -> tuple[FailedStudy, ...]:
+        statement = "detail FROM remarks JOIN studies USING (uid) WHERE of_patient AND uid IN"
+        return await self._studies(f"{statement} ({','.join('?' * len(uids))})", *uids)
+
+    # ------------------------------------------------------------ erased instances
+
+    async def note_erased(self, entries: Collection[InstanceEntry]) -> None:
+        rows = [(part_name(each.sop_uid, each.root), part_name(each.sop_uid)) for each in entries]
+        await self.execute_many("REPLACE INTO erased VALUES (?, ?)", rows)
+
+    async def by_uid(self, parts: Collection[bytes]) -> frozenset[bytes]:
+        """These parts of erasures, each by its UID alone if that is known."""
+        query = "SELECT coalesce((SELECT by_uid FROM erased WHERE part = ?1), ?1)"
+        return await self.do(
+            lambda con: frozenset(con.execute(query, (each,)).fetchone()[0] for each in parts)
+        )
 
     # ------------------------------------------------------------ verification
 
@@ -210,15 +284,17 @@ class MigrationStore(SqliteStore):
                 con.execute(
                     "INSERT INTO finding_totals VALUES (?1, ?2)"
                     " ON CONFLICT (finding) DO UPDATE SET count = count + ?2",
-                    (each.finding, 1 if each.finding is Finding.UNCERTAIN else each.instances),
+                    (each.finding, each.instances or 1),
                 )
             con.execute("UPDATE studies SET verified = 1 WHERE uid = ?", (uid,))
             if result is not None:
+                reason = None if result.state is State.WAITING else to_stored(result.reason)
                 con.execute(
                     "UPDATE studies SET instances = ?2, bytes = ?3, deleted = 0,"
+                    " reason = coalesce(?5, reason),"
                     " state = CASE WHEN (state, ?1) = ('failed', 'waiting') THEN state ELSE ?1 END"
                     " WHERE uid = ?4 AND (NOT deleted OR ?2 > 0)",
-                    (result.state, result.instances, result.size_bytes, uid),
+                    (result.state, result.instances, result.size_bytes, uid, reason),
                 )
 
         await self.do(note)

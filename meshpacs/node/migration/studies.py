@@ -1,27 +1,24 @@
 """`StudyCopier`: copies one study from the source, or compares it with this archive."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import trio
 
-from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.writers.instance_writer import AnnouncedInstance
-from meshpacs.common.disk import BucketUnavailable
-from meshpacs.common.errors import Damaged, MeshError, Reason, Refused, Unavailable, ungrouped
-from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable
+from meshpacs.common.errors import Damaged, MeshError, Unavailable, ungrouped
+from meshpacs.common.ids import Micros
 from meshpacs.common.phrases import counted, joined, phrase
-from meshpacs.common.structs import Component, Frozen, Mutable, replace
-from meshpacs.mesh.signed_notes.study_notes import ERASURES, part_name, parts_of
+from meshpacs.common.structs import Component, Mutable, replace
 from meshpacs.mesh.transport.pacer import SMALL_BYTES, TokenBucket
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.incoming.receiver import InstanceReceiver
+from meshpacs.node.migration.arrivals import Arrivals, Local
 from meshpacs.node.migration.listing import Contents, ListedStudy, check_answers, list_instances
+from meshpacs.node.migration.patients import PatientCheck
 from meshpacs.node.migration.source import Part, Session, Source
-from meshpacs.node.migration.store import Compared, Result, State
-from meshpacs.node.migration.views import Finding
-from meshpacs.node.ownership.owners import Ownership
-from meshpacs.node.restrictions.unreleased import UnreleasedStudies
-from meshpacs.node.signed_notes.store import NoteStore
+from meshpacs.node.migration.store import Compared, MigrationStore, Result, State
+from meshpacs.node.migration.views import Finding, Remark
 
 PART_SIZES = (100, 1)
 """Instances per request, for each attempt. Many sources give up at one bad instance."""
@@ -29,97 +26,9 @@ PART_SIZES = (100, 1)
 FUTILE_REQUESTS = 20
 """Requests for instances that fail in a row, after which an attempt ends."""
 
-ERASED = "It was erased here."
-DELETED = "It was deleted here."
 CUT_OFF = "The source cuts the list of its instances off, and does not count them."
 MAY_BE_ERASED = "Images of it were erased here, and it is not known which of the source's they are."
-
-
-class Local(Frozen):
-    """A study in this archive."""
-
-    entries: dict[str, InstanceEntry]
-    """The instances that this clinic owns, by SOP Instance UID."""
-    left_out: str
-    """Why the study must not be copied; empty if it may be."""
-    erased_parts: frozenset[bytes]
-
-    def result(self, state: State, reason: str = "") -> Result:
-        return Result(state, len(self.entries), self.size_bytes, reason)
-
-    @property
-    def size_bytes(self) -> int:
-        return sum(each.size_bytes for each in self.entries.values())
-
-    @property
-    def series_of(self) -> dict[str, str]:
-        return {uid: each.series_uid for uid, each in self.entries.items()}
-
-    def lacking(self, contents: Contents) -> tuple[list[str], list[str], bool]:
-        """The source's instances that are missing, and erased; whether they can be told apart.
-
-        A rejection names instances by their UID. Other erasures name a UID together with its
-        content, which the source may send in other bytes.
-        """
-        absent = [uid for uid in contents.series_of if uid not in self.entries]
-        erased = [uid for uid in absent if part_name(uid) in self.erased_parts]
-        missing = [uid for uid in absent if part_name(uid) not in self.erased_parts]
-        return missing, erased, len(self.erased_parts) == len(erased)
-
-    def unnamed(self, contents: Contents, erased: list[str]) -> int:
-        """The instances that the source does not list, and that no erasure explains."""
-        return max(0, contents.unnamed - (len(self.erased_parts) - len(erased)))
-
-
-class Arrivals(Component):
-    """The rules for instances from the source, whichever way they come. For worker threads."""
-
-    _context: NodeContext
-    _notes: NoteStore
-    _ownership: Ownership
-    _unreleased: UnreleasedStudies
-    _is_released: Callable[[], bool]
-    """Says whether new studies may leave the clinic at once."""
-
-    def _erasures(self, study_uid: str) -> list[tuple[bytes, ...]]:
-        """The parts that each erasure names; none if it is of the whole study."""
-        found = self._notes.table.notes.erasures(self._notes.digest(study_uid))
-        return [tuple(parts_of(each.note)) for each in found if each.note.act in ERASURES]
-
-    def local(self, study_uid: str) -> Local:
-        archive = self._context.archive
-        here, entries, left_out = archive.study_entries(study_uid), {}, ""
-        owned = self._ownership.parts(study_uid).get(self._context.node, ())
-        if owned:
-            uids = {each.sop_uid for each in owned}
-            entries = {each.sop_uid: each for each in here if each.sop_uid in uids}
-        erasures = self._erasures(study_uid)  # read last, to explain what has just vanished
-        if not all(erasures):
-            left_out = ERASED
-        elif (
-            not here
-            and any(map(self._ownership.is_ours, archive.manifests(study_uid)))
-            and all(each.study_uid != study_uid for each in archive.losses())
-        ):
-            left_out = ERASED if erasures else DELETED
-        return Local(entries, left_out, frozenset().union(*erasures))
-
-    def keep_inside(self, study_uid: str) -> None:
-        """Withhold a study from other clinics, unless they may know it from this node already."""
-        archive = self._context.archive
-        if (
-            not self._is_released()
-            and study_uid not in self._unreleased
-            and archive.absent_studies([study_uid])
-            and not archive.manifests(study_uid)
-        ):
-            self._unreleased.add(study_uid)
-
-    def admit(self, header: Header, _entry: InstanceEntry) -> None:
-        """See an instance before it is stored. It may be of another study than was requested."""
-        if not all(self._erasures(header.study_uid)):
-            raise Refused(Reason.LEFT_OUT, "Its study was erased here.")
-        self.keep_inside(header.study_uid)
+GONE = "The source has listed it, but no longer returns it."
 
 
 class _PacedReceiver(InstanceReceiver):
@@ -158,8 +67,10 @@ class StudyCopier(Component):
     """Copies and compares studies. Raises `MeshError` for faults beyond one study."""
 
     _context: NodeContext
+    _store: MigrationStore
     _source: Source
     _arrivals: Arrivals
+    _patients: PatientCheck
     _bucket: TokenBucket
 
     def __post_init__(self) -> None:
@@ -167,59 +78,79 @@ class StudyCopier(Component):
         """The retrieve methods to try; only one, once it has worked."""
 
     async def _local(self, study_uid: str) -> Local:
-        return await self._context.executor.read(self._arrivals.local, study_uid)
+        return await self._arrivals.local(study_uid, self._store)
 
     async def copy(self, study: ListedStudy, limit: int) -> Result:
         """Copy what this archive lacks of a study. `limit`: see `list_instances`."""
         local = await self._local(study.uid)
         if local.left_out:
             return local.result(State.LEFT_OUT, local.left_out)
-        await self._context.executor.write(self._arrivals.keep_inside, study.uid)
-        result = await self._copy(study, local, limit)
+        await self._context.executor.write(self._arrivals.await_check, study.uid)
+        async with self._source.session() as session:
+            result = await self._copy(session, study, local, limit)
+            await self._patients.take_over(self._store, session, study.uid, result.instances)
         return replace(result, new_bytes=max(0, result.size_bytes - local.size_bytes))
 
-    async def _copy(self, study: ListedStudy, local: Local, limit: int) -> Result:
-        reason = ""
-        async with self._source.session() as session:
-            if not local.entries and not local.erased_parts:
-                local, reason = await self._retrieve(session, Part(study.uid), local)
-                if not reason and len(local.entries) >= (study.instances or 1):
+    async def _copy(self, session: Session, study: ListedStudy, local: Local, limit: int) -> Result:
+        began_us, whole, reason = self._context.clock.wall(), Part(study.uid), ""
+        was_sent = study.was_copied  # the source has reported once that it has sent all of it
+        if not local.entries and not local.erased_parts:
+            local, reason = await self._retrieve(session, whole, local)
+            was_sent = not reason
+            if was_sent and study.instances and len(local.entries) >= study.instances:
+                return local.result(State.COPIED)
+        for size in (*PART_SIZES, 0):
+            contents = await _list(session, study.uid, local, limit)
+            local = await self._local(study.uid)
+            if local.left_out:
+                return local.result(State.LEFT_OUT, local.left_out)
+            if isinstance(contents, str):
+                is_done = was_sent and local.entries and study.instances is None and not reason
+                failed = local.result(State.FAILED, reason or contents)
+                return local.result(State.COPIED) if is_done else failed
+            if contents.is_gone and not local.entries:
+                return local.result(State.LEFT_OUT, phrase(GONE))
+            missing, erased, is_clear = local.lacking(contents)
+            if not (missing or local.unnamed(contents, erased)):
+                if not (was_sent or contents.is_counted or local.erased_parts):
+                    local, reason = await self._retrieve(session, whole, local)
+                    if reason:  # its list may be cut off before the instance that has failed
+                        return local.result(State.FAILED, reason)
+                    was_sent = True
+                is_whole = not contents.cut or (was_sent and not study.was_copied)
+                if contents.is_empty or local.erased_parts or (local.entries and is_whole):
+                    await self._note_left_out(study.uid, local, erased)
                     return local.result(State.COPIED)
-            for size in (*PART_SIZES, 0):
-                contents = await _list(session, study.uid, local, limit)
-                if isinstance(contents, str):
-                    reason = reason or contents
+            if not (is_clear and size):
+                return self._failure(local, contents, reason, began_us)
+            futile = 0
+            for part in _parts(study.uid, contents, missing, size):
+                local, failure = await self._retrieve(session, part, local)
+                reason, futile = failure or reason, futile + 1 if failure else 0
+                if futile == FUTILE_REQUESTS:
                     break
-                local = await self._local(study.uid)
-                if result := self._verdict(local, contents, reason, is_last=not size):
-                    return result
-                futile = 0
-                for part in _parts(study.uid, contents, local.lacking(contents)[0], size):
-                    local, failure = await self._retrieve(session, part, local)
-                    reason, futile = failure or reason, futile + 1 if failure else 0
-                    if futile == FUTILE_REQUESTS:
-                        break
-        return local.result(State.FAILED, reason)
+        raise AssertionError
 
-    @staticmethod
-    def _verdict(local: Local, contents: Contents, reason: str, *, is_last: bool) -> Result | None:
-        """The result of a study; None if more is to be retrieved."""
-        if local.left_out:
-            return local.result(State.LEFT_OUT, local.left_out)
+    def _failure(self, local: Local, contents: Contents, reason: str, since_us: Micros) -> Result:
+        """The result of an incomplete study. `reason` is the last failure of a retrieval."""
         missing, erased, is_clear = local.lacking(contents)
         count = len(missing) + local.unnamed(contents, erased)
-        is_whole = contents.is_empty or (local.entries and not contents.cut)
-        if not count and (is_whole or local.erased_parts):
-            return local.result(State.COPIED)
-        if is_clear and not is_last:
-            return None
         if not is_clear:
             reason = phrase(MAY_BE_ERASED)
         elif not count and local.entries:
             reason = reason or phrase(CUT_OFF)
+        else:
+            classes = {uid: contents.classes.get(uid, "") for uid in missing}
+            reason = self._arrivals.refusal(classes, since_us) or reason
         unexplained = "The source reports no failure, but they have not arrived in this study."
-        what = phrase("It lacks {instances}.", instances=counted(count, "instance", "instances"))
-        return local.result(State.FAILED, joined(what if count else "", reason or unexplained))
+        return local.result(State.FAILED, joined(_lacks(count), reason or unexplained))
+
+    async def _note_left_out(self, study_uid: str, local: Local, erased: list[str]) -> None:
+        if reasons := dict.fromkeys(local.why_erased(uid)[1] for uid in erased):
+            detail = joined(_lacks(len(erased)), *reasons)
+            await self._store.remark(study_uid, Remark.PARTLY_LEFT_OUT, detail)
+        else:
+            await self._store.drop_remarks(study_uid, Remark.PARTLY_LEFT_OUT)
 
     async def _retrieve(self, session: Session, part: Part, before: Local) -> tuple[Local, str]:
         """Retrieve by the first method that works. Returns the study, and what has failed."""
@@ -241,46 +172,60 @@ class StudyCopier(Component):
                 self._methods = (method,)
                 return after, reason
             reasons[reason] = None
-        return after, joined(*reasons)
+        return after, "" if "" in reasons and after.entries else joined(*reasons)
 
     async def compare(self, study: ListedStudy, limit: int) -> tuple[list[Compared], Result | None]:
-        """Compare a study by the UIDs of its instances, and read each file of it here.
+        """Compare a study by its patient and the UIDs of its instances, and read each file here.
 
         Also returns its state, if that is known.
         """
         local = await self._local(study.uid)
         if local.left_out:
-            finding = Finding.ERASED if local.left_out == ERASED else Finding.DELETED
-            found = [Compared(finding, study.instances or 1, detail=local.left_out)]
-            return found, local.result(State.LEFT_OUT)
+            found = [Compared(local.left_out_as, study.instances or 1, detail=local.left_out)]
+            return found, local.result(State.LEFT_OUT, local.left_out)
         async with self._source.session() as session:
             contents = await _list(session, study.uid, local, limit)
-        if isinstance(contents, str):
-            return [Compared(Finding.UNCERTAIN, 0, detail=contents)], None
-        damaged = await self._damaged(local)
-        found = list(_findings(local, contents, damaged))
+            if isinstance(contents, str):
+                return [Compared(Finding.UNCERTAIN, 0, detail=contents)], None
+            found = list(_findings(local, contents, await self._damaged(local)))
+            if local.entries and not contents.is_gone:
+                found += await self._patients.compare(self._store, session, study.uid)
         kinds = {each.finding for each in found}
-        if kinds & {Finding.MISSING, Finding.DAMAGED}:
+        if kinds & {Finding.MISSING, Finding.DAMAGED, Finding.OTHER_PATIENT}:
             return found, local.result(State.WAITING)
-        return found, None if Finding.UNCERTAIN in kinds else local.result(State.COPIED)
+        if contents.is_gone and not local.entries:
+            doubts = [Compared(Finding.UNCERTAIN, 0, detail=GONE)] if study.is_listed else []
+            return doubts, local.result(State.LEFT_OUT, phrase(GONE))
+        if Finding.UNCERTAIN in kinds:
+            return found, None
+        if study.failure and not (contents.is_counted or local.erased_parts):  # it may list too few
+            return [*found, Compared(Finding.UNCERTAIN, 0, detail=study.failure)], None
+        return found, local.result(State.COPIED)
 
-    async def _damaged(self, local: Local) -> set[str]:
-        archive, intact = self._context.archive, set[str]()
+    async def _damaged(self, local: Local) -> dict[str, str]:
+        """The instances that cannot be read here, with the cause."""
+        archive, damaged = self._context.archive, dict[str, str]()
 
         def read() -> None:
             for uid, entry in local.entries.items():
                 trio.from_thread.check_cancelled()
                 try:
                     archive.verify(entry.root, entry.transfer_syntax)
+                except ObjectUnavailable as fault:
+                    damaged[uid] = str(fault)
                 except BucketUnavailable:
                     raise
                 except (Damaged, Unavailable):
-                    continue
-                intact.add(uid)
+                    damaged[uid] = ""
             archive.check_folder()  # a missing disk is not the fault of this study
 
         await self._context.executor.read(read)
-        return local.entries.keys() - intact
+        return damaged
+
+
+def _lacks(count: int) -> str:
+    instances = counted(count, "instance", "instances")
+    return phrase("It lacks {instances}.", instances=instances) if count else ""
 
 
 async def _list(session: Session, study_uid: str, local: Local, limit: int) -> Contents | str:
@@ -312,18 +257,20 @@ def _parts(study_uid: str, contents: Contents, missing: list[str], size: int) ->
                 yield Part(study_uid, series, tuple(uids[at : at + size]))
 
 
-def _findings(local: Local, contents: Contents, damaged: set[str]) -> Iterator[Compared]:
+def _findings(local: Local, contents: Contents, damaged: dict[str, str]) -> Iterator[Compared]:
     missing, erased, is_clear = local.lacking(contents)
-    if equal := len((contents.series_of.keys() & local.entries.keys()) - damaged):
+    if equal := len((contents.series_of.keys() & local.entries.keys()) - damaged.keys()):
         yield Compared(Finding.EQUAL, equal)
     detail = "" if is_clear else MAY_BE_ERASED
     if not local.entries and missing and not erased:
         yield Compared(Finding.MISSING, len(missing), detail=detail or "The whole study.")
     else:
         yield from (Compared(Finding.MISSING, 1, uid, detail) for uid in missing)
-    yield from (Compared(Finding.ERASED, 1, uid) for uid in erased)
-    yield from (Compared(Finding.DAMAGED, 1, uid) for uid in sorted(damaged))
-    for uid in sorted(local.entries.keys() - contents.series_of.keys() - damaged):
+    for uid in erased:
+        finding, why = local.why_erased(uid)
+        yield Compared(finding, 1, uid, why)
+    yield from (Compared(Finding.DAMAGED, 1, uid, damaged[uid]) for uid in sorted(damaged))
+    for uid in sorted(local.entries.keys() - contents.series_of.keys() - damaged.keys()):
         yield Compared(Finding.ONLY_HERE, 1, uid)
     if contents.unnamed:
         finding = Finding.MISSING if local.unnamed(contents, erased) else Finding.ERASED

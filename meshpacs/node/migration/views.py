@@ -3,7 +3,8 @@
 from enum import StrEnum
 
 from meshpacs.common.ids import Micros
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, field
+from meshpacs.common.tally import Tally
 
 
 class Phase(StrEnum):
@@ -26,7 +27,7 @@ class Completeness(StrEnum):
     """The listing has not ended."""
     PROVEN = "proven"
     UNPROVEN = "unproven"
-    """Answers were cut off. Studies without a date are missing if their Patient ID is unusual."""
+    """The source cuts off, narrows or ignores queries. Some studies may be out of reach."""
     CUT_OFF = "cut_off"
     """An answer was cut off, and could not be divided."""
 
@@ -41,10 +42,32 @@ class Finding(StrEnum):
     ERASED = "erased_here"
     DELETED = "deleted_here"
     UNCERTAIN = "not_compared"
+    MOVED = "moved_here"
+    OTHER_PATIENT = "other_patient"
+    CORRECTED = "corrected_here"
+    """The patient differs, because a user has corrected the study here, or undone a correction."""
+    UNCLEAR_PATIENT = "patient_unclear"
+    """Listed values of the patient are empty, truncated or undecodable."""
+
+
+NO_DIFFERENCE = (
+    Finding.EQUAL, Finding.ERASED, Finding.MOVED, Finding.CORRECTED, Finding.UNCLEAR_PATIENT
+)  # fmt: skip
+"""The findings with which the archives agree."""
+
+
+class Remark(StrEnum):
+    """What there is to know about a study beside its state."""
+
+    CORRECTED = "patient_corrected"
+    NOT_CORRECTED = "patient_not_corrected"
+    KEPT = "patient_kept"
+    UNCLEAR = "patient_reported"
+    PARTLY_LEFT_OUT = "instances_left_out"
 
 
 class FailedStudy(Frozen):
-    """A study that was not copied completely."""
+    """A study with the reason for its failure, its remark, or its wait for a decision."""
 
     study_uid: str
     date: str
@@ -60,9 +83,9 @@ class VerificationView(Frozen):
     studies: int
     """Studies compared so far."""
     findings: dict[str, int]
-    """Instances by `Finding`; for `not_compared`, studies."""
+    """Instances by `Finding`; for `not_compared` and those about patients, studies."""
     agrees: bool
-    """Whether it has ended, and the listed studies differ in nothing but erasures."""
+    """Whether it has ended, and the listed studies differ only by decisions made here."""
 
 
 class MigrationView(Frozen):
@@ -84,7 +107,7 @@ class MigrationView(Frozen):
     waiting: int = 0
     failed: int = 0
     left_out: int = 0
-    """Studies that are erased or deleted here."""
+    """Studies that are erased, deleted or moved here, or that the source no longer has."""
     copied_instances: int = 0
     copied_bytes: int = 0
     expected_instances: int | None = None
@@ -99,6 +122,24 @@ class MigrationView(Frozen):
     failures: tuple[FailedStudy, ...] = ()
     """The newest failures; the report has all."""
     verification: VerificationView | None = None
+    remarks: dict[str, int] = field(default_factory=dict)
+    """Studies by `Remark`, if there are any."""
+    remarked: dict[str, tuple[FailedStudy, ...]] = field(default_factory=dict)
+    """The first of them; the report has all."""
+    undecided: int = 0
+    """Unreleased studies that a release of all leaves out, until a user has checked the patient."""
+    undecided_studies: tuple[FailedStudy, ...] = ()
+    """The first of them; the report has all."""
+    tally: Tally | None = None
+    """The closing count; None while studies are listed, copied or compared."""
+
+    @property
+    def all_agree(self) -> bool:
+        """Whether the last verification has covered all that the source has, and agrees."""
+        verified, is_proven = self.verification, self.completeness is Completeness.PROVEN
+        return bool(
+            verified and verified.agrees and is_proven and 0 < verified.studies == self.listed
+        )
 
     @property
     def is_verifying(self) -> bool:

@@ -16,11 +16,13 @@ from meshpacs.common.structs import Component, Mutable
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.transport.pacer import TokenBucket
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.migration.arrivals import Arrivals
 from meshpacs.node.migration.listing import ListedStudy, StudyLister, check_answers
+from meshpacs.node.migration.patients import PatientCheck
 from meshpacs.node.migration.settings import Settings
 from meshpacs.node.migration.source import Answer, Keys, Source
 from meshpacs.node.migration.store import MigrationStore, State
-from meshpacs.node.migration.studies import Arrivals, StudyCopier
+from meshpacs.node.migration.studies import StudyCopier
 from meshpacs.node.migration.views import Completeness, Phase
 
 T = TypeVar("T")
@@ -72,13 +74,16 @@ class Work(Component):
     _store: MigrationStore
     _source: Source
     _arrivals: Arrivals
+    _patients: PatientCheck
     _progress: Progress
     _save: Callable[[], Awaitable[None]]
 
     def __post_init__(self) -> None:
         self._settings = settings = self._progress.settings
         bucket = TokenBucket(lambda: settings.speed_at(self._context.clock.wall_s()))
-        self._copier = StudyCopier(self._context, self._source, self._arrivals, bucket)
+        self._copier = StudyCopier(
+            self._context, self._store, self._source, self._arrivals, self._patients, bucket
+        )
         self.running: set[str] = set()
         """The studies that are being copied or compared."""
         self.failed = 0
@@ -124,6 +129,7 @@ class Work(Component):
         if progress.copying:
             with self._copying:
                 await self._all_studies(self._copy, follow=self._settings.follow)
+            await self._patients.release_checked()
             progress.copying = False
             await self._save()
             totals = await self._store.totals()
@@ -254,11 +260,15 @@ class Work(Component):
                     progress.limit = lister.largest
                 self._has_dated.set()
 
-            day_before = None if everything else (since - timedelta(days=1)).date()
-            completeness = await lister.run(dated, day_before)
+            completeness = None
+            if everything:
+                await self._patiently(self._store.begin_listing)
+                completeness = await lister.run(dated)
+            else:
+                await lister.run_since((since - timedelta(days=1)).date())
         now_s = self._context.clock.wall_s()
         progress.largest, progress.listed_s = lister.largest, began_s
-        if everything:
+        if completeness is not None:
             progress.limit = lister.largest if lister.is_limited else 0
             progress.completeness = completeness
             progress.list_again_s = now_s + math.ceil(max(LIST_AGAIN_S, PAUSES * (now_s - began_s)))

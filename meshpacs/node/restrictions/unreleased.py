@@ -6,10 +6,12 @@ two. A study is listed before its first instance is stored. Each takes eight byt
 """
 
 import hashlib
+import sqlite3
 from array import array
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from enum import StrEnum
 
 from meshpacs.archive.unreleased_list import UnreleasedList
 from meshpacs.common.errors import MeshError
@@ -20,8 +22,22 @@ UNITED = "united"
 
 LISTED = f"SELECT id FROM {UNRELEASED} AND NOT ended"
 
+END_WAIT = "DELETE FROM facts WHERE name = ? AND value = ?"
+
 AT_ONCE = 1000
 """Studies that are read together."""
+
+
+class Wait(StrEnum):
+    """What an unreleased study waits for, beside the release. The values name facts."""
+
+    CHECK = "patient unchecked"
+    """The migration has not compared its patient with the source's yet."""
+    CHECK_ONLY = "patient unchecked, then released"
+    DECISION = "patient undecided"
+    """Its Patient ID at the source is not that of its files."""
+    NOTHING = "patient checked"
+    """It is released with the next batch."""
 
 
 def _key(study_uid: str) -> int:
@@ -40,6 +56,9 @@ class UnreleasedStudies(Collection[str]):
         """Read both lists, and complete each from the other."""
         self._table = table
         self._beside_images = beside_images
+        of_kind = "SELECT value FROM facts WHERE name = ?"
+        self.waits = {uid: each for each in Wait for (uid,) in table.select(of_kind, each)}
+        """Another thread may change it: copy it before iterating."""
         self._keys = _keys(self)
         """The studies' keys, sorted. Replaced and never changed, so readers need no lock."""
         if self._digest() in table.fact(UNITED):
@@ -72,9 +91,11 @@ class UnreleasedStudies(Collection[str]):
             yield from (uid for (uid,) in rows)
             after = rows[-1][0]
 
-    def add(self, study_uid: str) -> None:
+    def add(self, study_uid: str, wait: Wait | None = None) -> None:
         """Keep a study inside. That is durable when this returns."""
         with self._table.transaction() as con:
+            if wait and study_uid not in self.waits:
+                self._set_wait(con, study_uid, wait)
             if study_uid not in self:
                 key, keys = _key(study_uid), self._keys[:]
                 self._beside_images.add(study_uid)
@@ -83,19 +104,37 @@ class UnreleasedStudies(Collection[str]):
                 keys.insert(bisect_left(keys, key), key)
                 self._keys = keys
 
+    def set_wait(self, study_uid: str, wait: Wait | None) -> None:
+        """Say what a study waits for, unless it is released."""
+        with self._table.transaction() as con:
+            if study_uid in self:
+                self._set_wait(con, study_uid, wait)
+
+    def _set_wait(self, con: sqlite3.Connection, study_uid: str, wait: Wait | None) -> None:
+        con.executemany(END_WAIT, [(each, study_uid) for each in Wait])
+        if wait is None:
+            self.waits.pop(study_uid, None)
+        else:
+            con.execute("INSERT INTO facts VALUES (?, ?)", (wait, study_uid))
+            self.waits[study_uid] = wait
+
     def release(self, study_uids: Collection[str] | None = None) -> int:
-        """Release these studies, or all. Returns their number."""
+        """Release these studies, or all that wait for nothing else. Returns their number."""
         if not self._keys:
             return 0
         with self._table.transaction() as con:
             listed = {uid for (uid,) in con.execute(LISTED)}
-            left = set() if study_uids is None else listed.difference(study_uids)
+            waiting = {uid for uid, wait in self.waits.items() if wait is not Wait.NOTHING}
+            left = listed & waiting if study_uids is None else listed.difference(study_uids)
+            con.executemany(
+                END_WAIT, [(w, uid) for uid, w in self.waits.items() if uid not in left]
+            )
             add_unreleased(con, listed - left, ended=True)
             before, keys = len(self._keys), _keys(left)
             # The list beside the images first, or the next start would undo the release.
             self._beside_images.replace(sorted(left))
             con.commit()  # before anything can leave
-            self._keys = keys
+            self._keys, self.waits = keys, {u: w for u, w in self.waits.items() if u in left}
         return before - len(keys)
 
     def untold(self) -> list[str]:

@@ -24,7 +24,7 @@ from meshpacs.dataset.attributes import SERIES_INSTANCE_UID, STUDY_INSTANCE_UID,
 from meshpacs.node.incoming.receiver import InstanceReceiver
 from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.node.migration.settings import Settings
-from meshpacs.node.migration.source import Answer, Keys, Part, Sink
+from meshpacs.node.migration.source import Answer, Keys, Part, Sink, refused_here
 from meshpacs.web.dicomweb.http.multipart import MultipartReader, PartBegins, PartData
 
 T = TypeVar("T")
@@ -34,8 +34,8 @@ CONNECT_S = 10.0
 SILENCE_S = 300.0
 """Seconds without data. An archive may be fetching from tapes."""
 
-PAGE = 1000
-"""Matches that are requested at once."""
+PAGES = (1000, 200, 100, 50, 10, 1)
+"""Matches that are requested at once. A source that refuses a number is asked for the next."""
 
 AS_STORED = 'multipart/related; type="application/dicom"; transfer-syntax=*'
 
@@ -59,15 +59,18 @@ class WebSource:
         self._settings = settings
         is_secure = urlsplit(settings.source).scheme == "https"
         self._tls = ssl.create_default_context() if is_secure else None
+        self._pages = list(PAGES)
 
     @asynccontextmanager
     async def session(self) -> AsyncIterator["_Session"]:
-        with closing(_Session(self._settings, self._tls)) as session:
+        with closing(_Session(self._settings, self._tls, self._pages)) as session:
             yield session
 
 
 class _Session:
-    def __init__(self, settings: Settings, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, settings: Settings, tls: ssl.SSLContext | None, pages: list[int]) -> None:
+        """`pages` are those that the source has not refused. Its sessions share the list."""
+        self._pages = pages
         self._address = urlsplit(settings.source)
         self._tls = tls
         self._headers: dict[str, str] = {}
@@ -79,7 +82,9 @@ class _Session:
         self._connection: HTTPConnection | None = None
         self._socket: socket.socket | None = None
         self._response: HTTPResponse | None = None
-        self._largest_page = 0
+        self._largest_page: dict[tuple[Level, int], int] = {}
+        """The most matches in a page, by level and requested number."""
+        self._follows_offset = False
 
     def close(self) -> None:
         """Close the connection, which also ends a read in an abandoned thread."""
@@ -153,26 +158,48 @@ class _Session:
             for tag, text in matched.items()
         ]
         rows: dict[tuple[str, ...], Keys] = {}
-        offset = 0
+        offset, pages, overlaps = 0, list(self._pages), False
         while offset < MAX_MIGRATION_MATCHES:
-            paging = [("limit", str(PAGE)), *([("offset", str(offset))] if offset else [])]
-            encoded = urlencode([*query, *paging], safe="*,", quote_via=quote)
-            response = await self._get(f"{path}?{encoded}", "application/dicom+json")
+            response = await self._get_page(path, query, offset, pages)
             if response.status == 404 and level is not Level.STUDY:
                 return Answer(())
             if response.status == 404:
                 raise LocalFault(self._failure(response), CHECK_ADDRESS)
             if response.status not in (200, 204):
                 return Answer(tuple(rows.values()), True, self._failure(response))
-            page, known = await self._read_page(response, keys), len(rows)
-            rows |= {tuple(row.values()): row for row in page}
+            page = await self._read_page(response, keys)
+            found = {tuple(row.values()): row for row in page}
             has_more = "additional results" in response.headers.get("Warning", "")
-            if not page or (len(page) < self._largest_page and not has_more):
-                return Answer(tuple(rows.values()))
-            if len(rows) == known:  # it ignores the offset, so it is like C-FIND
-                return Answer(tuple(rows.values()), has_more)
-            self._largest_page, offset = max(self._largest_page, len(page)), offset + len(page)
+            if found and found.keys() == rows.keys() and not self._follows_offset:
+                return Answer(tuple(rows.values()), has_more)  # like C-FIND: it ignores the offset
+            # If the order changes between two pages, some matches come twice, and others never.
+            overlaps = overlaps or not rows.keys().isdisjoint(found)
+            is_new = not found.keys() <= rows.keys()
+            self._follows_offset |= bool(offset) and is_new
+            rows |= found
+            largest = self._largest_page.get((level, pages[0]), 0)
+            if not is_new or (len(page) < largest and not has_more):
+                return Answer(tuple(rows.values()), overlaps)
+            self._largest_page[level, pages[0]] = max(largest, len(page))
+            offset += len(page)
         return Answer(tuple(rows.values()), cut=True)
+
+    async def _get_page(
+        self, path: str, query: list[tuple[str, str]], offset: int, pages: list[int]
+    ) -> HTTPResponse:
+        """Request the largest of `pages` that the source accepts, and remove the larger ones."""
+        refusals: list[HTTPResponse] = []
+        for size in pages:
+            paging = [("limit", str(size)), *([("offset", str(offset))] if offset else [])]
+            encoded = urlencode([*query, *paging], safe="*,", quote_via=quote)
+            response = await self._get(f"{path}?{encoded}", "application/dicom+json")
+            if response.status < 400 or response.status == 404:
+                del pages[: len(refusals)]
+                if refusals and refusals[-1].status < 500:  # a server's error may be temporary
+                    self._pages[:] = pages
+                return response
+            refusals.append(response)
+        return refusals[0]
 
     async def _read_page(self, response: HTTPResponse, keys: Keys) -> list[Keys]:
         data = await self._in_thread(partial(response.read, MAX_MIGRATION_PAGE_BYTES))
@@ -226,7 +253,7 @@ class _Session:
                         elif receiver is not None:
                             await receiver.commit()
                     except InstanceNotStored as fault:
-                        receiver, failure = None, fault.what
+                        receiver, failure = None, refused_here(fault.what)
         return failure if reader.complete else f"{self._address.netloc} has broken off its answer."
 
 
@@ -237,4 +264,7 @@ def _quoted(uid: str) -> str:
 def _first(attribute: dict[str, Any]) -> str:
     values = attribute.get("Value")
     value = values[0] if isinstance(values, list) and values else None
+    if isinstance(value, dict):  # a person's name
+        groups = (value.get(each) for each in ("Alphabetic", "Ideographic", "Phonetic"))
+        return "=".join(each if isinstance(each, str) else "" for each in groups).rstrip("=")
     return str(value) if isinstance(value, str | int) else ""

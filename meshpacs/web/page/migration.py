@@ -52,7 +52,7 @@ class MigrationViews(Views):
             elif action == "stop":
                 await migration.stop()
             elif action == "release":
-                await migration.release()
+                await migration.release([form["study"]] if "study" in form else None)
             else:
                 raise LocalFault("The request has no form.", "Send it from the page.")
         except MeshError as error:

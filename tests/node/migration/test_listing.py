@@ -5,7 +5,7 @@ import pytest
 from meshpacs.dataset.attributes import PATIENT_ID, SOP_INSTANCE_UID, STUDY_INSTANCE_UID
 from meshpacs.node.migration.listing import StudyLister, list_instances
 from meshpacs.query.order import STUDY_DATE, STUDY_TIME
-from tests.node.migration.old_pacs import OldPacs
+from tests.node.migration.old_pacs import NARROWINGS, OldPacs
 
 
 async def listed(pacs):
@@ -90,3 +90,20 @@ async def test_instances_beyond_a_limit_are_confirmed_by_their_uids(
     contents = await list_instances(pacs.find, "1.1", known)
     assert (len(contents.series_of), contents.unnamed) == (named, unnamed)
     assert bool(contents.cut) is is_cut
+
+
+@pytest.mark.parametrize("narrows", NARROWINGS)
+@pytest.mark.parametrize("years", [(2001, 2002), (2001, 2024), range(2001, 2025)])
+async def test_a_short_or_empty_list_is_checked_too(narrows, years):
+    pacs = OldPacs(narrows=narrows)
+    for year in years:
+        pacs.add(f"1.{year}", day=f"{year}0320", patient=str(year))
+    assert await listed(pacs) == (set(), "unproven")
+
+
+@pytest.mark.parametrize("tag", [STUDY_DATE, PATIENT_ID])
+@pytest.mark.parametrize("instead", ["", "nothing"])
+async def test_queries_that_the_source_does_not_understand_prove_nothing(tag, instead):
+    pacs = OldPacs(narrows=lambda keys: {**keys, tag: instead} if keys[tag] else keys)
+    pacs.add("1.1")
+    assert await listed(pacs) == (set(), "unproven")

@@ -17,54 +17,20 @@ from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.migration import work
+from meshpacs.node.migration.listing import SOP_CLASS_UID
 from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, LinkVisitor, OtherMember
-from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.restrictions.table import DecisionTable
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.query.parser import parse_query
 from tests.dataset.small_files import CT, EXPLICIT, dataset
 from tests.dicom.running_server import running_server
-from tests.node.migration.old_pacs import OldPacs, attach, migrate, view_when
+from tests.node.migration.old_pacs import COPYING, attach, migrate, report, verified, view_when
 from tests.node.whole_nodes import local_mesh, uids
 from tests.waiting import until
-
-FAST = CopyTimes(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
-COPYING = {"copies_least": 2, "copies_space_gib": 1, "copy_times": FAST}
-
-
-@pytest.fixture(autouse=True)
-def quick(monkeypatch):
-    for name, value in {"RETRY_S": (0.02, 0.02), "LOOK_S": 0.02, "FOLLOW_S": 0.05}.items():
-        monkeypatch.setattr(work, name, value)
-    monkeypatch.setattr(work, "PAUSES", 1)
-
-
-@pytest.fixture
-def pacs():
-    return OldPacs()
-
-
-@pytest.fixture
-async def nord(tmp_path, pacs):
-    async with local_mesh(tmp_path) as mesh:
-        node = await mesh.founder(**COPYING)
-        node.mesh = mesh
-        await attach(node, pacs)
-        yield node
 
 
 def held(node, uid):
     return len(node.context.archive.study_entries(uid))
-
-
-async def verified(migration):
-    await migration.start(verify=True)
-    view = await view_when(migration, lambda view: view.verification.ended_us)
-    return {name: count for name, count in view.verification.findings.items() if count}
-
-
-async def report(migration):
-    return "".join([piece async for piece in await migration.report()])
 
 
 async def test_the_newest_studies_come_first_and_those_without_a_date_last(nord, pacs):
@@ -285,10 +251,10 @@ async def test_status_shows_the_problems_of_a_migration_and_health_shows_them_on
     pacs.add("1.1", 2)
     pacs.broken = {"1.1.1.2"}
     await migrate(nord.service.migration)
-    for report in (await nord.service.status.report(), await nord.service.health.report()):
-        (problem,) = [each for each in report.troubles if "migration" in each.what]
+    for shown in (await nord.service.status.report(), await nord.service.health.report()):
+        (problem,) = [each for each in shown.troubles if "migration" in each.what]
         assert "could not copy 1 study" in problem.what
-        assert report.level is Health.DEGRADED
+        assert shown.level is Health.DEGRADED
 
 
 async def test_a_migration_stops_if_nothing_ever_arrives_and_goes_further_next_time(nord, pacs):
@@ -318,12 +284,74 @@ async def test_follow_takes_new_instances_but_none_that_were_erased_or_deleted(n
     await service.deletion.delete("1.4", even_if_last=True, confirmed=True)
     for uid in (*studies, "1.6"):
         pacs.add(uid, day=today, first=3)
-    view = await view_when(
-        service.migration, lambda v: (v.left_out, v.failed, v.copied) == (2, 1, 3)
-    )
-    await until(lambda: len(pacs.sent) == 13)
-    assert sorted(pacs.sent[10:]) == ["1.2.1.3", "1.5.1.3", "1.6.1.3"]
-    assert "were erased here" in view.failures[0].reason
+    await view_when(service.migration, lambda v: (v.left_out, v.failed, v.copied) == (2, 0, 4))
+    await until(lambda: len(pacs.sent) == 14)
+    assert sorted(pacs.sent[10:]) == ["1.2.1.3", "1.3.1.3", "1.5.1.3", "1.6.1.3"]
+    view = await view_when(service.migration, lambda view: view.tally and view.tally.done == 4)
+    assert [(e.study_uid, e.reason[:12]) for e in view.tally.not_done] == [
+        ("1.1", "Erased here."), ("1.4", "Deleted here"),
+    ]  # fmt: skip
+
+
+async def test_images_that_were_erased_before_the_migration_are_not_guessed(nord, pacs, tmp_path):
+    pacs.add("1.1", 3)
+    await nord.take_in(tmp_path / "in", {str(n): pacs.file(pacs.rows[n]) for n in range(2)})
+    await nord.service.erasures.erase("1.1", "other", instances=["1.1.1.1"], confirmed=True)
+    (failure,) = (await migrate(nord.service.migration)).failures
+    assert "were erased here" in failure.reason
+    assert not pacs.sent
+
+
+@pytest.mark.parametrize("staying", [0, 1])
+async def test_moved_images_are_reported_as_moved_and_not_as_missing(nord, pacs, staying):
+    migration = nord.service.migration
+    pacs.add("1.1", 1 + staying)
+    pacs.add("1.2")
+    await migrate(migration)
+    await nord.service.moves.move("1.1", StudyPart((), ("1.1.1.1",)), "1.2", confirmed=True)
+    assert await verified(migration) == {"equal": 1 + staying, "moved_here": 1, "only_here": 1}
+    assert "Moved here to the study 1.2." in await report(migration)
+    await migrate(migration)
+    assert len(pacs.sent) == 2 + staying
+
+
+@pytest.mark.parametrize("bad", [0, 2, 4])
+async def test_one_bad_study_costs_one_study_and_the_counts_add_up(nord, pacs, bad):
+    for n in range(5):
+        pacs.add(f"1.{n}", 2, day=f"202{n}0101")
+    pacs.broken = {f"1.{bad}.1.1"}
+    view = await migrate(nord.service.migration, parallel=1)
+    assert view.tally.summary("copied") == "5 studies expected: 4 copied, 1 failed."
+    assert [each.study_uid for each in view.tally.not_done] == [f"1.{bad}"]
+    assert view.copied_instances == 9
+
+
+@pytest.mark.parametrize("lists_classes", [True, False])
+async def test_this_nodes_refusals_are_not_blamed_on_the_source(nord, pacs, lists_classes):
+    private = "2.25.987"
+    pacs.add("1.1")
+    pacs.add("1.2")
+    pacs.rows[0][SOP_CLASS_UID] = private
+    if not lists_classes:
+        pacs.database = {"1.1": {SOP_CLASS_UID: ""}}
+    async with running_server(nord.service) as server:
+        nord.service.migration._arrivals._callers = (
+            server.dicom_server._context.access_control.recent
+        )
+
+        async def move(_method, part, _sink):
+            pairs = (CT, (EXPLICIT,)), (private, (EXPLICIT,))
+            async with server.associate(pairs=pairs, calling="OLD") as requestor:
+                if part.study == "1.2":
+                    sop, (context,) = "1.2.1.1", requestor.agreement.of(CT)
+                    request = StoreRequest(has_data=True, message_id=1, sop_class=CT, sop_uid=sop)
+                    await requestor.ask(context.id, request, dataset(sop, "1.2", "1.2.1")[:-3])
+            return "OLD has failed."
+
+        pacs.retrieve = move
+        reasons = {e.study_uid: e.reason for e in (await migrate(nord.service.migration)).failures}
+    assert f"SOP class {private}. Add it to dicom.private_classes." in reasons["1.1"]
+    assert "This node has refused an instance: " in reasons["1.2"]
 
 
 async def test_verification_names_what_differs_and_the_next_run_repairs_it(nord, pacs):
@@ -431,7 +459,8 @@ async def test_a_study_that_the_source_has_dropped_is_no_failure(nord, pacs):
     pacs.add("1.2")
     pacs.on_sent = lambda _: pacs.rows.pop()
     view = await migrate(nord.service.migration, parallel=1)
-    assert (view.failed, view.copied_instances) == (0, 1)
+    assert view.tally.summary("copied") == "2 studies expected: 1 copied, 1 left out."
+    assert await verified(nord.service.migration) == {"equal": 1}
 
 
 async def test_a_study_that_is_being_copied_starts_no_prefetch(nord, pacs, monkeypatch):

@@ -1,6 +1,7 @@
 """The DICOMweb client of a migration, against a server with set answers."""
 
 import json
+import random
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
@@ -9,7 +10,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from meshpacs.common.errors import LocalFault, PeerFault
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
+from meshpacs.dataset.attributes import PATIENT_NAME, STUDY_INSTANCE_UID, Level
 from meshpacs.node.incoming.receiver import InstanceReceiver, open_temporary_archive
 from meshpacs.node.migration.settings import Settings
 from meshpacs.node.migration.source import Part
@@ -57,6 +58,46 @@ async def test_pages_are_followed_unless_the_offset_is_ignored(server, pages, fo
     server.answer = answer
     assert len((await find(server, user="eva", secret="pw")).rows) == found
     assert {header for _, header in server.asked} == {"Basic ZXZhOnB3"}
+
+
+def rows_of(numbers):
+    return json.dumps([{"0020000D": {"vr": "UI", "Value": [f"1.{n}"]}} for n in numbers]).encode()
+
+
+@pytest.mark.parametrize(("status", "most"), [(400, 200), (413, 20), (500, 100), (400, 1)])
+async def test_a_source_that_refuses_a_page_size_gets_a_smaller_one(server, status, most):
+    def answer(query):
+        limit, first = int(query["limit"][0]), int(query.get("offset", ["0"])[0])
+        return (status, {}, b"") if limit > most else (200, {}, rows_of(range(25)[first:][:limit]))
+
+    server.answer, source = answer, WebSource(Settings(server.address))
+    for _ in range(2):
+        server.asked.clear()
+        async with source.session() as session:
+            found = await session.find(Level.STUDY, {STUDY_INSTANCE_UID: ""})
+        assert (len(found.rows), found.cut) == (25, False)
+    assert ("limit=1000" in server.asked[0][0]) is (status == 500)
+
+
+@pytest.mark.parametrize("seed", range(10))
+async def test_pages_in_a_changing_order_are_complete_or_count_as_cut_off(server, seed):
+    numbers, chance = list(range(21 + seed)), random.Random(seed)
+
+    def answer(query):
+        chance.shuffle(numbers)
+        return 200, {}, rows_of(numbers[int(query.get("offset", ["0"])[0]) :][:10])
+
+    server.answer = answer
+    found = await find(server)
+    assert found.cut or len(found.rows) == len(numbers)
+
+
+async def test_a_name_has_all_its_groups(server):
+    name = {"Alphabetic": "Yamada^Tarou", "Ideographic": "山田^太郎"}
+    server.answer = lambda _: (200, {}, json.dumps([{"00100010": {"Value": [name]}}]).encode())
+    async with WebSource(Settings(server.address)).session() as session:
+        (row,) = (await session.find(Level.STUDY, {PATIENT_NAME: ""})).rows
+    assert row[PATIENT_NAME] == "Yamada^Tarou=山田^太郎"
 
 
 async def test_a_redirect_is_not_followed(server):

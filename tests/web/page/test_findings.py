@@ -56,7 +56,7 @@ MIGRATION = MigrationView(Phase.COPYING, 0, completeness=Completeness.CUT_OFF, f
             OwnPartView("", "", "", 0, 0, "", 1, 1, 1, 0, SOME, 1, 1, SOME, True),
             3,
         ),
-        (migration_findings, MIGRATION, 2),
+        (migration_findings, MIGRATION, 3),
     ],
 )
 def test_a_command_gets_the_pages_view_and_each_finding_is_translated(findings, view, count):

@@ -1,7 +1,10 @@
 """Administrators migrate, verify and release on the page."""
 
+import re
+
+from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.web.users import UserRole
-from tests.node.migration.old_pacs import OldPacs, attach, view_when
+from tests.node.migration.old_pacs import OldPacs, attach, migrate, view_when
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 
@@ -39,6 +42,24 @@ async def test_a_migration_is_started_shown_verified_and_released(tmp_path):
         await browser.post(PATH, {"action": "stop"})
         assert (await migration.view()).unreleased == 0
         assert "hush" not in node.home.migration_file.read_text()
+
+
+async def test_a_study_under_another_patient_id_is_named_and_released_by_itself(tmp_path):
+    pacs = OldPacs(database={"1.1": {PATIENT_ID: "4711"}})
+    pacs.add("1.1", patient="EMERG-17")
+    async with local_mesh(tmp_path) as mesh:
+        node = await mesh.founder()
+        migration, browser = await attach(node, pacs), Browser(node.service, node.home.folder)
+        await browser.sign_in()
+        await migrate(migration)
+        page = (await browser.get(PATH, accept_language="de")).body.decode()
+        assert "Der Patient einer Studie muss geprüft werden" in page
+        assert "weicht von den Dateien ab: PatientID." in page
+        assert (await browser.get(re.search(r'href="([^"]+1\.1)"', page)[1])).status == 200
+        await browser.post(PATH, {"action": "release"})
+        assert (await migration.view()).unreleased == 1
+        await browser.post(PATH, {"action": "release", "study": "1.1"})
+        assert (await migration.view()).unreleased == 0
 
 
 async def test_staff_cannot_release(tmp_path):
