@@ -171,7 +171,7 @@ class BackupSchedule:
 def scheduled(config: Config, now_us: Micros, *, ahead: bool) -> Micros | None:
     """The next or the last scheduled time, by this host's clock; None if no day is chosen."""
     today = datetime.fromtimestamp(now_us / SECOND).date()  # noqa: DTZ006 - local time is meant
-    at = time_of_day.fromisoformat(config.backup_time)
+    at = time_of_day.fromisoformat(config.backup_time.zfill(5))
     for days in range(8):
         day = today + timedelta(days=days if ahead else -days)
         at_us = int(datetime.combine(day, at).timestamp()) * SECOND

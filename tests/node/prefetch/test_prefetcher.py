@@ -15,7 +15,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.limits import GIB
 from meshpacs.dataset.attributes import PATIENT_ID, Level
 from meshpacs.dicom.scp.modality_worklist import Worklist
-from meshpacs.dicom.scp.worklist_day import appointments, day_json
+from meshpacs.dicom.scp.worklist_day import appointments, day_json, read_day
 from meshpacs.dicom.scp.worklist_entries import Entry, cancel_entry, save_entry
 from meshpacs.mesh.transport import pacer
 from meshpacs.node.audit.xml_messages import xml_message
@@ -54,8 +54,11 @@ class Clinics:
             nursery.cancel_scope.cancel()
 
     async def priors(self, date=""):
-        listed = await day_json(self.worklist, self.nord.service, date)
-        return listed["examinations"][0]["priors"]
+        """What the prefetch has found. `day_json` would search for priors itself."""
+        node = self.nord.service
+        listed = await read_day(self.worklist, node.performed_steps, date or day())
+        await node.prefetch.catch_up()
+        return listed.examinations[0].priors(node)
 
     async def settled(self):
         async def look():
@@ -164,6 +167,15 @@ async def test_no_further_prior_is_fetched_once_it_is_switched_off(clinics, monk
     async with clinics.prefetching():
         await until(has_ended)
     assert await clinics.here() == ["1.1"]
+
+
+async def test_the_list_of_a_day_says_what_was_prefetched(clinics):
+    save_entry(clinics.nord.home, KNEE)
+    async with clinics.prefetching():
+        prefetched = await clinics.settled()
+        (listed,) = (await day_json(clinics.worklist, clinics.nord.service, ""))["examinations"]
+    assert listed["priors"] == prefetched
+    assert listed["timeline"]["studies"]
 
 
 async def test_a_part_of_a_prior_whose_holder_is_off_is_neither_here_nor_coming(clinics, tmp_path):
