@@ -49,7 +49,8 @@ def say_reading(name: str, typed: str, clean: Clean) -> None:
     entries = _entries(clean)
     if [each.casefold().split() for each in entries] != [typed.casefold().split()]:
         read = " and ".join(map(repr, entries))
-        print_lines(warning(" ".join(filter(None, ("Read", name, f"{typed!r} as {read}.")))))
+        line = " ".join(filter(None, ("Read", name, f"{typed!r} as {read}.")))
+        print_lines(warning(line.replace("\\\\", "\\")))  # `repr` doubles the backslashes of DICOM
 
 
 def _entries(clean: Clean) -> tuple[str, ...]:
@@ -68,10 +69,10 @@ def _speed(text: str) -> Clean:
     return clean_limits(text)
 
 
-def _key(word: str) -> str:
+def _key(word: str, *, for_ae: bool = False) -> str:
     from meshpacs.query.parser import clean_key
 
-    return clean_key(word, today())
+    return clean_key(word, today(), for_ae=for_ae)
 
 
 def read_query(text: str) -> str:
@@ -99,3 +100,5 @@ SPEED = Reader(_speed)
 MODALITY = Reader(modalities.read_modality)
 KEYS = Reader(_key)
 """For `KEY=VALUE` arguments of a query; other words stay."""
+AE_KEYS = Reader(lambda word: _key(word, for_ae=True))
+"""The same for a query to another AE."""

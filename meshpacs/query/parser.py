@@ -19,9 +19,10 @@ from meshpacs.dataset.attributes import Attribute, Element, Level, Record, Value
 from meshpacs.dataset.dates import PARSERS, parse_range
 from meshpacs.dataset.encoding import UNDIVIDED
 from meshpacs.query.matching import EMPTY
+from meshpacs.query.naming import BIRTH_DATE
 from meshpacs.query.query import Query, QueryPurpose, Rules, beyond_limits
 from meshpacs.typed import modalities
-from meshpacs.typed.days import plain, read_day
+from meshpacs.typed.days import plain, read_birth_day, read_day
 from meshpacs.typed.lists import read_list
 from meshpacs.typed.times import read_time
 from meshpacs.typed.weekly_hours import span_of
@@ -82,8 +83,11 @@ def parse_keys(
     return tuple(sorted(found.items()))
 
 
-def clean_key(word: str, today: date) -> str:
+def clean_key(word: str, today: date, *, for_ae: bool = False) -> str:
     """An argument with typed dates, times and modalities as DICOM has them; any other stays.
+
+    Another AE may match only single values. So `for_ae` asks for `MR` and not for `MRI`, too,
+    and a modality in quotes is sent as it is.
 
     Raises:
         LocalFault: a date or time is none, or is ambiguous.
@@ -94,15 +98,20 @@ def clean_key(word: str, today: date) -> str:
     except LocalFault:
         return word
     if known.tag in modalities.ATTRIBUTES:
-        codes = (code for each in read_list(text, r",;\\") for code in modalities.codes_of(each))
-        return f"{path}=" + "\\".join(codes) if text.strip('"') else word
+        codes = modalities.searched_codes(text)
+        if for_ae and '"' in text:
+            codes = read_list(text, r",;\\")
+        elif for_ae:
+            codes = tuple(code for code in codes if modalities.codes_of(code) == (code,))
+        return f"{path}=" + "\\".join(codes) if codes else word
     if known.vr not in ("DA", "TM") or all(allowed(known.vr, e.strip()) for e in text.split("\\")):
         return word
 
     def single(typed: str) -> str:
         if known.vr == "TM":
             return typed and read_time(typed).replace(":", "")
-        return typed and f"{read_day(typed, today):%Y%m%d}"
+        read = read_birth_day if known.tag == BIRTH_DATE else read_day
+        return typed and f"{read(typed, today):%Y%m%d}"
 
     text = re.sub(r"\.\.+| to ", "-", plain(text))
     with suppress(LocalFault):

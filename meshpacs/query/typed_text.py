@@ -19,7 +19,7 @@ from meshpacs.dataset.attributes import NUMBER_VRS, Level
 from meshpacs.query import text as syntax
 from meshpacs.query.query import Query
 from meshpacs.typed.days import DASHES, possible_days
-from meshpacs.typed.modalities import ATTRIBUTES, MODALITIES, codes_of
+from meshpacs.typed.modalities import ATTRIBUTES, MODALITIES, codes_of, searched_codes
 from meshpacs.typed.times import clock_time
 from meshpacs.typed.weekly_hours import span_of
 
@@ -131,8 +131,7 @@ def _value(tag: int, text: str, place: int) -> str:
     if vr == "CS":
         values = re.findall(r"[^\s,;\\]+" if tag in ATTRIBUTES else "[^,;]+", text) or [text]
         if tag in ATTRIBUTES:
-            codes = [(each, codes_of(each)) for each in values]
-            values = [c for each, its in codes for c in ([each] if its == (each.upper(),) else its)]
+            values = [code for each in values for code in _modality(each)]
         return f"({' OR '.join(values)})" if values[1:] else values[0]
     if (vr not in NUMBER_VRS and vr not in ("AS", "DA", "TM")) or text.endswith("*"):
         return text
@@ -153,6 +152,12 @@ def _value(tag: int, text: str, place: int) -> str:
     if vr in ("DA", "TM"):
         raise syntax.error_at(place, syntax.DATE_FORMS)
     raise syntax.error_at(place, _NUMBER)
+
+
+def _modality(name: str) -> list[str]:
+    """The codes of a name, and the name, which quotes keep from being rewritten again."""
+    *codes, _ = searched_codes(name) or (name,)
+    return [*codes, f'"{name}"' if codes else name]
 
 
 def _single(vr: str, text: str) -> str:

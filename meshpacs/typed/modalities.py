@@ -4,6 +4,7 @@ import re
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.typed.days import plain
+from meshpacs.typed.lists import read_list
 
 MODALITIES = (
     "ANN", "AR", "ASMT", "AU", "BDUS", "BI", "BMD", "CFM", "CR", "CT", "CTPROTOCOL", "DG", "DMS",
@@ -40,6 +41,12 @@ def codes_of(text: str) -> tuple[str, ...]:
     """The codes that a name can mean. Any other text stays, as the defined terms are extensible."""
     name = plain(text).upper()
     return _CODES.get(re.sub("[ /-]", "", name), (name,))
+
+
+def searched_codes(text: str) -> tuple[str, ...]:
+    """The codes that a search for a list asks for, and its names: some devices write `XR`."""
+    names = read_list(text, r",;\\")
+    return tuple(dict.fromkeys(code for name in names for code in (*codes_of(name), name.upper())))
 
 
 def read_modality(text: str) -> str:

@@ -64,7 +64,7 @@ def read_limits(texts: tuple[str, ...], *, strict: bool = False) -> tuple[SpeedL
     for position, (text, limit) in enumerate(limits[:-1]):
         begin, end = limit.hours.span or (0, DAY_MINUTES)
         if limit.hours.days == EVERY_DAY and end - begin == DAY_MINUTES:
-            if position and limits[position - 1][0] == text and not strict:
+            if not strict and len(_SPEED.findall(plain(text))) == 1 < len([*_read(text)]):
                 del limits[position + 1 :]  # releases have read this text as one limit
                 break
             raise LocalFault(
@@ -74,7 +74,7 @@ def read_limits(texts: tuple[str, ...], *, strict: bool = False) -> tuple[SpeedL
     return tuple(limit for _, limit in limits)
 
 
-def _read(text: str, *, strict: bool) -> Iterator[SpeedLimit]:
+def _read(text: str, *, strict: bool = False) -> Iterator[SpeedLimit]:
     """One speed may stand anywhere. Of several, each follows its days and hours."""
     rest = plain(text)
     speeds = [*_SPEED.finditer(rest)]

@@ -144,6 +144,7 @@ SPELLINGS = {
     typed_options.HOURS: hours(),
     typed_options.SPEED: speeds(),
     typed_options.KEYS: keys(),
+    typed_options.AE_KEYS: keys(),
     typed_options.DURATION: table(
         ("90 min", "90m"), ("48H", "48h"), ("7 days", "7d"), ("1M", "", "is not a duration"),
         ("30s", "", "is not a duration"),

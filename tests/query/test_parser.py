@@ -192,12 +192,18 @@ def test_only_words_with_a_value_or_a_known_name_are_keys():
         ("StudyDate=yesterday..", "StudyDate=20261227-"),
         ("StudyTime=14.30-", "StudyTime=1430-"),
         ("StudyTime=2-6pm", "StudyTime=1400-1800"),
-        ("ModalitiesInStudy=ct, MRI", "ModalitiesInStudy=CT\\MR"),
+        ("ModalitiesInStudy=ct, MRI", "ModalitiesInStudy=CT\\MR\\MRI"),
+        ("PatientBirthDate=14.2.45", "PatientBirthDate=19450214"),
         *((each, each) for each in ("Meier", "StudyDate", 'Modality=""', "PatientID=1.2.26")),
     ],
 )
 def test_typed_dates_times_and_modalities_of_keys_are_rewritten(typed: str, clean: str) -> None:
     assert clean_key(typed, date(2026, 12, 28)) == clean
+
+
+@pytest.mark.parametrize(("typed", "sent"), [("mri", "MR"), ('"MRI"', "MRI"), ("CT,PET", "CT\\PT")])
+def test_another_ae_is_asked_for_the_code_or_the_quoted_name(typed: str, sent: str) -> None:
+    assert clean_key(f"Modality={typed}", date(2026, 12, 28), for_ae=True) == f"Modality={sent}"
 
 
 def test_a_key_with_an_ambiguous_date_is_refused() -> None:

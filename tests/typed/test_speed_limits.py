@@ -121,3 +121,4 @@ def test_an_ambiguous_limit_is_refused_but_a_stored_one_keeps_its_meaning(text, 
 
 def test_a_stored_text_that_now_has_two_limits_is_still_accepted() -> None:
     assert len(read_limits(("mon 8-18, daily 2 Mbit/s", "20 Mbit/s"))) == 2
+    assert len(read_limits(("daily 0-24, sat 2 Mbit/s",))) == 1

@@ -21,6 +21,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.uids import new_uid
+from meshpacs.dicom.ae_registry import read_ae_registry
 from meshpacs.dicom.scp.worklist_files import (
     STEP_ID,
     STUDY_UID,
@@ -120,6 +121,11 @@ def save_entry(home: Home, typed: Entry, instead_of: str = "") -> Entry:
     """
     now = datetime.now(UTC).astimezone()
     entry = checked_entry(typed, now)
+    if set(entry.station) & {*",;"} and entry.station not in _titles(home):
+        raise LocalFault(
+            "{station!r} is a list, but an entry has one station.",
+            "Name one, or none.",
+        ).format(station=entry.station)
     with changing(home):
         old = find_entry(home, instead_of) if instead_of else None
         others = [step for step in read_entries(home) if old is None or step.file != old.file]
@@ -169,6 +175,10 @@ def _without_old(steps: list[Step], today: date) -> list[Step]:
             n=len(kept)
         )
     return kept
+
+
+def _titles(home: Home) -> set[str]:
+    return {each.title for each in read_ae_registry(home.ae_registry_file)}
 
 
 def _write(file: Path, entry: Entry, study_uid: str, step_id: str) -> None:

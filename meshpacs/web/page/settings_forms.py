@@ -37,6 +37,7 @@ from meshpacs.node.core.init_join import default_issuer
 from meshpacs.node.health.channels import SMTP_PORTS
 from meshpacs.node.s3.setup import S3Setup
 from meshpacs.node.service import NodeService
+from meshpacs.typed.lists import read_list, write_list
 from meshpacs.typed.weekly_hours import WEEKDAYS
 from meshpacs.web.listeners import (
     EVERY_NETWORK,
@@ -126,7 +127,7 @@ class NetworkForm(Form):
     keys = ("mesh.advertise",)
 
     def fields(self, config: Config) -> Fields:
-        fields = {**super().fields(config), "title": config.ae_titles[0]}
+        fields = {**super().fields(config), "title": write_list(config.ae_titles[:1])}
         context = self.node.context
         running, waiting = context.home.running() or {}, context.config.view.waits_for_restart
         for server, addresses in _listening(config).items():
@@ -142,7 +143,8 @@ class NetworkForm(Form):
 
     def values(self, fields: Fields, config: Config) -> dict[str, Value]:
         values = super().values(fields, config)
-        values["dicom.ae_titles"] = (fields.get("title", "").strip(), *config.ae_titles[1:])
+        titles = read_list(fields.get("title", "")) or ("",)
+        values["dicom.ae_titles"] = tuple(dict.fromkeys((*titles, *config.ae_titles[1:])))
         for server, addresses in _listening(config).items():
             scope, port = fields.get(server, ""), fields.get(f"{server}_port", "").strip()
             hosts = [parse_address(each, any_port=True)[0] for each in addresses]

@@ -16,8 +16,7 @@ from meshpacs.query.query import Order, Position
 from meshpacs.query.typed_search import TypedSearch, read_search
 from meshpacs.query.typed_text import with_text
 from meshpacs.typed.days import read_day
-from meshpacs.typed.lists import read_list
-from meshpacs.typed.modalities import codes_of
+from meshpacs.typed.modalities import codes_of, searched_codes
 
 PERIODS = {"today": 1, "week": 7, "year": 366}
 """Number of days whose studies are listed; any other period is all time."""
@@ -51,10 +50,8 @@ class Filters(Frozen):
         if since or self.until:
             yield tag_of("StudyDate"), (f"{since.replace('-', '')}-{self.until.replace('-', '')}",)
         if self.modality:
-            typed = read_list(self.modality, r",;\\")
-            # The list offers the archive's own values, which may be no defined terms.
-            wanted = (code for each in typed for code in (*codes_of(each), each) if code != X_RAY)
-            yield tag_of("ModalitiesInStudy"), tuple(dict.fromkeys(wanted))
+            wanted = codes_of(X_RAY) if self.modality == X_RAY else searched_codes(self.modality)
+            yield tag_of("ModalitiesInStudy"), wanted
 
 
 class Search(Frozen):

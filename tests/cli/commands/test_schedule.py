@@ -61,6 +61,7 @@ def test_an_entry_keeps_its_study_uid_unless_it_gets_another_patient(home):
         ({"modality": ""}, "modality is missing"),
         ({"modality": "X-ray"}, "several modalities: CR, DX"),
         ({"station": "x" * 17}, "no AE title"),
+        ({"station": "CT1,CT2"}, "one station"),
         ({"date": "2999-02-30"}, "is no date"),
         ({"date": "2001-01-01"}, "days ago"),
         ({"time": "25:00"}, "is no time"),

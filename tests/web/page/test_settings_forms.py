@@ -90,6 +90,18 @@ async def test_an_invalid_value_is_explained_in_german_and_stays_in_the_form(bro
         assert (reply.status, HTML in reply.body.decode()) == (400, False)
 
 
+async def test_forms_read_lists_and_limits_as_commands_do(browser):
+    await save(browser, "replication", {"copies.limits": "Mo-Fr 9am-5 1,000 Mbit/s"})
+    for changes, titles in (
+        ({"title": "PACS,ARCHIVE"}, ("PACS", "ARCHIVE")),
+        ({"title": '"A,B"'}, ("A,B", "ARCHIVE")),
+        ({}, ("A,B", "ARCHIVE")),
+    ):
+        await save(browser, "network", changes)
+        assert load_config(browser.home.config).ae_titles == titles
+    assert load_config(browser.home.config).copies_limits == ("mon-fri 09:00-17:00 1000 Mbit/s",)
+
+
 async def test_a_number_field_has_the_range_that_its_setting_declares(browser):
     page = (await browser.get("/settings/clinic")).body.decode()
     assert 'name="retention.years" type="number" value="0" min="0" max="200"' in page

@@ -6,7 +6,7 @@ from meshpacs.cli.commands.dicom import remote_ae
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import LEVELS
 from meshpacs.cli.tables import Table
-from meshpacs.cli.typed_options import KEYS
+from meshpacs.cli.typed_options import AE_KEYS
 from meshpacs.node.core.home import Home
 
 DEFAULT_KEYS = {
@@ -20,7 +20,7 @@ DEFAULT_KEYS = {
 
 @node_command()
 @remote_ae.remote_ae_options
-@click.argument("keys", nargs=-1, callback=KEYS, metavar="[KEY=VALUE]…")
+@click.argument("keys", nargs=-1, callback=AE_KEYS, metavar="[KEY=VALUE]…")
 @click.option("--level", type=LEVELS, default="study", show_default=True, help="What to list.")
 @click.option(
     "--limit",

@@ -13,7 +13,7 @@ from meshpacs.cli.main import INTERRUPTED
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import FOLDER, LEVELS, Command, add_options
 from meshpacs.cli.output import Json, Lines, listed, print_lines, progress_text, warning
-from meshpacs.cli.typed_options import KEYS
+from meshpacs.cli.typed_options import AE_KEYS
 from meshpacs.cli.wording import plural
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
@@ -36,7 +36,7 @@ def selection_options(command: Command) -> Command:
     return add_options(
         command,
         click.argument(
-            "keys", nargs=-1, callback=KEYS, required=True, metavar="STUDY_UID|KEY=VALUE…"
+            "keys", nargs=-1, callback=AE_KEYS, required=True, metavar="STUDY_UID|KEY=VALUE…"
         ),
         click.option("--level", type=LEVELS, help="What to send. Default: that of the lowest key."),
     )
