@@ -8,7 +8,7 @@ duration. Ids are hexadecimal, enumerations are written as their values. A membe
 from collections.abc import Callable, Mapping
 from enum import Enum
 from pathlib import Path
-from typing import Any, TypeVar, cast, get_args, get_type_hints
+from typing import Any, Literal, TypeVar, cast, get_args, get_origin, get_type_hints
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.problems import Health
@@ -52,8 +52,8 @@ def from_json(kind: type[View], document: object) -> View:
 
 def _from_json(kind: Any, value: Any) -> Any:
     kind, parts = getattr(kind, "__supertype__", kind), get_args(kind)
-    if value is None:
-        return None
+    if value is None or get_origin(kind) is Literal:
+        return value
     if type(None) in parts:
         return _from_json(parts[0], value)
     if isinstance(value, list):

@@ -18,7 +18,9 @@ from meshpacs.dataset.attributes import (
     Level,
     first_text,
 )
+from meshpacs.node.core.view_json import from_json, to_json
 from meshpacs.node.migration.listing import StudyLister
+from meshpacs.node.migration.views import MigrationView
 from meshpacs.query.query import Query
 from tests.node.migration.old_pacs import NARROWINGS, OldPacs, attach, migrate, verified
 from tests.node.whole_nodes import local_mesh
@@ -92,6 +94,7 @@ async def test_a_migration_is_complete_or_says_what_is_missing(seed, tmp_path):
         migration = await attach(node, pacs)
         view = await migrate(migration)
         lacking, other = wrong(node, pacs)
+        assert from_json(MigrationView, to_json(view)) == view  # as the command reads it
         assert view.tally.expected == view.listed
         assert view.tally.done + sum(each.count for each in view.tally.not_done) == view.listed
         listed = {uid for uid, *_ in await migration._store.studies_after("")}
