@@ -49,6 +49,7 @@ from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.archive.s3.storage import S3Storage
 from meshpacs.archive.scrub_cursor import Rereading
 from meshpacs.archive.text.index import TextIndex
+from meshpacs.archive.unreadable import UnreadableImages
 from meshpacs.archive.unreleased_list import UnreleasedList
 from meshpacs.archive.versions import corrected_version
 from meshpacs.archive.versions.active_version import (
@@ -61,6 +62,7 @@ from meshpacs.archive.versions.comparison import senders
 from meshpacs.archive.versions.conflicts import (
     correct_resent_studies,
     remove_redundant,
+    reused_uids,
     settle_old,
     use_correction,
 )
@@ -133,6 +135,7 @@ class Archive:
         """Whether this object stands in for an archive that was missing at the start."""
         self.rereading = Rereading(storage)
         """The position of the scrub, which verifies all stored images in turn."""
+        self.unreadable = storage.unreadable
         self.hidden = HiddenStudies(storage)
         """Erased instances that can be restored."""
         self.unreleased = UnreleasedList(storage.blobs.images.blobs, self.check_folder)
@@ -200,6 +203,7 @@ class Archive:
         index.on_flush = blobs.prepared.refill
         storage = Storage(blobs, index, codec, corrections)
         s3_files = None if folder_id is None else S3Files(folder_id.home)
+        storage.unreadable = UnreadableImages(s3_files.unreadable if s3_files else None)
         archive = cls(storage, report, issuer, issuers, s3_files)
         archive._index_checked = check or not report.unclean
         try:
@@ -290,6 +294,8 @@ class Archive:
     was_deleted = _on_storage(restoring.was_deleted)
     restore_correction = _on_storage(restoring.restore_correction)
     restore_instances = _on_storage(restoring.restore_instances)
+    replace_image = _on_storage(restoring.replace_image)
+    image_of = _on_index(index_reader.image_of)
     patient_names = _on_index(patient_names)
     patient_studies = _on_index(patient_studies)
     patients_of_instances = _on_index(patients_of_instances)
@@ -301,6 +307,7 @@ class Archive:
     instance = _on_index(index_reader.instance)
     changed_studies = _on_index(index_reader.changed_studies)
     conflicts = _on_index(index_reader.conflicts)
+    reused_uids = _on_index(reused_uids)
     count_unfilled = _on_index(count_unfilled)
     fill_new_attributes = _on_storage(fill_new_attributes)
     settle_old_conflicts = _on_storage(settle_old)

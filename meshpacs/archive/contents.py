@@ -5,6 +5,7 @@ An import contract lists who may import this file, so that images leave a node o
 """
 
 from collections.abc import Callable, Iterator
+from errno import EACCES, EIO
 from functools import partial
 from itertools import chain
 from os import SEEK_END
@@ -18,7 +19,13 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.reader import StoredContent, find_content, is_uploaded
 from meshpacs.archive.index.stored_corrections import Correction, corrected_data
 from meshpacs.archive.metadata import Metadata
-from meshpacs.common.disk import disk_fault, disk_faults, filled_bytes, remove_file
+from meshpacs.archive.unreadable import FileUnreadable, file_fault
+from meshpacs.common.disk import (
+    ObjectUnavailable,
+    disk_faults,
+    filled_bytes,
+    remove_file,
+)
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Reason, Refused, Unavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import Content, is_leaf, leaf, leaf_count
@@ -130,15 +137,30 @@ class Contents:
 
     def _read_leaf(self, found: StoredContent, index: int, buffer: memoryview) -> None:
         try:
-            if self._is_read(found, index, buffer):
+            try:
+                if self._is_read(found, index, buffer):
+                    return
+                is_cached = self._remove_cached(found)
+            except OSError as error:
+                is_cached = error.errno in (EIO, EACCES) and self._remove_cached(found)
+                if not is_cached:
+                    raise
+            if is_cached and self._is_read(found, index, buffer):
                 return
-            if self._remove_cached(found) and self._is_read(found, index, buffer):
-                return
-        except FileNotFoundError:
-            raise self._remove_lost(found, FILE_MISSING) from None
-        except OSError as error:
-            raise disk_fault(error, self._storage.blobs.folder) from error
-        raise self._remove_lost(found, phrase("its bytes have changed"))
+        except (OSError, ObjectUnavailable) as error:
+            raise self._fault(found, error) from None
+        raise self.remove_lost(found, phrase("its bytes have changed"))
+
+    def _fault(self, found: StoredContent, error: OSError | ObjectUnavailable) -> MeshError:
+        """List a content as lost or unreadable; returns the error to raise."""
+        if isinstance(error, FileNotFoundError):
+            return self.remove_lost(found, FILE_MISSING)
+        fault = error if isinstance(error, MeshError) else file_fault(error)
+        if isinstance(fault, FileUnreadable | ObjectUnavailable):
+            self._storage.blobs.check_folder()
+            content = found.name.root, found.name.transfer_syntax
+            self._storage.unreadable.add({content: fault})
+        return fault
 
     def _is_read(self, found: StoredContent, index: int, buffer: memoryview) -> bool:
         """Read a chunk into the buffer; returns whether it is intact."""
@@ -237,10 +259,8 @@ class Contents:
         try:
             with self._storage.blobs.open(found.name) as file:
                 head = filled_bytes(found.offset, partial(self._read, file, root, 0))
-        except FileNotFoundError:
-            raise self._remove_lost(found, FILE_MISSING) from None
-        except OSError as error:
-            raise disk_fault(error, self._storage.blobs.folder) from error
+        except (OSError, ObjectUnavailable) as error:
+            raise self._fault(found, error) from None
         content = found.content
         count = leaf_count(content.size_bytes)
         beginning, following = b"", 0
@@ -261,7 +281,7 @@ class Contents:
             raise _not_stored()
         return found
 
-    def _remove_lost(self, found: StoredContent, why: str) -> MeshError:
+    def remove_lost(self, found: StoredContent, why: str) -> MeshError:
         """Remove a content that the disk has lost from the index; returns the error to raise."""
         path = self._storage.blobs.path(found.name)
 
@@ -278,6 +298,7 @@ class Contents:
         lost = self._storage.index.write(remove)
         if lost is None:
             return _not_stored()
+        self._storage.unreadable.remove([(found.name.root, found.name.transfer_syntax)])
         return Damaged(
             "A stored content cannot be read as it was written: {why}; {lost} instances lost.",
             "Check the disk. The instances can be fetched or sent again.",

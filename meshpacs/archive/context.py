@@ -6,6 +6,7 @@ from threading import Lock
 
 from meshpacs.archive.files.blob_store import BlobStore
 from meshpacs.archive.index.database import Index
+from meshpacs.archive.unreadable import UnreadableImages
 from meshpacs.common.structs import Mutable, field
 
 
@@ -40,3 +41,4 @@ class Storage(Mutable):
     yet."""
     correcting: Lock = field(default_factory=Lock)
     """Held while the studies in `resent` are corrected."""
+    unreadable: UnreadableImages = field(default_factory=UnreadableImages)

@@ -19,6 +19,11 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry
 
+ADD_LOSS = (
+    "INSERT OR REPLACE INTO losses SELECT ?, ?, root, transfer_syntax, ?, ?, ?"
+    " FROM contents WHERE content = ?"
+)
+
 
 def remove_study(
     tx: IndexTransaction,
@@ -127,11 +132,7 @@ def remove_lost_content(tx: IndexTransaction, content: int, why: str) -> int:
         (content,),
     ).fetchall()
     for instance, study_uid, sop_uid, own in rows:
-        con.execute(
-            "INSERT OR REPLACE INTO losses SELECT ?, ?, root, transfer_syntax, ?, ?, ?"
-            " FROM contents WHERE content = ?",
-            (sop_uid, study_uid, own, wall_us(), why, content),
-        )
+        con.execute(ADD_LOSS, (sop_uid, study_uid, own, wall_us(), why, content))
         con.execute(
             "INSERT OR REPLACE INTO lost_studies"
             " SELECT study_uid, record FROM studies WHERE study_uid = ?",
@@ -139,6 +140,14 @@ def remove_lost_content(tx: IndexTransaction, content: int, why: str) -> int:
         )
         con.execute("DELETE FROM instances WHERE instance = ?", (instance,))
         recount_study(tx, study_uid)
+    for sop_uid, record, visible_in in con.execute(
+        "SELECT c.sop_uid, c.record, study_uid FROM real_conflicts c JOIN instances USING (sop_uid)"
+        " JOIN series USING (series) JOIN studies USING (study) WHERE c.content = ? AND c.own",
+        (content,),
+    ).fetchall():
+        # A device has reused the UID: this was no other version of an image that is still here.
+        if (study_uid := header_of(unpack(record)).study_uid) != visible_in:
+            con.execute(ADD_LOSS, (sop_uid, study_uid, True, wall_us(), why, content))
     con.execute("DELETE FROM conflicts WHERE content = ?", (content,))
     con.execute("DELETE FROM staged WHERE content = ?", (content,))
     con.execute("DELETE FROM contents WHERE content = ?", (content,))

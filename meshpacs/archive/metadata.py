@@ -24,7 +24,7 @@ from meshpacs.archive.index.stored_corrections import (
     pack_correction,
     stored_correction,
 )
-from meshpacs.common.disk import BucketUnavailable
+from meshpacs.archive.unreadable import is_store_down
 from meshpacs.common.errors import MeshError, Reason, Refused
 from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.limits import (
@@ -171,7 +171,7 @@ class Metadata(Component):
             try:
                 document = msgspec.json.encode(self._document(entry, path, correction, same))
             except MeshError as fault:
-                if strictly and isinstance(fault, BucketUnavailable):
+                if strictly and is_store_down(fault):
                     raise
                 reasons[entry.sop_uid] = fault.what
                 continue

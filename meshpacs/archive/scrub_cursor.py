@@ -6,8 +6,10 @@ Disks change bytes unnoticed. Whoever reads an image verifies it, but many are n
 import msgspec
 
 from meshpacs.archive.context import Storage
+from meshpacs.archive.index.reader import find_content, losses, not_done
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.structs import Frozen
+from meshpacs.common.tally import NotDone, Tally
 
 
 class RereadProgress(Frozen):
@@ -22,6 +24,8 @@ class RereadProgress(Frozen):
     """When the last damaged image was found."""
     completed_us: Micros = 0
     """When the last full pass was completed."""
+    tally: Tally | None = None
+    """The closing count of that pass."""
 
 
 class NextImage(Frozen):
@@ -38,7 +42,7 @@ class Rereading:
     """The images of one archive, in the order of their arrival. Call it in worker threads."""
 
     def __init__(self, storage: Storage) -> None:
-        self._index = storage.index
+        self._index, self._unreadable = storage.index, storage.unreadable
 
     def progress(self, now_us: Micros) -> RereadProgress:
         """The stored position; the beginning if none is stored."""
@@ -63,3 +67,18 @@ class Rereading:
             return None
         content, root, syntax, last = row
         return NextImage(content, Digest(root), syntax, (content - 1) / last)
+
+    def tally(self, last: int) -> Tally:
+        """Close the count of a pass that has read all contents up to this row."""
+        unreadable = self._unreadable.all()
+        with self._index.reading() as con:
+            query = "SELECT count(*), total(content <= ?) FROM contents"
+            total, read = con.execute(query, (last,)).fetchone()
+            failed = [
+                not_done(con, content, str(fault))
+                for content, fault in unreadable.items()
+                if (found := find_content(con, *content)) and found.number <= last
+            ]
+            lost = [each.not_done() for each in losses(con)]
+        new = NotDone("", "Stored since the check has ended.", total - int(read), is_fault=False)
+        return Tally.of(total + len(lost), int(read) - len(failed), [*failed, *lost, new])

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from rich.console import Console
     from rich.text import Text
 
+    from meshpacs.common.tally import Tally
+
 
 Json = dict[str, Any]
 
@@ -162,13 +164,17 @@ def listed(entries: Sequence[str], *, err: bool = False) -> Lines:
         yield Line(f"  and {len(entries) - LISTED} more; --json shows all.", err=err)
 
 
-def tally_lines(document: Json, verb: str) -> Lines:
-    """Yield the closing count of a job from the JSON of its `Tally`. Faults are warnings."""
+def read_tally(document: Json) -> "Tally":
     import msgspec
 
     from meshpacs.common.tally import Tally
 
-    tally = msgspec.convert(document, Tally)
+    return msgspec.convert(document, Tally)
+
+
+def tally_lines(document: Json, verb: str) -> Lines:
+    """Yield the closing count of a job from the JSON of its `Tally`. Faults are warnings."""
+    tally = read_tally(document)
     yield Line(tally.summary(verb), "" if tally.complete else "red")
     for is_fault in (True, False):
         rows = [tally.describe(row) for row in tally.not_done if row.is_fault == is_fault]

@@ -148,6 +148,7 @@ class HomeLayout:
     archive_id = HomeFile("archive.id", "recognizes the folder of the images", NO, ANEW)
     images_path = HomeFile("images.path", "`archive.images`, as it was last used", NO, FAILS)
     replaced = HomeFile("archive.replaced", "mark: an empty archive was accepted", NO, UNREAD)
+    unreadable = HomeFile("unreadable.json", "images that could not be read, and why", NO, ANEW)
     s3_key = HomeFile("s3/key", "the key of encrypted backups and of the images in S3", KEPT, FAILS)
     s3_key_saved = HomeFile("s3/key.saved", "mark: a backup or a paper has the key", YES, FAILS)
     s3_key_typed = HomeFile("s3/key.typed", "mark: the key was typed back from paper", YES, FAILS)

@@ -517,6 +517,8 @@ MAX_WORK_ITEM_BYTES = 256 * KIB
 MAX_REJECTION_NOTE_BYTES = 16 * MIB
 """A Key Object Selection that is read to see whether it rejects instances: about 50,000."""
 
+MAX_UNREADABLE_IMAGES = 1_000
+"""Unreadable images that a node lists, and failed transfers to or from S3 that it goes past."""
 MAX_TALLY_ROWS = 10_000
 """Items that the closing count of a job names; about 3 MB. Further ones are counted by reason."""
 

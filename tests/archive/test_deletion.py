@@ -163,7 +163,7 @@ def test_a_late_reader_does_not_report_another_content_as_lost(
         (other,) = archive.study_entries(ONE)
         assert Contents(archive)._get(other.root, "").number == looked_up.number
         assert isinstance(
-            Contents(archive)._remove_lost(looked_up, "its file is missing"), Unavailable
+            Contents(archive).remove_lost(looked_up, "its file is missing"), Unavailable
         )
         assert archive.losses() == ()
         assert Contents(archive).read_leaf(other.root, 0)
@@ -181,7 +181,7 @@ def test_a_late_reader_does_not_report_a_content_that_was_stored_again_as_lost(
         take(archive, instance("1.1"))
         assert Contents(archive)._get(entry.root, "").number == looked_up.number
         assert isinstance(
-            Contents(archive)._remove_lost(looked_up, "its file is missing"), Unavailable
+            Contents(archive).remove_lost(looked_up, "its file is missing"), Unavailable
         )
         assert archive.losses() == ()
         assert archive.study_entries(ONE) == (entry,)

@@ -18,6 +18,7 @@ from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.database import Index
 from meshpacs.archive.index.writer import StoreOutcome, WrittenInstance
 from meshpacs.archive.recovery import RepairReport
+from meshpacs.archive.unreadable import FileUnreadable
 from meshpacs.archive.writers.instance_writer import Storage
 from meshpacs.common.disk import DiskFull, DiskReadOnly, IndexBusy, IndexDamaged, disk_fault
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
@@ -434,9 +435,9 @@ def test_a_read_error_does_not_mark_instances_as_lost(
         entry = take(archive, instance()).entry
         with monkeypatch.context() as patch:
             patch.setattr(archive._storage.blobs, "open", denied)
-            with pytest.raises(DiskReadOnly):
+            with pytest.raises(FileUnreadable, match="Permission denied"):
                 Contents(archive).read_leaf(entry.root, 0)
-            with pytest.raises(DiskReadOnly):
+            with pytest.raises(FileUnreadable):
                 export_study(Contents(archive), [entry], tmp_path / "out")
             patch.setattr("shutil.disk_usage", denied)
             with pytest.raises(DiskReadOnly):

@@ -152,6 +152,7 @@ def test_ctrl_c_says_what_was_done_and_how_to_go_on(
         waiting=1,
         uploaded=1,
         uploaded_bytes=5000,
+        failed=0,
     )
     monkeypatch.setattr(Client, "__init__", lambda *_: None)
     monkeypatch.setattr(Client, "lines", lines)

@@ -15,6 +15,7 @@ from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content, InstanceEntry, StudyState, study_root
 from meshpacs.common.structs import Frozen
+from meshpacs.common.tally import NotDone
 from meshpacs.dataset.attributes import Record
 
 STATES_KEPT = 65_536
@@ -80,6 +81,23 @@ class Loss(Frozen):
     own: bool
     found_us: Micros
     why: str
+
+    def not_done(self) -> NotDone:
+        return NotDone(self.study_uid, f"The archive has lost it: {self.why}.", item=self.sop_uid)
+
+
+class Image(Frozen):
+    """The instance that has a content."""
+
+    study_uid: str
+    sop_uid: str
+    own: bool
+    arrived_us: Micros
+    is_active: bool
+    came_from: str = ""
+
+    def not_done(self, reason: str) -> NotDone:
+        return NotDone(self.study_uid, reason, item=self.sop_uid)
 
 
 ChangePosition = tuple[int, int]
@@ -170,6 +188,31 @@ def find_content(
         BlobName(root, syntax, fetched=bool(fetched)),
         leaves or b"",
     )
+
+
+def image_of(con: sqlite3.Connection, content: tuple[Digest, str]) -> Image | None:
+    """The visible or inactive instance with this root and transfer syntax."""
+    if row := con.execute(
+        "SELECT study_uid, sop_uid, own, arrived_us FROM studies JOIN series USING (study)"
+        " JOIN instances USING (series) JOIN contents USING (content)"
+        " WHERE root = ? AND transfer_syntax = ?",
+        content,
+    ).fetchone():
+        return Image(row[0], row[1], bool(row[2]), row[3], is_active=True)
+    if row := con.execute(
+        "SELECT record, sop_uid, own, arrived_us, came_from FROM conflicts"
+        " JOIN contents USING (content) WHERE root = ? AND transfer_syntax = ?",
+        content,
+    ).fetchone():
+        uid = header_of(unpack(row[0])).study_uid
+        return Image(uid, row[1], bool(row[2]), row[3], is_active=False, came_from=row[4])
+    return None
+
+
+def not_done(con: sqlite3.Connection, content: tuple[Digest, str], reason: str) -> NotDone:
+    """A row of a job's closing count, with the study and the instance of a content."""
+    image = image_of(con, content)
+    return NotDone("", reason) if image is None else image.not_done(reason)
 
 
 def is_uploaded(con: sqlite3.Connection, name: BlobName) -> bool:

@@ -194,6 +194,12 @@ def add_row(
         if own:
             note_received(tx, header.sop_uid, wall_us())
         return StoreOutcome.UNCHANGED
+    if lost:
+        tx.con.execute(
+            "DELETE FROM losses WHERE sop_uid = ?"
+            " AND root = (SELECT root FROM contents WHERE content = ?)",
+            (header.sop_uid, content),
+        )
     tx.con.execute(
         "INSERT INTO conflicts (sop_uid, content, own, came_from, arrived_us, record)"
         " VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"

@@ -3,6 +3,7 @@
 | found | done |
 |---|---|
 | an object without a row | read, verified and added to the index; a damaged one is left alone |
+| the same, if the store does not return it | listed as unreadable, and added once it does |
 | the same, if its instance is hidden or its deletion is due | deleted |
 | a row without an object | its local file is uploaded again; without one it is listed as lost |
 """
@@ -23,7 +24,7 @@ from meshpacs.archive.s3.bucket import Bucket, ObjectLost
 from meshpacs.archive.s3.encryption import ObjectId
 from meshpacs.archive.s3.threads import Workers
 from meshpacs.archive.s3.transfers import UNWANTED, note_unwanted
-from meshpacs.common.disk import disk_fault
+from meshpacs.common.disk import ObjectUnavailable, disk_fault
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Digest
 
@@ -138,4 +139,8 @@ def _examine(storage: Storage, bucket: Bucket, content: ObjectId) -> WrittenInst
             name = BlobName(*content, file.fetched)
             return examine_blob(storage, file, storage.blobs.path(name), name)
     except (ObjectLost, Refused):
+        return None
+    except ObjectUnavailable as fault:
+        if not storage.unreadable.add({content: fault}, is_indexed=False):
+            raise
         return None

@@ -19,6 +19,7 @@ from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.s3.bucket import Bucket, ObjectLost, object_file, object_id
 from meshpacs.archive.s3.encryption import SEGMENT_BYTES, Segment, segment_count
 from meshpacs.archive.s3.threads import Workers
+from meshpacs.archive.unreadable import is_store_down
 from meshpacs.common.disk import BucketUnavailable, open_private, write_all
 from meshpacs.common.errors import MeshError
 from meshpacs.common.limits import MIB
@@ -81,7 +82,7 @@ class Downloads:
         self._used: set[BlobName] = set()
         self._active_s = 0.0
         self.fault: BucketUnavailable | None = None
-        """The error of the last download that has failed."""
+        """The last fault of the whole store that a download has met."""
 
     def open(self, name: BlobName) -> BinaryIO:
         """Open the local file, or else the object.
@@ -196,7 +197,7 @@ class Downloads:
         try:
             segment = self._bucket().segment(object_id(name), number)
         except BucketUnavailable as fault:
-            self.fault = fault
+            self.fault = fault if is_store_down(fault) else self.fault
             raise
         with suppress(OSError, MeshError):  # then it is not cached
             self._write(name, number, segment)

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from threading import Lock
+from typing import BinaryIO
 
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.context import Storage
@@ -10,18 +11,22 @@ from meshpacs.archive.erased_instances import HiddenStudies
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.archive.index.database import S3_SCHEMA_VERSION, SCHEMA_VERSION, IndexTransaction
-from meshpacs.archive.index.reader import find_content, is_uploaded
+from meshpacs.archive.index.reader import find_content, is_uploaded, losses, not_done
 from meshpacs.archive.s3 import local_files
 from meshpacs.archive.s3.bucket import Bucket, ObjectLost, object_id
 from meshpacs.archive.s3.client import Credentials
 from meshpacs.archive.s3.comparison import compare_bucket
 from meshpacs.archive.s3.downloads import Downloads
+from meshpacs.archive.s3.encryption import ObjectId
 from meshpacs.archive.s3.home_files import BucketAddress, S3Files
 from meshpacs.archive.s3.transfers import Transfers, note_unwanted
-from meshpacs.common.disk import BucketUnavailable
+from meshpacs.archive.unreadable import ContentKey, is_store_down
+from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import Digest
+from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
+from meshpacs.common.tally import NotDone, Tally
 
 
 class Backlog(Frozen):
@@ -138,13 +143,15 @@ class S3Storage:
             self._has_aborted = True
         try:
             deleted = self._transfers.delete(bucket, is_leaving=self._is_leaving)
-            self.deletion_fault = None
+            self.deletion_fault = self._transfers.failed_deletions.first()
         except MeshError as fault:  # a missing permission must not stop the uploads
             deleted, self.deletion_fault = False, fault
         if wanted.url:
             return self._transfers.upload(bucket) or deleted
         moved = self._transfers.move_back(bucket) or deleted
-        return moved or (self.deletion_fault is None and self._end(bucket))
+        if moved or self.deletion_fault or self._storage.index.fetch_one("SELECT 1 FROM uploaded"):
+            return moved
+        return self._end(bucket)
 
     def _ask_writer(self, bucket: Bucket) -> bool:
         """Read from the folder's marker whether this home writes there. Claims an unnamed one."""
@@ -258,7 +265,7 @@ class S3Storage:
     def verify(self, root: Digest, transfer_syntax: str) -> None:
         """Read a content's object, or else its local file, without filling the cache.
 
-        If only the object is damaged, the local file is uploaded again.
+        If only the object is damaged or unreadable, the local file is uploaded again.
 
         Raises:
             Unavailable, Damaged: see `Contents.verify`.
@@ -269,10 +276,16 @@ class S3Storage:
             has_object = found is not None and is_uploaded(con, found.name)
         if found is not None and has_object:
             size = found.offset + found.content.size_bytes
-            with suppress(ObjectLost):
+            try:
                 segments = self._bucket().segments(object_id(found.name))
                 if all(segment.file_bytes == size for segment in segments):
                     return
+            except ObjectLost:
+                pass
+            except ObjectUnavailable as fault:
+                if not self._storage.blobs.has_local(found.name):
+                    self._storage.unreadable.add({object_id(found.name): fault})
+                    raise
 
             def keep_file(tx: IndexTransaction) -> None:
                 if find_content(tx.con, root, transfer_syntax) == found:
@@ -286,10 +299,64 @@ class S3Storage:
     def _check(self, name: BlobName) -> None:
         try:
             self.verify(name.root, name.transfer_syntax)
-        except BucketUnavailable:
-            raise
-        except (Damaged, Unavailable):  # now listed as lost; or deleted meanwhile
-            pass
+        except (Damaged, Unavailable) as fault:  # listed as lost or unreadable; or just deleted
+            if is_store_down(fault):
+                raise
+
+    def give_up(self, content: ContentKey) -> None:
+        """List an unreadable image as lost. Its object stays, and its file goes to `damaged/`."""
+        with self._storage.index.reading() as con:
+            found = find_content(con, *content)
+        if found is not None:
+            self._contents.remove_lost(found, phrase("it cannot be read"))
+
+    def open_lost(self, name: BlobName) -> BinaryIO:
+        """Open a lost image where it may be back: in its place, in the bucket or in `damaged/`."""
+        blobs = self._storage.blobs
+        with suppress(FileNotFoundError):
+            return blobs.open_local(name)
+        if blobs.has_local(BlobName(name.root, name.transfer_syntax, not name.fetched)):
+            raise FileNotFoundError
+        if self.is_on:
+            with suppress(ObjectLost):
+                return self._bucket().open(object_id(name))
+        return (blobs.damaged / name.file).open("rb")
+
+    def look_for(self, content: ContentKey) -> None:
+        """Let a comparison add an object that the last one could not read; raises if it fails."""
+        if self.is_on:
+            with suppress(ObjectLost):
+                for _ in self._bucket().segments(ObjectId(*content)):
+                    pass
+                self.files.needs_comparison = True
+
+    # ------------------------------------------------------------ the count
+
+    def retry(self) -> None:
+        """Try the failed transfers again at the next step."""
+        self._transfers.failed.clear()
+        self._transfers.failed_deletions.clear()
+
+    def failed(self, *, to_bucket: bool) -> list[NotDone]:
+        """The images whose own transfer in this direction has failed."""
+        with self._storage.index.reading() as con:
+            return [
+                not_done(con, content, str(fault))
+                for content, fault in self._transfers.failed.all().items()
+                if find_content(con, *content)
+                if is_uploaded(con, BlobName(*content, fetched=False)) != to_bucket
+            ]
+
+    def tally(self, *, to_bucket: bool) -> Tally:
+        """Count the images that are where they shall be: in the bucket, or else on the disk."""
+        with self._storage.index.reading() as con:
+            total, uploaded = con.execute(
+                "SELECT count(*), (SELECT count(*) FROM uploaded) FROM contents"
+            ).fetchone()
+            lost = [each.not_done() for each in losses(con)]
+        failed, done = self.failed(to_bucket=to_bucket), uploaded if to_bucket else total - uploaded
+        waiting = NotDone("", "Not moved yet.", max(total - done - len(failed), 0), is_fault=False)
+        return Tally.of(total + len(lost), done, [*failed, *lost, waiting])
 
     # ------------------------------------------------------------ the cache
 

@@ -2,9 +2,11 @@
 
 Only one batch runs at a time, so an object is never written and deleted at once. An object is
 deleted only if the table `unwanted_objects` names it, never because the index lacks it. Before each
-batch that writes, the bucket is asked whether this home may do so.
+batch that writes, the bucket is asked whether this home may do so. An object that fails by itself
+is put off, so that it blocks no others.
 """
 
+import time
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
@@ -19,11 +21,12 @@ from meshpacs.archive.index.reader import StoredContent, find_content, is_upload
 from meshpacs.archive.s3.bucket import Bucket, FileDamaged, ObjectLost, object_id
 from meshpacs.archive.s3.encryption import ObjectId
 from meshpacs.archive.s3.threads import Workers
-from meshpacs.common.disk import disk_fault, disk_faults, write_all
-from meshpacs.common.limits import MIB
+from meshpacs.archive.unreadable import FileUnreadable, file_fault
+from meshpacs.common.disk import ObjectUnavailable, disk_fault, disk_faults, write_all
+from meshpacs.common.errors import MeshError
+from meshpacs.common.limits import MAX_UNREADABLE_IMAGES, MIB
 from meshpacs.common.structs import Component
 
-A = TypeVar("A")
 T = TypeVar("T")
 
 REQUESTS = 4
@@ -34,13 +37,48 @@ BATCH, BATCH_BYTES = 64, 64 * MIB
 UNWANTED = "SELECT 1 FROM unwanted_objects WHERE root = ? AND transfer_syntax = ?"
 
 
+RETRY_S = 30.0
+"""Seconds for which a failed object is put off, and one more for each other failed one."""
+
+
+class Failures:
+    """The objects whose last transfer has failed, while the store works for others."""
+
+    def __init__(self) -> None:
+        self._faults: dict[ObjectId, tuple[MeshError, float]] = {}
+        self.clear = self._faults.clear
+
+    def all(self) -> dict[ObjectId, MeshError]:
+        return {content: fault for content, (fault, _) in self._faults.copy().items()}
+
+    def first(self) -> MeshError | None:
+        return next(iter(self.all().values()), None)
+
+    def put_off(self) -> set[ObjectId]:
+        now_s = time.monotonic()
+        return {content for content, (_, due_s) in self._faults.copy().items() if now_s < due_s}
+
+    def note(self, futures: Mapping[ObjectId, Future[T]], folder: Path) -> None:
+        """Note the results of a batch, and raise a fault that is not only one object's."""
+        for content, future in futures.items():
+            self._faults.pop(content, None)
+            try:
+                future.result()
+            except (ObjectUnavailable, FileUnreadable) as fault:
+                if (count := len(self._faults)) >= MAX_UNREADABLE_IMAGES:
+                    raise
+                self._faults[content] = fault, time.monotonic() + RETRY_S + count
+            except OSError as error:
+                raise disk_fault(error, folder) from error
+
+
 class Transfers(Component):
     """Each method runs a batch, returns whether it had work, and raises `MeshError` if it fails."""
 
     _storage: Storage
     _hidden: HiddenStudies
     _verify: Callable[[BlobName], None]
-    """Reads a content, and lists it as lost if that fails."""
+    """Reads a content, and lists it as lost or unreadable if that fails."""
     _on_upload: Callable[[BlobName], None]
     _may_write: Callable[[Bucket], bool]
 
@@ -48,22 +86,21 @@ class Transfers(Component):
         self.workers = Workers(REQUESTS)
         self._moved_back = 0
         """The row of the last content that `move_back` has handled."""
+        self.failed, self.failed_deletions = Failures(), Failures()
 
     def _batch(self, query: str, *values: object) -> list[StoredContent]:
-        batch, size = [], 0
+        batch, size, put_off = list[StoredContent](), 0, self.failed.put_off()
         with self._storage.index.reading() as con:
-            for root, syntax in con.execute(f"{query} LIMIT {BATCH}", values).fetchall():
-                if size < BATCH_BYTES and (found := find_content(con, root, syntax)):
+            for row in con.execute(f"{query} LIMIT {BATCH + len(put_off)}", values).fetchall():
+                has_room = size < BATCH_BYTES and len(batch) < BATCH
+                if has_room and row not in put_off and (found := find_content(con, *row)):
                     batch.append(found)
                     size += found.content.size_bytes
         return batch
 
-    def _raise_first(self, futures: Mapping[A, Future[T]]) -> None:
-        for future in futures.values():
-            try:
-                future.result()
-            except OSError as error:
-                raise disk_fault(error, self._storage.blobs.folder) from error
+    def _note(self, futures: Mapping[StoredContent, Future[T]]) -> None:
+        by_object = {object_id(found.name): future for found, future in futures.items()}
+        self.failed.note(by_object, self._storage.blobs.folder)
 
     def upload(self, bucket: Bucket) -> bool:
         """Upload the files that have waited longest. Those of running fetches wait."""
@@ -83,6 +120,9 @@ class Transfers(Component):
             except (FileDamaged, FileNotFoundError):
                 self._verify(found.name)
                 return False
+            except OSError as error:
+                self._verify(found.name)
+                raise file_fault(error) from error
             self._on_upload(found.name)
             return True
 
@@ -101,18 +141,18 @@ class Transfers(Component):
 
         futures = self.workers.each(upload, batch)
         self._storage.index.write(note)
-        self._raise_first(futures)
-        return any(future.result() for future in futures.values())
+        self._note(futures)
+        return any(future.exception() or future.result() for future in futures.values())
 
     def delete(self, bucket: Bucket, *, is_leaving: bool) -> bool:
         """Delete the objects of deleted contents. Hidden instances are downloaded first.
 
         A home that may not write waits for its takeover, or if it `is_leaving` forgets the objects.
         """
-        index = self._storage.index
+        index, put_off = self._storage.index, self.failed_deletions.put_off()
         with index.reading() as con:
-            rows = con.execute("SELECT * FROM unwanted_objects LIMIT ?", (BATCH,)).fetchall()
-            batch = [ObjectId(*row) for row in rows]
+            rows = con.execute("SELECT * FROM unwanted_objects LIMIT ?", (BATCH + len(put_off),))
+            batch = [ObjectId(*row) for row in rows.fetchall() if row not in put_off][:BATCH]
             used = {each for each in batch if is_uploaded(con, BlobName(*each, fetched=False))}
         may_write = bool(batch) and self._may_write(bucket)
         if not (may_write or (batch and is_leaving)):
@@ -130,7 +170,7 @@ class Transfers(Component):
         done = [content for content, future in futures.items() if not future.exception()]
         query = "DELETE FROM unwanted_objects WHERE root = ? AND transfer_syntax = ?"
         index.write(lambda tx: tx.con.executemany(query, done))
-        self._raise_first(futures)
+        self.failed_deletions.note(futures, self._storage.blobs.folder)
         return True
 
     def _download(self, bucket: Bucket, content: ObjectId) -> tuple[Path, int]:
@@ -163,11 +203,16 @@ class Transfers(Component):
                 blobs.space.require(int(row[0]) if row else 0, "the images from S3")
 
         def download(found: StoredContent) -> Path | None:
-            with suppress(ObjectLost):
+            try:
                 path, size = self._download(bucket, object_id(found.name))
                 if size == found.offset + found.content.size_bytes:
                     return path
                 blobs.remove_temporary(path)
+            except ObjectLost:
+                pass
+            except ObjectUnavailable:
+                self._verify(found.name)  # which falls back on a cached file
+                raise
             self._verify(found.name)
             return None
 
@@ -188,7 +233,7 @@ class Transfers(Component):
             for path in files.values():
                 with suppress(OSError):
                     blobs.remove_temporary(path)
-        self._raise_first(futures)
+        self._note(futures)
         self._moved_back = batch[-1].number
         return True
 

@@ -24,17 +24,18 @@ from meshpacs.archive.context import CorrectionPolicy, Storage
 from meshpacs.archive.deletion import remove_unused_contents
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.database import IndexTransaction
-from meshpacs.archive.index.instance_header import Header
+from meshpacs.archive.index.instance_header import Header, header_of, unpack
 from meshpacs.archive.index.stored_corrections import (
     MOST_RULES,
     Correction,
     Rule,
+    corrected_header,
     find_rule,
     in_order,
     pack_correction,
     stored_correction,
 )
-from meshpacs.archive.index.writer import note_received
+from meshpacs.archive.index.writer import entry_of, note_received
 from meshpacs.archive.versions.comparison import (
     UNDECIDED,
     Conflict,
@@ -48,8 +49,9 @@ from meshpacs.archive.versions.reindexing import reindex_study
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import Digest, Micros
-from meshpacs.common.instances import Content
+from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.logger import log
+from meshpacs.dataset.attributes import PATIENT_ID, first_text
 from meshpacs.transcoding.corrections import is_same_image
 
 OLD_CONFLICTS = 16
@@ -315,3 +317,22 @@ def mark_all_settled(conflicts: Iterable[Conflict], tx: IndexTransaction) -> Non
     """Call `mark_settled` for several conflicts."""
     for conflict in conflicts:
         mark_settled(conflict, tx)
+
+
+def reused_uids(con: sqlite3.Connection) -> list[tuple[Header, InstanceEntry]]:
+    """The own inactive instances whose UID is visible in another study or for another Patient ID.
+
+    Their device has reused a SOP Instance UID, and nobody has decided that they are outdated.
+    """
+    found = []
+    for record, syntax, size, root, study_uid, visible in con.execute(
+        "SELECT c.record, transfer_syntax, size_bytes, root, study_uid, s.record"
+        " FROM real_conflicts c JOIN contents USING (content)"
+        " LEFT JOIN instances i ON i.sop_uid = c.sop_uid LEFT JOIN series USING (series)"
+        " LEFT JOIN studies s USING (study) WHERE c.own ORDER BY conflict"
+    ).fetchall():
+        header = corrected_header(con, header_of(unpack(record)))
+        patient = first_text(header.record, PATIENT_ID)
+        if study_uid != header.study_uid or first_text(unpack(visible), PATIENT_ID) != patient:
+            found.append((header, entry_of(header, Content(syntax, size, root))))
+    return found

@@ -403,7 +403,7 @@ def _set_damaged_aside(storage: Storage, content: Content) -> None:
     except Refused:
         pass
     except OSError as error:
-        if error.errno != errno.EIO:
+        if error.errno not in (errno.EIO, errno.EACCES):
             raise
     storage.blobs.move_to_damaged(storage.blobs.path(found.name))
 

@@ -4,20 +4,25 @@ An import would take them for new ones, which this clinic owns and no earlier er
 """
 
 import os
+import time
 from collections.abc import Callable, Collection, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import BinaryIO, NamedTuple
 
 from meshpacs.archive.context import Storage
-from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName
+from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName, RemoteBlob
 from meshpacs.archive.index.database import IndexTransaction
-from meshpacs.archive.index.reader import find_content
+from meshpacs.archive.index.reader import find_content, image_of
 from meshpacs.archive.index.writer import StoreOutcome, add_content, add_row
+from meshpacs.archive.unreadable import ContentKey
 from meshpacs.archive.versions.reindexing import reindex_study
 from meshpacs.archive.writers.instance_writer import InstanceWriter
+from meshpacs.common.disk import ObjectUnavailable
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Micros
 from meshpacs.common.structs import Frozen
+
+ImageSource = Callable[[BlobName], BinaryIO]
 
 
 class SavedInstance(Frozen):
@@ -82,7 +87,7 @@ def was_deleted(storage: Storage, name: BlobName) -> bool:
 
 
 def restore_instances(
-    storage: Storage, instances: Collection[SavedInstance], source: Callable[[BlobName], BinaryIO]
+    storage: Storage, instances: Collection[SavedInstance], source: ImageSource
 ) -> Collection[SavedInstance]:
     """Store instances of one study in one transaction; returns those whose files are intact.
 
@@ -99,18 +104,44 @@ def restore_instances(
             storage.index.write(lambda tx: _add(storage, tx, writers))
         for writer in writers.values():
             writer.stored = True
+    storage.unreadable.remove((e.name.root, e.name.transfer_syntax) for e in writers)
     return writers.keys()
 
 
-def _copy(source: Callable[[BlobName], BinaryIO], name: BlobName, writer: InstanceWriter) -> bool:
+def replace_image(storage: Storage, content: ContentKey, source: ImageSource) -> bool:
+    """Store a lost or unreadable image again, if the source has it intact. It stays what it was."""
+    with storage.index.reading() as con:
+        image = image_of(con, content)
+        query = "SELECT sop_uid, own, found_us FROM losses WHERE root = ? AND transfer_syntax = ?"
+        loss = con.execute(query, content).fetchone()
+    name = BlobName(*content, fetched=False)
+    if image is not None:
+        saved = SavedInstance(
+            name, image.sop_uid, image.own, image.arrived_us, came_from=image.came_from
+        )
+    elif loss is not None:
+        saved = SavedInstance(name, loss[0], bool(loss[1]), loss[2])
+    else:
+        return False
+
+    def in_either_folder(_: BlobName) -> BinaryIO:
+        with suppress(FileNotFoundError):
+            return source(name)
+        return source(BlobName(*content, fetched=True))
+
+    return bool(restore_instances(storage, [saved], in_either_folder))
+
+
+def _copy(source: ImageSource, name: BlobName, writer: InstanceWriter) -> bool:
     """Write a file durably. False: it is unreadable or damaged, or was stored meanwhile."""
     try:
         with source(name) as file:
-            modified_ns = os.fstat(file.fileno()).st_mtime_ns
+            is_remote = isinstance(file, RemoteBlob)
+            modified_ns = time.time_ns() if is_remote else os.fstat(file.fileno()).st_mtime_ns
             while piece := file.read(COPY_BYTES):
                 writer.write(piece)
         unchanged = writer.finish()
-    except (OSError, Refused):  # the writer raises other errors for the archive's disk
+    except (OSError, Refused, ObjectUnavailable):  # the writer raises other errors for its disk
         writer.discard()
         return False
     if unchanged or writer.written is None or writer.written.content.root != name.root:

@@ -9,7 +9,14 @@ from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.commands.backup import paper_key
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import home_option
-from meshpacs.cli.output import Json, ask_secret, if_interrupted, progress_text, warning
+from meshpacs.cli.output import (
+    Json,
+    ask_secret,
+    if_interrupted,
+    progress_text,
+    tally_lines,
+    warning,
+)
 from meshpacs.cli.wording import plural, size
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.typed_keys import visible
@@ -61,8 +68,8 @@ def move(
 
     It asks for the credentials, unless it has them or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
     are set. The node does the work and goes on serving, also after Ctrl-C or a restart. Exits with
-    1 if transfers fail. A restored node only reads the bucket until --take-over, which needs no
-    URL.
+    1 if an image is lost or cannot be moved. A restored node only reads the bucket until
+    --take-over, which needs no URL.
     """
     from meshpacs.node.s3.setup import S3Setup
 
@@ -79,11 +86,12 @@ def move(
     try:
         client = Client(home)
         client.post("/v1/config/reload")
+        client.post("/v1/s3/retry")
     except NodeNotRunning:
         yield Answer({"wanted": url or "", "running": False})
         yield "The settings are changed. The images move once the node runs."
         return
-    yield from _answer(_follow(client))
+    yield from _answer(_follow(client), is_move=True)
     if back and home.s3_restored.exists():
         yield "The objects stay in the bucket, because this node has not taken it over."
 
@@ -116,9 +124,12 @@ def _follow(client: Client) -> Json:
             began_s = time.monotonic()
             state = client.get("/v1/s3")
             kind = "waiting" if state["wanted"] else "uploaded"
-            is_over = not (state[kind] or state["comparing"] or state["problem"])
+            is_over = not (state[kind] > state["failed"] or state["comparing"] or state["problem"])
+            # The bucket stays in use for the images that cannot come back.
+            is_stuck = state["failed"] and not state["deletions"]
+            is_over = is_over and (is_stuck or state["bucket"] == state["wanted"])
             worked_s = worked_s if state["problem"] else began_s
-            if (is_over and state["bucket"] == state["wanted"]) or began_s > worked_s + PATIENCE_S:
+            if is_over or began_s > worked_s + PATIENCE_S:
                 return state
             left = f"{plural(state[kind], 'image')} left, {size(state[f'{kind}_bytes'])}"
             text = "comparing the bucket with the index" if state["comparing"] else left
@@ -126,12 +137,14 @@ def _follow(client: Client) -> Json:
             time.sleep(max(POLL_S, 5 * (time.monotonic() - began_s)))
 
 
-def _answer(state: Json) -> Output:
-    yield Answer(state, incomplete=state["problem"])
+def _answer(state: Json, *, is_move: bool = False) -> Output:
+    has_faults = state["failed"] or (is_move and state["lost"])
+    yield Answer(state, incomplete=state["problem"] or has_faults)
     if not state["bucket"]:
         yield f"{'The remaining' if state['lost'] else 'All'} images are on the local disk."
     else:
-        moving = "" if state["wanted"] else " They are moving back."
+        is_still = state["wanted"] or state["uploaded"] == state["failed"]
+        moving = "" if is_still else " They are moving back."
         yield (
             f"{state['bucket']} has {plural(state['uploaded'], 'image')} "
             f"({size(state['uploaded_bytes'])}).{moving}\n"
@@ -149,6 +162,9 @@ def _answer(state: Json) -> Output:
     if state["lost"]:
         advice = "`meshpacs health` says how to get them back."
         yield f"Lost: {plural(state['lost'], 'image')}. {advice}"
+    if is_move or state["failed"]:
+        place = "in the bucket" if state["wanted"] else "on the disk"
+        yield from tally_lines(state["tally"], place)
     if state["problem"]:
         yield warning(state["problem"], "red")
 

@@ -16,7 +16,7 @@ import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index.search import START, Position
-from meshpacs.common.disk import BucketUnavailable
+from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.limits import LEAF_BYTES
@@ -217,6 +217,8 @@ class MemberSource:
         for root, index in wanted:
             try:
                 data = study.stored_leaf_into(root, index, self._shared.pool.allocate)
+            except ObjectUnavailable:  # the member takes this image from another holder
+                return [*chunks, None]
             except BucketUnavailable:  # each attempt takes long, and the member waits for a sign
                 return [*chunks, Unreadable.NOW]
             except (Damaged, Unavailable, LocalFault) as fault:

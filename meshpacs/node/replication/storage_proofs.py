@@ -14,6 +14,7 @@ import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
+from meshpacs.archive.unreadable import is_store_down
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import MeshError, PeerFault
 from meshpacs.common.ids import Digest, NodeId, short
@@ -156,9 +157,9 @@ class CopyProofs:
             for entry in archive.study_entries(study_uid):
                 try:
                     archive.verify(entry.root, entry.transfer_syntax)
-                except BucketUnavailable:
-                    raise
-                except MeshError as fault:  # the archive lists what it has lost
+                except MeshError as fault:  # the archive lists what is lost or unreadable
+                    if is_store_down(fault):
+                        raise
                     log.warning("copy_unreadable", study=study_uid, cause=fault.what)
 
         await self._context.executor.read(read)

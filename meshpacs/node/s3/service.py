@@ -14,6 +14,7 @@ from meshpacs.common.limits import GIB, MIB
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen
+from meshpacs.common.tally import Tally
 from meshpacs.common.workers import Worker
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
@@ -55,6 +56,9 @@ class S3View(Frozen):
     key_saved: bool
     problem: str
     """Why transfers fail at present, with the remedy."""
+    failed: int
+    """Images whose own transfer has failed."""
+    tally: Tally
 
 
 class S3Service:
@@ -128,6 +132,12 @@ class S3Service:
         if config.s3 and backlog.cached_bytes and max(excess, missing) > 0:
             self._s3.shrink_cache(max(excess, missing))
 
+    async def retry(self) -> S3View:
+        """Try the failed transfers again now."""
+        self._s3.retry()
+        self._mover.wake()
+        return await self.view()
+
     async def view(self) -> S3View:
         s3, config = self._s3, self._context.config.config
 
@@ -137,12 +147,14 @@ class S3Service:
             bucket = s3.files.address().url if s3.is_on else ""
             comparing = s3.files.needs_comparison
             backlog, fault = s3.backlog(), self._present_fault or s3.deletion_fault
+            tally = s3.tally(to_bucket=bool(config.s3))
+            failed = len(s3.failed(to_bucket=bool(config.s3)))
+            lost = self._context.archive.counts(only_losses=True).losses
             return S3View(
                 bucket, config.s3, *s3.uploaded(),
                 backlog.waiting, backlog.waiting_bytes, backlog.cached_bytes,
                 int(config.s3_cache_gib * GIB), backlog.deletions,
-                self._context.archive.counts(only_losses=True).losses, comparing,
-                s3.files.is_key_saved(), str(fault or ""),
+                lost, comparing, s3.files.is_key_saved(), str(fault or ""), failed, tally,
             )  # fmt: skip
 
         return await self._context.executor.read(read)
@@ -159,6 +171,12 @@ class S3Service:
             ).format(
                 images=counted(backlog.waiting, "image", "images"), n=backlog.waiting_bytes // MIB
             )
+        if s3.is_on and self._context.config.config.s3 and (rows := s3.failed(to_bucket=True)):
+            yield Problem(
+                Health.DEGRADED,
+                "The upload of {images} to the S3 bucket fails.",
+                "`meshpacs s3 status` names their studies, and the cause.",
+            ).format(images=counted(len(rows), "image", "images"))
         if s3.is_on and (deletion := s3.deletion_fault):
             yield Problem(
                 Health.DEGRADED,
