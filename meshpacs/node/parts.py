@@ -27,7 +27,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.member_requests import AuditRequests
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.audit.syslog import SyslogSender, unsent_entries
-from meshpacs.node.backup.backup import backup_age
+from meshpacs.node.backup.backup import backup_age, image_sources
 from meshpacs.node.backup.old_home_import import OldHomeImport
 from meshpacs.node.backup.partial_restore import Backups, replaced_archive
 from meshpacs.node.backup.restored_home import RestoredHome, missing_decisions
@@ -84,6 +84,7 @@ from meshpacs.node.readers.lists import ReaderLists
 from meshpacs.node.readers.own_queries import PatientNaming
 from meshpacs.node.rejections.rejections import Rejections
 from meshpacs.node.repair.archive_check import archive_workers
+from meshpacs.node.repair.image_repair import ImageRepair
 from meshpacs.node.repair.lost_studies import OwnStudies
 from meshpacs.node.repair.manifest_recovery import manifest_worker
 from meshpacs.node.repair.scrubbing import ImageChecks, damaged_images
@@ -388,6 +389,10 @@ class NodeParts:
             context, services, self._fetcher, self.holds, states, self._retention, self._hidden
         )
         self.backups = Backups(context, services, exchange, self._erased, audit)
+        self.image_repair = ImageRepair(
+            context, self._fetcher, partial(image_sources, context.home)
+        )
+        self.image_checks = ImageChecks(context, self.image_repair)
         self.backup_schedule = BackupSchedule(context.home, context.config)
         self.old_home_import = partial(
             OldHomeImport, context, services, exchange, self.restrictions, self.opt_outs,
@@ -409,6 +414,7 @@ class NodeParts:
             return (partial(check, context) for check in checks)
 
         add(Report.BOTH, self.rejections.problems, self.s3.problems, in_thread=True)
+        add(Report.BOTH, self.image_repair.problems, in_thread=True)
         add(Report.BOTH, *of_context(missing_issuer))
         add(Report.STATUS, self.migration.problems_of_status, self.copies.problems)
         add(
@@ -436,7 +442,7 @@ class NodeParts:
             SyslogSender(context.home, lambda: context.config.config), self.emergencies,
             self.corrections, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
-            ImageChecks(context, self._fetcher), self.access_changes, self._restored,
+            self.image_checks, self.image_repair, self.access_changes, self._restored,
             self.backup_schedule, self.activity, self.monitor,
         ):  # fmt: skip
             yield part.worker

@@ -17,6 +17,7 @@ from meshpacs.cli.output import (
     listed,
     print_lines,
     progress_text,
+    tally_lines,
     warning,
 )
 from meshpacs.cli.wording import clock, count_studies, plural, size
@@ -91,6 +92,7 @@ def backup(
     in the backup.
     """
     from meshpacs.node.backup.backup import back_up, paper_problem, without_paper
+    from meshpacs.node.core.view_json import to_json
 
     with (
         if_interrupted(lambda: CONTINUES),
@@ -121,9 +123,10 @@ def backup(
             {"name": name, "state": state, "copy": copy and str(copy)}
             for name, state, copy in done.kept
         ],
+        "tally": to_json(done.tally),
     }
     is_whole = not (done.missing or any(each.is_problem for each in done.kept))
-    yield Answer(document, incomplete=done.unreadable or not is_whole)
+    yield Answer(document, incomplete=not (is_whole and done.tally.complete))
     yield from _backup_lines(done, folder, is_whole=is_whole)
     if needs_paper:
         problem = paper_problem(str(folder))
@@ -161,9 +164,11 @@ def paper_key(home: Home, *, enter: bool, take_over: bool) -> None:
 
 
 def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
+    from meshpacs.node.core.view_json import to_json
+
     state = "everything" if is_whole else "the present archive"
     yield (
-        f"{folder} has {'the readable images' if done.unreadable else state} of "
+        f"{folder} has {state if done.tally.complete else 'the readable images'} of "
         f"{done.record.name or 'this node'}: {_amount(done.record)}. "
         f"{plural(done.copied, 'image')} copied ({size(done.copied_bytes)})."
     )
@@ -171,11 +176,9 @@ def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
         yield "It is encrypted."
     if done.recoverable:
         yield f"It keeps {plural(done.recoverable, 'deleted image')} for up to 30 days."
-    if done.unreadable:
-        problem = f"This node cannot read all images of {count_studies(len(done.unreadable))}:"
-        yield warning(problem, "red")
-        yield from listed(done.unreadable, err=True)
-        yield warning("  See `meshpacs status`.")
+    yield from tally_lines(to_json(done.tally), "in the backup")
+    if not done.tally.complete:
+        yield warning("  The node tries to repair them; see `meshpacs health`. Then back up again.")
     if done.missing:
         yield warning(
             f"The archive lacks {plural(len(done.missing), 'image')} for which no deletion or "
@@ -264,12 +267,13 @@ def restore(
     if archive or study_uid:
         done = restore_images(home, folder, study_uid or "")
         is_erased = study_uid and done["erased"] and not (done["restored"] or done["present"])
-        yield Answer(done, incomplete=done["damaged_images"] or is_erased)
+        yield Answer(done, incomplete=not done["tally"]["complete"] or is_erased)
         yield from image_lines(done, study_uid or "")
         return
 
     from meshpacs.node.backup.restore import check
     from meshpacs.node.backup.restore import restore as restore_home
+    from meshpacs.node.core.view_json import to_json
 
     key = _key_of(folder, home)
     with (
@@ -281,16 +285,17 @@ def restore(
         else:
             images = images and str(Path(images).absolute())
             found = restore_home(folder, home, _images(show, "restored"), images, key)
-    document = {
+    document: Json = {
         "home": None if only_check else str(home.folder),
         **_contents(found.record),
         "damaged_files": list(found.damaged_files),
         "damaged_images": found.damaged_images,
         "damaged_studies": list(found.damaged_studies),
         "bucket": found.bucket,
+        "tally": to_json(found.tally),
     }
-    yield Answer(document, incomplete=found.damaged_files or found.damaged_images)
-    yield from _restored_lines(found, None if only_check else home)
+    yield Answer(document, incomplete=found.damaged_files or not found.tally.complete)
+    yield from _restored_lines(found, document["tally"], None if only_check else home)
 
 
 def _key_of(folder: Path, home: Home) -> "BackupKey | None":
@@ -355,18 +360,13 @@ def image_lines(done: Json, study_uid: str) -> Lines:
         images = plural(done["restored"], "image")
         amount = f"{images} of {count_studies(done['studies'])} ({size(done['bytes'])})"
     yield f"{amount} restored from the backup of {clock(done['made_us'])}."
-    for key, text in (
-        ("present", "here already."),
-        ("deleted", "left out: deleted here. --study STUDY_UID restores a deleted study."),
-        ("erased", "left out: erased, or restricted to another clinic (`meshpacs erase --list`)."),
-        ("hidden", "of these kept hidden in the archive, for a legal hold or for the owner."),
-    ):
-        if done[key]:
-            yield f"  {plural(done[key], 'image')} {text}"
+    if done["present"]:
+        yield f"  {plural(done['present'], 'image')} here already."
+    yield from tally_lines(done["tally"], "in the archive")
+    if done["hidden"]:
+        hidden = plural(done["hidden"], "erased or restricted image")
+        yield f"  {hidden} kept hidden in the archive, for a legal hold or for the owner."
     if done["damaged_images"]:
-        images = plural(done["damaged_images"], "image")
-        yield warning(f"Missing or damaged in the backup: {images}, of:", "red")
-        yield from listed(done["damaged_studies"], err=True)
         yield warning("  Try another backup, or `meshpacs fetch STUDY_UID`.")
     if not study_uid:
         yield NEWER
@@ -395,7 +395,7 @@ def _amount(record: "BackupRecord") -> str:
     )
 
 
-def _restored_lines(found: "Restored", home: Home | None) -> Lines:
+def _restored_lines(found: "Restored", tally: Json, home: Home | None) -> Lines:
     record = found.record
     yield (
         f"{record.name or 'The node'} of the mesh {record.mesh_name}, as it was at "
@@ -406,15 +406,9 @@ def _restored_lines(found: "Restored", home: Home | None) -> Lines:
     if found.damaged_files:
         yield warning("These files of the backup are missing or damaged:", "red")
         yield from listed(found.damaged_files, err=True)
-    if found.damaged_images:
-        yield warning(
-            f"{plural(found.damaged_images, 'image')} of the backup are missing or damaged, of "
-            "these studies:",
-            "red",
-        )
-        yield from listed(found.damaged_studies, err=True)
+    yield from tally_lines(tally, "intact" if home is None else "restored")
     if home is None:
-        if found.damaged_files or found.damaged_images:
+        if found.damaged_files or not found.tally.complete:
             remedy = "  `meshpacs backup FOLDER --verify` replaces what the node still has."
             yield warning(remedy)
         else:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import LEVEL_COLOURS, Json, Line, Lines, text
+from meshpacs.cli.output import LEVEL_COLOURS, Json, Line, Lines, read_tally, text
 from meshpacs.cli.tables import Table
 from meshpacs.cli.wording import clock, count_studies, duration, labels, milliseconds, plural, size
 from meshpacs.common.addresses import is_loopback, parse_address
@@ -144,6 +144,9 @@ def _archive_details(archive: Json) -> Iterator[tuple[str, str]]:
         yield "conflicts", f"{archive['conflicts']}; see `meshpacs conflicts`"
     for sentence in archive["repaired"]:
         yield "repaired", sentence
+    if tally := archive.get("tally"):
+        summary = read_tally(tally).summary("intact")
+        yield "periodic check", f"ended {clock(archive['verified_us'])}. {summary}"
     if not archive["checked"]:
         yield "check", "the files are still being compared with the index"
 

@@ -17,18 +17,22 @@ from typing import BinaryIO
 
 from meshpacs.archive.erased_instances import FETCHED, OWN
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
+from meshpacs.archive.index.reader import losses, not_done
 from meshpacs.archive.s3.bucket import Bucket, object_id
 from meshpacs.archive.s3.encryption import BucketKey
 from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.unreadable import ContentKey, UnreadableImages
+from meshpacs.archive.writers.restoring import ImageSource
 from meshpacs.common import disk, quoting
 from meshpacs.common.clock import wall_us
-from meshpacs.common.errors import Damaged, LocalFault, Unavailable
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.home_layout import InBackup, home_file
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.mounts import absent_mount
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.common.tally import NotDone, Tally
 from meshpacs.common.text_files import decoded
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.node.backup.catalog import NOTES, Decisions, open_catalog
@@ -36,6 +40,7 @@ from meshpacs.node.backup.coding import Encrypted
 from meshpacs.node.backup.folder import (
     HIDDEN,
     INDEX,
+    KINDS,
     RECORD,
     BackupFolder,
     BackupRecord,
@@ -84,6 +89,7 @@ class BackupDone(Frozen):
     """Deleted images that the backup still has."""
     kept: tuple[KeptFile, ...] = ()
     is_encrypted: bool = False
+    tally: Tally = Tally()
 
     def faults(self) -> list[LocalFault]:
         """The problems of missing or damaged files in the home."""
@@ -147,6 +153,15 @@ def only_backup(home: Home) -> Iterator[None]:
 def backups_made(home: Home) -> dict[str, int]:
     """When the last backup in each folder was made, in microseconds of Unix time."""
     return JsonFile(home.backups, dict[str, int]).read()
+
+
+def image_sources(home: Home) -> list[ImageSource]:
+    """For each backup of a home, a function that opens its images. Its disk may be absent."""
+    found: list[ImageSource] = []
+    for folder in backups_made(home):
+        with suppress(MeshError):  # its key is lacking, or its disk fails
+            found.append(BackupFolder.open(Path(folder), home).open_image)
+    return found
 
 
 def is_inherited(home: Home, folder: Path) -> bool:
@@ -260,6 +275,8 @@ class _Backup(Component):
             self._without_s3 = not load_config(self._home.config, {}).s3_backup
         self._copied = 0
         self._copied_bytes = 0
+        self._failed: set[BlobName] = set()
+        """The images that an attempt could not read. The next one prefers their objects."""
 
     @cached_property
     def _bucket(self) -> Bucket | None:
@@ -278,7 +295,7 @@ class _Backup(Component):
     def run(self, *, verify: bool) -> BackupDone:
         for unfinished in self._images.arriving.iterdir():
             disk.remove_file(unfinished)
-        before: dict[BlobName, str] | None = None
+        before: set[BlobName] | None = None
         for _ in range(ATTEMPTS):
             self._target.clear_work()
             made_us = wall_us()
@@ -291,9 +308,10 @@ class _Backup(Component):
                     verify = False
                 unreadable = self._copy_images(index, hidden)
                 # An image that is missing twice was not deleted: the archive has lost it.
-                if hidden == self._hidden()[0] and (not unreadable or unreadable == before):
+                if hidden == self._hidden()[0] and (not unreadable or {*unreadable} == before):
                     return self._finish(files, index, made_us, unreadable, hidden)
-            before = unreadable
+            before = {*unreadable}
+            self._failed |= before
         raise Unavailable(
             "Images are being deleted all the time, so that no backup could be completed.",
             "Repeat the command later. It continues.",
@@ -363,9 +381,9 @@ class _Backup(Component):
 
     def _copy_images(
         self, index: sqlite3.Connection, hidden: dict[BlobName, Path]
-    ) -> dict[BlobName, str]:
+    ) -> dict[BlobName, MeshError]:
         """Copy the images that the backup lacks; returns those that cannot be read, and why."""
-        unreadable: dict[BlobName, str] = {}
+        unreadable: dict[BlobName, MeshError] = {}
         new = {n: path for n, path in hidden.items() if not self._target.has_hidden(n, path)}
 
         def wanted() -> Iterator[BlobName]:
@@ -378,8 +396,9 @@ class _Backup(Component):
 
         def source(name: BlobName) -> BinaryIO:
             path = new.get(name) or self._archive.path(name)
+            is_bad_cache = name in self._failed and is_in_bucket(index, name)
             with suppress(FileNotFoundError):
-                if path.stat().st_size:  # else it is a placeholder
+                if not is_bad_cache and path.stat().st_size:  # else it is a placeholder
                     return disk.open_private(path, "rb")
             return (
                 self._bucket.open(object_id(name))
@@ -400,7 +419,7 @@ class _Backup(Component):
         files: dict[str, str],
         index: sqlite3.Connection,
         made_us: int,
-        unreadable: dict[BlobName, str],
+        unreadable: dict[BlobName, MeshError],
         hidden: dict[BlobName, Path],
     ) -> BackupDone:
         (studies,) = index.execute("SELECT count(DISTINCT study_uid) FROM studies").fetchone()
@@ -442,10 +461,40 @@ class _Backup(Component):
         for path in review.removable:
             disk.remove_file(path)
         move_files(review.moves)
+        faults: dict[ContentKey, MeshError] = {
+            object_id(name): fault for name, fault in unreadable.items()
+        }
+        UnreadableImages(self._home.unreadable).add(faults)  # the node repairs them
         return BackupDone(
             record, self._copied, self._copied_bytes, studies_of(index, unreadable),
             tuple(review.missing), review.recoverable, tuple(kept), target.coding.key is not None,
+            self._tally(index, unreadable, hidden),
         )  # fmt: skip
+
+    def _tally(
+        self,
+        index: sqlite3.Connection,
+        unreadable: dict[BlobName, MeshError],
+        hidden: Collection[BlobName],
+    ) -> Tally:
+        """Compare the index with the files that the backup has now."""
+        rows = [not_done(index, object_id(name), str(fault)) for name, fault in unreadable.items()]
+        lost = losses(index)
+        (listed,) = index.execute("SELECT count(*) FROM contents").fetchone()
+        done, left_out = listed, 0
+        for name in lacking(self._images, index):
+            done -= 1
+            left_out += self._without_s3 and is_in_bucket(index, name)
+        done += sum(self._target.image_path(name).exists() for name in hidden)
+        for loss in lost:
+            names = (BlobName(loss.content_root, loss.transfer_syntax, each) for each in KINDS)
+            if any(self._target.image_path(name).exists() for name in names):
+                done += 1
+            else:
+                rows.append(loss.not_done())
+        reason = "Only in the S3 bucket, as archive.s3_backup is off."
+        rows.append(NotDone("", reason, left_out, is_fault=False))
+        return Tally.of(listed + len(hidden) + len(lost), done, rows)
 
 
 def move_files(moves: dict[Path, Path]) -> None:

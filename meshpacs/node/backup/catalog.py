@@ -15,6 +15,7 @@ from pathlib import Path
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import header_of, unpack
+from meshpacs.archive.index.reader import image_of
 from meshpacs.archive.writers.restoring import SavedCorrection, SavedInstance
 from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
@@ -165,13 +166,30 @@ class Catalog(Component):
         self._databases = [each for each in (self.index, self.retained) if each is not None]
 
     def study_uids(self, *, only_retained: bool = False) -> list[str]:
-        """The studies of which there are images or manifests, sorted."""
+        """The studies of which there are images or manifests.
+
+        Those with inactive images come last: of two with one UID, the first restored is visible.
+        """
         uids: set[str] = set()
         for con, table in ((self.retained, "images"), (self.index, "studies")):
             if con is not None and not (only_retained and con is self.index):
                 query = f"SELECT study_uid FROM {table} UNION SELECT study_uid FROM manifests"  # noqa: S608
                 uids.update(uid for (uid,) in con.execute(query))
-        return sorted(uids)
+        inactive = () if only_retained else self._inactive[0]
+        return [*sorted(uids.difference(inactive)), *sorted(inactive)]
+
+    def count(self, *, only_retained: bool = False) -> int:
+        """The number of images, by the databases' rows."""
+        used = (
+            "SELECT count(*) FROM contents c WHERE (EXISTS (SELECT 1 FROM instances WHERE content ="
+            " c.content) OR EXISTS (SELECT 1 FROM conflicts WHERE content = c.content))"
+        )
+        index, query = self.index, "SELECT DISTINCT root, transfer_syntax FROM images"
+        keys = () if self.retained is None else self.retained.execute(query)
+        count = sum(index is None or image_of(index, key) is None for key in keys)
+        return (
+            count if only_retained or index is None else count + index.execute(used).fetchone()[0]
+        )
 
     def manifest_versions(self) -> Iterator[tuple[str, bytes, int]]:
         """Study, origin and version of all manifests."""

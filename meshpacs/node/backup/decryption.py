@@ -9,7 +9,7 @@ from pathlib import Path
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.s3.encryption import BucketKey
 from meshpacs.common import disk
-from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.node.backup.backup import Show, move_files
 from meshpacs.node.backup.coding import Encrypted
 from meshpacs.node.backup.folder import RECORD, BackupFolder, BackupRecord, copy_images
@@ -35,7 +35,7 @@ def decrypt(folder: Path, key: BucketKey, target: Path, show: Show) -> tuple[int
         disk.make_folder(target)
         plain.write_record(BackupRecord(record.node))
         disk.make_folder(plain.files)
-        store, done, unreadable = plain.images(create=True), 0, dict[BlobName, str]()
+        store, done, unreadable = plain.images(create=True), 0, dict[BlobName, MeshError]()
         removed = [name for name, _ in backup.removed_images()] if record.made_us else []
         names = chain(backup.images(create=False).names(), removed)
         wanted = (name for name in names if not plain.image_path(name).exists())

@@ -19,7 +19,7 @@ import io
 import os
 import sqlite3
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
@@ -35,13 +35,14 @@ from meshpacs.archive.files.blob_store import (
     BlobStore,
 )
 from meshpacs.archive.index.database import S3_SCHEMA_VERSION
-from meshpacs.archive.index.reader import is_uploaded
-from meshpacs.archive.s3.bucket import object_id
+from meshpacs.archive.index.reader import image_of, is_uploaded
+from meshpacs.archive.s3.bucket import ObjectLost, object_id
 from meshpacs.archive.s3.encryption import OVERHEAD, BucketKey, ObjectId, Segment, file_size
 from meshpacs.archive.s3.home_files import S3Files
+from meshpacs.archive.unreadable import file_fault
 from meshpacs.common import disk
 from meshpacs.common.disk import sync_file, sync_folder, write_all, write_durably
-from meshpacs.common.errors import Damaged, LocalFault, Refused, Unavailable
+from meshpacs.common.errors import Damaged, LocalFault, MeshError, Refused, Unavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import LeafDigests
 from meshpacs.common.limits import MAX_FILE_META_BYTES
@@ -533,16 +534,16 @@ def copy_images(
     names: Iterable[BlobName],
     source: Callable[[BlobName], BinaryIO],
     target: BlobStore,
-    unreadable: dict[BlobName, str],
+    unreadable: dict[BlobName, MeshError],
     coding: Coding = PLAIN,
 ) -> Iterator[tuple[int, int]]:
     """Copy images into a store in groups; yields number and bytes of each, once it is durable.
 
-    `unreadable` gets the missing and damaged ones, with the reason. `coding` is the target's.
+    `unreadable` gets the missing, damaged and unreadable ones. `coding` is the target's.
 
     Raises:
         OSError: the target cannot be written.
-        Unavailable: the target does not return what was written.
+        Unavailable: the target does not return what was written, or the whole bucket fails.
     """
     remaining = iter(names)
     while group := tuple(islice(remaining, TOGETHER)):
@@ -567,16 +568,14 @@ def copy_images(
 
 def _copy_image(
     source: Callable[[BlobName], BinaryIO], target: BlobStore, name: BlobName, coding: Coding
-) -> tuple[Path, str]:
+) -> tuple[Path, MeshError | None]:
     """Copy an image to a temporary file; return its path, and any fault of the source."""
     path, copy = target.new_file()
     with copy:
         try:
             reading = source(name)
-        except FileNotFoundError:
-            return path, "its file is missing"
-        except OSError:
-            return path, "its file cannot be read"
+        except (OSError, disk.ObjectUnavailable) as error:
+            return path, _source_fault(error)
         with reading:
             failed: list[OSError] = []
             store = coding.writer(copy, object_id(name), reading.seek(0, io.SEEK_END))
@@ -591,13 +590,11 @@ def _copy_image(
 
             try:
                 if _read_image(reading, write) != name.root:
-                    return path, "its file is damaged"
-            except Refused:
-                return path, "its file is damaged"
-            except OSError:
+                    return path, _source_fault(None)
+            except (OSError, Refused, disk.ObjectUnavailable) as error:
                 if failed:
                     raise
-                return path, "its file cannot be read"
+                return path, _source_fault(error)
             # A rebuilt index takes the order of duplicate instances from these times.
             try:
                 modified_ns = os.fstat(reading.fileno()).st_mtime_ns
@@ -606,18 +603,24 @@ def _copy_image(
         target.start_writeback(copy)
     with suppress(PermissionError):  # on a share the file may belong to another user
         os.utime(path, ns=(modified_ns, modified_ns))
-    return path, ""
+    return path, None
 
 
-def studies_of(index: sqlite3.Connection, names: Mapping[BlobName, str]) -> tuple[str, ...]:
+def _source_fault(error: OSError | MeshError | None) -> MeshError:
+    match error:
+        case disk.ObjectUnavailable():
+            return error.with_traceback(None)
+        case ObjectLost():
+            return Damaged("Its object in the S3 bucket is missing or damaged.")
+        case FileNotFoundError():
+            return Damaged("Its file is missing.")
+        case OSError() if error.errno:
+            return file_fault(error)
+        case _:
+            return Damaged("Its file is damaged.")
+
+
+def studies_of(index: sqlite3.Connection, names: Iterable[BlobName]) -> tuple[str, ...]:
     """The Study Instance UIDs of images."""
-    found: dict[str, None] = {}
-    for name in names:
-        for (study_uid,) in index.execute(
-            "SELECT DISTINCT study_uid FROM studies JOIN series USING (study)"
-            " JOIN instances USING (series) JOIN contents USING (content)"
-            " WHERE root = ? AND transfer_syntax = ?",
-            (name.root, name.transfer_syntax),
-        ):
-            found[study_uid] = None
-    return tuple(sorted(found))
+    images = (image_of(index, object_id(name)) for name in names)
+    return tuple(sorted({image.study_uid for image in images if image}))

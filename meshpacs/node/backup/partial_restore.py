@@ -6,8 +6,9 @@ owner or Patient ID, by which a restriction would miss them.
 """
 
 import sqlite3
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -16,12 +17,15 @@ import trio
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.erased_instances import FETCHED, OWN
 from meshpacs.archive.files.folder_id import REPLACED_FILE
+from meshpacs.archive.s3.bucket import object_id
+from meshpacs.archive.unreadable import is_store_down
 from meshpacs.common.disk import disk_fault, make_folder, remove_file, replace_file, sync_folder
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Mutable, field
+from meshpacs.common.tally import NotDone, Tally
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import AuditLog
@@ -39,6 +43,12 @@ from meshpacs.node.backup.folder import BackupFolder, make_durable, write_file
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.apply_erasures import ErasedCopies
 from meshpacs.node.signed_notes.exchange import NoteExchange
+
+DAMAGED = "Missing or damaged in the backup."
+
+DELETED = "Deleted here. --study STUDY_UID restores a deleted study."
+
+ERASED = "Erased, or restricted to another clinic (`meshpacs erase --list`)."
 
 
 class RestoredImages(Mutable):
@@ -60,6 +70,8 @@ class RestoredImages(Mutable):
     """The `erased` images that were restored as hidden ones."""
     damaged_images: int = 0
     damaged_studies: list[str] = field(default_factory=list)
+    tally: Tally = Tally()
+    """Its `done` are `restored` and `present`."""
 
 
 class StudyRestore(Mutable):
@@ -72,6 +84,7 @@ class StudyRestore(Mutable):
     prepare: Callable[[SavedStudy], None] = lambda _: None
     """Called when manifests and correction are stored, before the images."""
     result: RestoredImages = field(default_factory=RestoredImages)
+    not_done: list[NotDone] = field(default_factory=list)
 
     def run(self, study: SavedStudy, *, named: bool = False) -> bool:
         """Restore what the archive lacks of a study; returns whether images became visible.
@@ -80,7 +93,12 @@ class StudyRestore(Mutable):
         """
         archive, result, decisions = self.archive, self.result, self.decisions()
         archive.compare_study(study.uid)  # the index outlives a lost disk of images
-        lacking = [each for each in study.images.values() if not self._has(each, verify=named)]
+        unreadable = archive.unreadable.all()
+        lacking = [
+            each
+            for each in study.images.values()
+            if not self._has(each, verify=named or object_id(each.instance.name) in unreadable)
+        ]
         result.present += len(study.images) - len(lacking)
         for origin, (version, signed) in study.manifests.items():
             if lacking or version > decisions.erasure(study.uid, origin).version:
@@ -88,27 +106,36 @@ class StudyRestore(Mutable):
         stored = archive.manifests(study.uid)
         study.add_manifests((origin, *manifest) for origin, manifest in stored.items())
         erased = decisions.erased(study)
-        wanted = []
+        wanted, left_out = [], Counter[str]()
         for image in lacking:
             if image.key in erased:
                 result.erased += 1
-                if decisions.is_held(study.uid) or (
-                    decisions.is_only_restricted(study.uid)
-                    and not (image.deleted or archive.was_deleted(image.instance.name))
-                ):
-                    self.hide(study.uid, image)
-            elif not named and (image.deleted or archive.was_deleted(image.instance.name)):
+                is_kept = decisions.is_held(study.uid) or (
+                    decisions.is_only_restricted(study.uid) and not self._was_deleted(image)
+                )
+                left_out[ERASED] += not is_kept or self.hide(study.uid, image)
+            elif not named and self._was_deleted(image):
                 result.deleted += 1
+                left_out[DELETED] += 1
             else:
                 wanted.append(image)
+        self.not_done += (NotDone(study.uid, *each, is_fault=False) for each in left_out.items())
         return bool(wanted) and self._store(study, wanted)
 
     def _has(self, image: SavedImage, *, verify: bool) -> bool:
         name = image.instance.name
         if verify:
-            with suppress(Damaged, Unavailable):  # a damaged one leaves the index
+            try:
                 self.archive.verify(name.root, name.transfer_syntax)
+            except (Damaged, Unavailable) as fault:  # a damaged one leaves the index
+                return is_store_down(fault) and self.archive.has_content(name)
+            self.archive.unreadable.remove([object_id(name)])
         return self.archive.has_content(name)
+
+    def _was_deleted(self, image: SavedImage) -> bool:
+        name = image.instance.name
+        is_deleted = image.deleted or self.archive.was_deleted(name)
+        return is_deleted and not self.archive.has_content(name)
 
     def _store(self, study: SavedStudy, images: Sequence[SavedImage]) -> bool:
         if (correction := study.correction) is not None:
@@ -124,15 +151,15 @@ class StudyRestore(Mutable):
         self.result.studies += bool(restored)
         self.result.restored += len(restored)
         self.result.bytes += sum(files[each].stat().st_size for each in restored)
-        for each in files.keys() - restored:
-            if self.archive.has_content(each.name):
+        for each in (each for each in images if each.instance not in restored):
+            if self._has(each, verify=True):
                 self.result.present += 1
             else:
-                self._note_damaged(study.uid)
+                self._note_damaged(study.uid, each)
         return bool(restored)
 
-    def hide(self, study_uid: str, image: SavedImage) -> None:
-        """Put an image among the archive's hidden ones."""
+    def hide(self, study_uid: str, image: SavedImage) -> bool:
+        """Put an image among the archive's hidden ones; False if it is damaged."""
         name, prefix = image.instance.name, OWN if image.instance.own else FETCHED
         usual = f"{self.decisions().digest(study_uid).hex()}/{prefix}{name.file}"
         folder = self.archive.hidden.folder
@@ -141,8 +168,8 @@ class StudyRestore(Mutable):
             target = folder / usual
         if not target.exists():
             if not self.backup.has_intact(name):
-                self._note_damaged(study_uid)
-                return
+                self._note_damaged(study_uid, image)
+                return False
             unfinished = self.archive.folder / "arriving" / target.name
             remove_file(unfinished, missing_ok=True)
             with self.backup.open_image(name) as source:
@@ -152,8 +179,11 @@ class StudyRestore(Mutable):
             replace_file(unfinished, target)
             sync_folder(target.parent)
         self.result.hidden += 1
+        return True
 
-    def _note_damaged(self, study_uid: str) -> None:
+    def _note_damaged(self, study_uid: str, image: SavedImage) -> None:
+        self.backup.complete_record()  # raises if its whole disk is gone
+        self.not_done.append(NotDone(study_uid, DAMAGED, item=image.instance.sop_uid))
         self.result.damaged_images += 1
         if self.result.damaged_studies[-1:] != [study_uid]:
             self.result.damaged_studies.append(study_uid)
@@ -161,14 +191,17 @@ class StudyRestore(Mutable):
 
 def restore_retained(catalog: Catalog, restore: StudyRestore) -> None:
     """Complete a restored home by the images that its archive had hidden or lost."""
+    hidden, result = 0, restore.result
     for uid in catalog.study_uids(only_retained=True):
         study = catalog.study(uid)
         for key, image in list(study.images.items()):
             if image.state is ImageState.HIDDEN:
-                restore.hide(uid, image)
+                hidden += restore.hide(uid, image)
             if image.state in (ImageState.HIDDEN, ImageState.PRESENT):
                 del study.images[key]
         restore.run(study)
+    done = hidden + result.restored + result.present
+    result.tally = Tally.of(catalog.count(only_retained=True), done, restore.not_done)
 
 
 class Backups(Component):
@@ -202,8 +235,10 @@ class Backups(Component):
             stack.enter_context(only_backup(context.home))
             catalog = await trio.to_thread.run_sync(self._open, stack, restore)
             uids: Collection[str] = [study_uid]
+            expected = 0
             if not study_uid:
                 uids = await trio.to_thread.run_sync(catalog.study_uids)
+                expected = await trio.to_thread.run_sync(catalog.count)
             for done, uid in enumerate(uids, 1):
                 study = await trio.to_thread.run_sync(catalog.study, uid)
                 if study_uid and not study.images:
@@ -212,12 +247,14 @@ class Backups(Component):
                         "Try another backup, or `meshpacs fetch STUDY_UID`. Deleted studies stay "
                         "in a backup for 30 days.",
                     ).format(folder=folder, uid=uid)
+                expected = expected or len(study.images)
                 await self._restore_study(restore, study, named=bool(study_uid))
                 if show is not None:
                     await show(done, len(uids))
             if not study_uid:
                 await trio.Path(context.home.folder / REPLACED_FILE).unlink(missing_ok=True)
         result = restore.result
+        result.tally = Tally.of(expected, result.restored + result.present, restore.not_done)
         log.info("images_restored", studies=result.studies, instances=result.restored)
         return result
 

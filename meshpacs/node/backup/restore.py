@@ -2,7 +2,7 @@
 
 import json
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import chain
 from pathlib import Path
@@ -12,15 +12,18 @@ from tempfile import TemporaryDirectory
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.files.folder_id import FolderId
+from meshpacs.archive.index.reader import not_done
+from meshpacs.archive.s3.bucket import object_id
 from meshpacs.archive.s3.encryption import BucketKey
 from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.common import disk, quoting
-from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.home_layout import IfDamaged, home_file
 from meshpacs.common.limits import MIB
 from meshpacs.common.mounts import absent_mount
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.tally import NotDone, Tally
 from meshpacs.node.backup.backup import Show, note_coding, note_made, only_backup
 from meshpacs.node.backup.catalog import open_catalog
 from meshpacs.node.backup.folder import (
@@ -32,11 +35,17 @@ from meshpacs.node.backup.folder import (
     all_images,
     copy_images,
     is_in_bucket,
+    lacking,
     listed_images,
     open_index,
     studies_of,
 )
-from meshpacs.node.backup.partial_restore import RestoredImages, StudyRestore, restore_retained
+from meshpacs.node.backup.partial_restore import (
+    DAMAGED,
+    RestoredImages,
+    StudyRestore,
+    restore_retained,
+)
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import load_config
@@ -57,6 +66,7 @@ class Restored(Frozen):
     damaged_files: tuple[str, ...]
     damaged_images: int
     damaged_studies: tuple[str, ...]
+    tally: Tally
     bucket: str = ""
     """The address of the bucket that the restored home reads."""
 
@@ -74,7 +84,7 @@ def check(
     backup = BackupFolder.open(folder.absolute(), home, key)
     record = backup.complete_record()
     damaged_files = _damaged_files(backup, record)
-    store, damaged = backup.images(create=False), dict[BlobName, str]()
+    store, damaged = backup.images(create=False), list[BlobName]()
     with ExitStack() as stack:
         with disk.disk_faults(backup.folder):
             if backup.coding.key and home and home.has_node:
@@ -84,14 +94,16 @@ def check(
                 temporary = Path(stack.enter_context(TemporaryDirectory()))
                 stack.enter_context(backup.working_in(temporary / "work"))
             index = stack.enter_context(_index(backup, record, damaged_files))
-            for done, name in enumerate(
-                chain(_names(store, index, record), _retained(backup, record)), 1
-            ):
+            retained, read = {*_retained(backup, record)}, 0
+            listed = (name for name in _names(store, index, record) if name not in retained)
+            for read, name in enumerate(chain(listed, retained), 1):
                 if not backup.has_intact(name):
-                    damaged[name] = "its file is missing or damaged"
-                if done % 100 == 0:
-                    show(done, max(done, record.images))
-        return _restored(record, damaged_files, damaged, index)
+                    damaged.append(name)
+                if read % 100 == 0:
+                    show(read, max(read, record.images))
+            rows = _not_done(backup, store, index, damaged)
+        tally = Tally.of(record.images, read - len(damaged), rows)
+        return _restored(record, damaged_files, damaged, index, tally)
 
 
 def restore(
@@ -139,13 +151,19 @@ def restore(
             place = _place(home, saved, images)
             store = BlobStore(home.archive, images=place.images)
             damaged = _copy_images(backup, store, index, record, show)
+            rows = _not_done(backup, store, index, damaged)
+            done = sum(len(sizes) for _, _, sizes in store.walk())
             _copy_files(backup, home, store, record, damaged_files)
             if images not in (None, saved):
                 change_settings(home.config, {"archive.images": images or ""})
             place.keep()
             retained = _restore_retained(backup, home, record)
             _finish(backup, home, record)
-            found = _restored(record, damaged_files, damaged, index)
+            more = retained.tally
+            tally = Tally.of(
+                record.images + more.expected, done + more.done, (*rows, *more.not_done)
+            )
+            found = _restored(record, damaged_files, damaged, index, tally)
     return replace(
         found,
         damaged_images=found.damaged_images + retained.damaged_images,
@@ -249,11 +267,25 @@ def _damaged_files(backup: BackupFolder, record: BackupRecord) -> tuple[str, ...
 def _restored(
     record: BackupRecord,
     damaged_files: tuple[str, ...],
-    damaged: Mapping[BlobName, str],
+    damaged: Collection[BlobName],
     index: Connection | None,
+    tally: Tally,
 ) -> Restored:
     studies = () if index is None else studies_of(index, damaged)
-    return Restored(record, damaged_files, len(damaged), studies)
+    return Restored(record, damaged_files, len(damaged), studies, tally)
+
+
+def _not_done(
+    backup: BackupFolder, store: BlobStore, index: Connection | None, damaged: Collection[BlobName]
+) -> list[NotDone]:
+    """The rows for the images that a store lacks, or that are damaged in the backup."""
+    backup.complete_record()  # raises if its whole disk is gone
+    if index is None:
+        return [NotDone("", DAMAGED, len(damaged))]
+    named = {*damaged}
+    in_bucket = sum(is_in_bucket(index, e) for e in lacking(store, index) if e not in named)
+    rows = [not_done(index, object_id(name), DAMAGED) for name in named]
+    return [*rows, NotDone("", "Only in the S3 bucket.", in_bucket, is_fault=False)]
 
 
 @contextmanager
@@ -319,7 +351,7 @@ def _copy_images(
     index: Connection | None,
     record: BackupRecord,
     show: Show,
-) -> dict[BlobName, str]:
+) -> Collection[BlobName]:
     """Copy the images that the home lacks; returns those that are damaged."""
     for unfinished in target.arriving.iterdir():
         disk.remove_file(unfinished)
@@ -335,7 +367,7 @@ def _copy_images(
             "The backup has {size} MiB of images, and {folder} has room for {room}.",
             "Mount a larger disk there.",
         ).format(size=size // MIB, folder=target.folder, room=(free + present) // MIB)
-    damaged: dict[BlobName, str] = {}
+    damaged: dict[BlobName, MeshError] = {}
     source, done = backup.images(create=False), 0
     retained = {*_retained(backup, record)}  # restored later, as they need more than their files
     names = (

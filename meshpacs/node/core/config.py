@@ -213,8 +213,8 @@ class Config(Frozen):
     )] = KEEP_FREE_MIB
     check_days: Annotated[int, Setting(
         "archive.check_days", "30",
-        "All images are verified within this many days, and damaged ones are fetched from other "
-        "clinics. 0 turns this off.", range=(0, 3650),
+        "All images are verified within this many days, and damaged ones are taken from a backup "
+        "or another clinic. 0 turns this off.", range=(0, 3650),
     )] = CHECK_DAYS
     corrections: Annotated[CorrectionPolicy, Setting(
         "archive.corrections", '"newer"',

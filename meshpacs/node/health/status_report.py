@@ -9,6 +9,7 @@ import trio
 from meshpacs import __version__
 from meshpacs.archive.disk_monitor import DiskMonitor, DiskState
 from meshpacs.archive.index.reader import Counts
+from meshpacs.archive.scrub_cursor import RereadProgress
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.members import Member, Role
@@ -258,12 +259,13 @@ class StatusReporter(Component):
         until_s = trio.current_time() + ARCHIVE_S
         disk = await self._disk_monitor.check()
         problems = [disk.problem] if disk.problem is not None else []
-        counts = Counts(0, 0, 0, 0, 0, 0, 0)
+        counts, check = Counts(0, 0, 0, 0, 0, 0, 0), RereadProgress(0)
         try:
             with trio.move_on_at(until_s) as scope:
                 counts = await self._context.executor.read(
                     lambda: archive.counts(only_losses=only_losses)
                 )
+                check = await self._context.executor.read(archive.rereading.progress, 0)
             if scope.cancelled_caught:
                 problems.append(
                     Problem(
@@ -291,6 +293,8 @@ class StatusReporter(Component):
             disk_sync_p95_us=disk.sync_p95_us,
             checked=archive.is_checked,
             text_index=None if only_losses else await self._text_index(),
+            verified_us=check.completed_us,
+            tally=check.tally,
         ), problems
 
     async def _text_index(self) -> TextIndexView | None:

@@ -8,6 +8,7 @@ from meshpacs.common.ids import Digest, MeshId, Micros, NodeId, QueryId
 from meshpacs.common.members import Role
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, field
+from meshpacs.common.tally import Tally
 from meshpacs.mesh.transport.metrics import CounterView as CounterView  # noqa: PLC0414
 from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.core.own_addresses import ListenerView
@@ -192,6 +193,10 @@ class ArchiveView(Frozen):
     """Whether all files have been compared with the index since the start."""
     text_index: TextIndexView | None = None
     """The state of the text index; None if it cannot be read."""
+    verified_us: Micros = 0
+    """When the periodic check last ended a pass over all images."""
+    tally: Tally | None = None
+    """The closing count of that pass."""
 
 
 class RosterView(Frozen):

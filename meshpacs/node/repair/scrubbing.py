@@ -1,25 +1,24 @@
-"""`ImageChecks`: reads all stored images again, and replaces damaged ones.
+"""`ImageChecks`: reads all stored images again, and has bad ones repaired.
 
 It reads one image at a time, spread over `archive.check_days`, at low priority. After a long
 downtime it catches up, with at most a quarter of the disk's time.
 """
 
-from functools import partial
-
 import trio
 
 from meshpacs.archive.scrub_cursor import RereadProgress
-from meshpacs.common.disk import BucketUnavailable
+from meshpacs.archive.unreadable import FileUnreadable
+from meshpacs.common.disk import ObjectUnavailable
 from meshpacs.common.errors import Damaged, MeshError
+from meshpacs.common.ids import Digest
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
-from meshpacs.common.workers import Worker, logged
+from meshpacs.common.workers import Worker
 from meshpacs.dataset.dates import DAY_US
-from meshpacs.mesh.fetching.fetch_manager import FetchManager
-from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.repair.image_repair import ImageRepair
 
 SPREAD = 0.9
 """Share of the time over which the images are spread. The rest is for days without the node."""
@@ -36,20 +35,16 @@ BUSY_S = 60.0
 KEPT_EVERY = 50
 """Images after which the progress is stored. After a crash, these are read again."""
 
-HEALED_AT_ONCE = 100
-"""More lost images mean a lost disk: the administrator then decides what to fetch when."""
-
 DAMAGE_SHOWN_US = 14 * DAY_US
 """How long a damaged image is reported."""
 
 
 class ImageChecks:
-    def __init__(self, context: NodeContext, fetcher: FetchManager) -> None:
-        """`fetcher` gets damaged images from other clinics."""
+    def __init__(self, context: NodeContext, repair: ImageRepair) -> None:
         self._context = context
         self._executor = context.executor
         self._images = context.archive.rereading
-        self._fetcher = fetcher
+        self._repair = repair
         self.progress: RereadProgress | None = None
         """How far this process has come; None before its first image."""
         self._unkept = 0
@@ -59,7 +54,7 @@ class ImageChecks:
         """Check the next image if it is due; returns the seconds until the next step.
 
         Raises:
-            MeshError: the index cannot be read or written.
+            MeshError: the index, the whole disk or the whole bucket fails.
         """
         days = self._context.config.config.check_days
         if not days or not self._context.archive.is_checked:
@@ -74,7 +69,11 @@ class ImageChecks:
         time_us = days * DAY_US * SPREAD
         if image is None:
             if progress.content and progress.began_us + time_us <= now_us:
-                progress = replace(progress, began_us=now_us, content=0, completed_us=now_us)
+                tally = await self._executor.read(self._images.tally, progress.content)
+                log.info("images_checked", expected=tally.expected, intact=tally.done)
+                progress = replace(
+                    progress, began_us=now_us, content=0, completed_us=now_us, tally=tally
+                )
                 await self._keep(progress, now=True)
             return LOOK_S
         due_us = progress.began_us + time_us * image.share
@@ -82,25 +81,31 @@ class ImageChecks:
             return min((due_us - now_us) / 1_000_000, LOOK_S)
         await self._context.wait_for_others(BUSY_S)
         began_s = trio.current_time()
-        damaged = False
-        try:
-            verify = partial(self._context.archive.verify, image.root, image.transfer_syntax)
-            await self._executor.read(verify)
-        except Damaged as fault:
-            damaged = True
-            log.warning("image_damaged", cause=fault.what)
-        except BucketUnavailable:
-            raise
-        except MeshError as fault:  # deleted meanwhile, or the disk fails, which `status` reports
-            log.info("image_not_checked", cause=fault.what)
+        damaged = await self._executor.read(self._is_damaged, image.root, image.transfer_syntax)
         took_s = trio.current_time() - began_s
         progress = replace(progress, content=image.content)
         if damaged:
             progress = replace(progress, damaged=progress.damaged + 1, damaged_us=now_us)
         await self._keep(progress, now=damaged)
         if damaged:
-            await self._heal()
+            await self._repair.repair()
         return min(PAUSE * took_s, LOOK_S)
+
+    def _is_damaged(self, root: Digest, transfer_syntax: str) -> bool:
+        archive, content = self._context.archive, (root, transfer_syntax)
+        try:
+            archive.verify(*content)
+        except Damaged as fault:
+            log.warning("image_damaged", cause=fault.what)
+            return True
+        except (ObjectUnavailable, FileUnreadable) as fault:
+            log.warning("image_not_checked", cause=fault.what)
+            if content not in archive.unreadable.all():  # else it would count as intact
+                raise
+        except MeshError:
+            if archive.image_of(content):  # else it was deleted meanwhile
+                raise
+        return False
 
     async def _keep(self, progress: RereadProgress, *, now: bool) -> None:
         self.progress = progress
@@ -108,19 +113,6 @@ class ImageChecks:
         if now or self._unkept >= KEPT_EVERY:
             await self._executor.write(self._images.keep, progress)
             self._unkept = 0
-
-    async def _heal(self) -> None:
-        """Fetch the studies again of which the archive has lost images."""
-        losses = await self._executor.read(self._context.archive.losses)
-        if len(losses) > HEALED_AT_ONCE:
-            return
-        for study_uid in dict.fromkeys(loss.study_uid for loss in losses):
-            with logged("image_not_replaced"):  # `status` names the study, and what to do
-                async with self._fetcher.fetch(Selection(study_uid)) as fetch:
-                    async for _ in fetch:
-                        pass
-                    await fetch.end()
-                log.info("image_replaced")
 
 
 async def damaged_images(context: NodeContext) -> tuple[Problem, ...]:

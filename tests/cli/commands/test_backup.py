@@ -7,11 +7,12 @@ import pytest
 
 from meshpacs.archive.archive import Archive
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.structs import asdict
+from meshpacs.common.tally import NotDone, Tally
 from meshpacs.node.backup.partial_restore import RestoredImages
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import found
+from meshpacs.node.core.view_json import to_json
 from tests.cli.served_node import run
 
 
@@ -86,10 +87,11 @@ def test_an_import_of_the_own_backup_is_a_restore(
 
     def restore_images(_home: Home, folder: Path, study_uid: str, **_: bool) -> dict:
         asked.append((folder, study_uid))
-        return asdict(RestoredImages(made_us=10**15, erased=2))
+        tally = Tally.of(2, 0, [NotDone("1.2", "Erased.", 2, is_fault=False)])
+        return to_json(RestoredImages(made_us=10**15, erased=2, tally=tally))
 
     monkeypatch.setattr("meshpacs.cli.commands.backup.restore_images", restore_images)
     imported = run("--home", str(home.folder), "import", str(disk / "archive" / "fetched"))
     assert (imported.return_value, asked) == (0, [(disk, "")])
-    assert "2 images left out: erased" in imported.stdout
+    assert "Study 1.2, 2 images: Erased." in imported.stdout
     assert run("--home", str(home.folder), "restore", str(disk), "--study", "1.2").return_value == 1
