@@ -6,6 +6,7 @@ from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import Digest, MeshId, NodeId, QueryId
 from meshpacs.common.members import Role
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.tally import NotDone, Tally
 from meshpacs.dataset.attributes import Record
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.audit.views import (
@@ -201,6 +202,7 @@ DISK_EXPORT = DiskExportView(
     other_disks=6,
     no_space=0,
     unreadable=0,
+    tally=Tally.of(57, 42, [NotDone("", "The disk is full.", 15, is_fault=False)], "studies"),
 )
 
 DISK_IMPORT = DiskImportView(
@@ -213,6 +215,7 @@ DISK_IMPORT = DiskImportView(
     erased=1,
     damaged=0,
     unusable=(),
+    tally=Tally.of(43, 41, [NotDone("1.2.3", "It was erased.", 2, is_fault=False)], "studies"),
 )
 
 POPULAR = PopularView(

@@ -7,7 +7,7 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import FOLDER
-from meshpacs.cli.output import Json, Line, Lines, warning
+from meshpacs.cli.output import Json, Line, Lines, tally_lines, warning
 from meshpacs.cli.wording import count_studies, size
 from meshpacs.node.core.home import Home
 
@@ -40,7 +40,7 @@ def export_copies(folder: Path, member: str, *, every: bool, home: Home) -> Outp
         )
     body = {"folder": str(folder.absolute()), "member": member, "all": every}
     done = _run(home, "/v1/copies/export", body, "writing")
-    yield Answer(done, incomplete=done["unreadable"])
+    yield Answer(done, incomplete=not done["tally"]["complete"])
     yield from export_lines(done)
 
 
@@ -62,7 +62,7 @@ def import_copies(folder: Path, *, from_former: bool, home: Home) -> Output:
     """
     body = {"folder": str(folder.absolute()), "from_former_member": from_former}
     done = _run(home, "/v1/copies/import", body, "reading")
-    yield Answer(done, incomplete=done["no_space"] or done["damaged"] or done["unusable"])
+    yield Answer(done, incomplete=not done["tally"]["complete"] or done["unusable"])
     yield from import_lines(done)
 
 
@@ -87,38 +87,32 @@ def export_lines(done: Json) -> Lines:
             "yellow",
             f"left out, because the disk is full: {size(done['left_bytes'])}.",
         ),
-        (done["others"], "", "left out, because other clinics will keep them. --all writes them."),
-        (done["other_disks"], "", "left out, because another disk has them. --all writes them."),
-        (done["no_space"], "yellow", f"left out: {name} offers too little space for them."),
-        (done["unreadable"], "red", "left out: this node cannot read them. See `meshpacs status`."),
     ]
     for count, colour, words in lines:
         if count:
             yield Line(f"{count_studies(count)} {words}", colour)
+    if done["tally"]["expected"]:
+        yield from tally_lines(done["tally"], "on the disk")
     if done["no_space"]:
         yield f"Raise copies.space_gib in config.toml at {name}, and repeat."
     if done["studies"] or done["present"]:
         yield f"At {name} type: meshpacs copies import FOLDER"
-    elif not any(count for count, _, _ in lines):
+    elif not (done["tally"]["expected"] or done["removed"]):
         yield Line(f"{name} lacks no study that needs a copy.", "green")
 
 
 def import_lines(done: Json) -> Lines:
     """Yield what was taken from the disk, and what was not."""
-    lines = [
-        (done["studies"], "green", f"copied and verified: {size(done['bytes'])}."),
-        (done["held"], "", "here already."),
-        (done["erased"], "", "left out: erased at all clinics since the disk was written."),
-        (done["declined"], "", "left out: deleted here by a user."),
-        (done["no_space"], "yellow", "left out, because this node offers too little space."),
-        (done["damaged"], "red", "damaged on the disk. What is missing comes over the network."),
-    ]
-    for count, colour, words in lines:
-        if count:
-            yield Line(f"{count_studies(count)} {words}", colour)
+    if done["studies"]:
+        amount = count_studies(done["studies"])
+        yield Line(f"{amount} copied and verified: {size(done['bytes'])}.", "green")
+    if done["held"]:
+        yield f"{count_studies(done['held'])} here already."
+    if done["tally"]["expected"]:
+        yield from tally_lines(done["tally"], "here")
     if done["no_space"]:
         yield "Raise copies.space_gib in config.toml, or free space, and repeat the command."
     for why in done["unusable"]:
         yield Line(why, "yellow")
-    if not (done["unusable"] or any(count for count, _, _ in lines)):
+    if not (done["unusable"] or done["tally"]["expected"]):
         yield Line("The disk has no studies.", "yellow")

@@ -11,6 +11,7 @@ from pathlib import Path
 import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
+from meshpacs.archive.unreadable import is_store_down
 from meshpacs.common.disk import FULL
 from meshpacs.common.errors import Damaged, LocalFault, Unavailable
 from meshpacs.common.ids import NodeId, short
@@ -19,6 +20,7 @@ from meshpacs.common.limits import MIB
 from meshpacs.common.logger import log
 from meshpacs.common.members import CURRENT_SINCE, version_number
 from meshpacs.common.structs import Component, Mutable
+from meshpacs.common.tally import NotDone, Tally
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.protocol.messages import Space
 from meshpacs.mesh.replication.disk_plan import DiskPlan
@@ -42,6 +44,10 @@ from meshpacs.node.replication.views import DiskExportView, DiskProgress
 SPARE_BYTES = 2 * MIB
 """Free space left beside each study, because files and folders take whole clusters."""
 
+DISK_FULL = "The disk is full."
+
+PARTIAL = "The archive has lost images of it; see `meshpacs health`. The others are on the disk."
+
 PLANNED = 500
 """Studies planned in one transaction, which blocks the store for 0.2 s on a busy host."""
 
@@ -51,6 +57,8 @@ class _Plan(Mutable):
     """UID, owner and size of each study, in the order in which they are written."""
     kept: set[str]
     """Names of the studies that are on the disk and still needed."""
+    owed: int = 0
+    """All studies here that need a copy, and that the receiver may get."""
     others: int = 0
     """Studies that other members shall get."""
     other_disks: int = 0
@@ -73,6 +81,8 @@ class DiskExport(Component):
         self._written = self._written_bytes = 0
         self._unreadable = self._left = self._left_bytes = 0
         self._total = self._total_bytes = 0
+        self._not_done: list[NotDone] = []
+        self._on_disk: set[str] = set()
 
     @property
     def progress(self) -> DiskProgress:
@@ -112,7 +122,7 @@ class DiskExport(Component):
         """Write the studies; with `every` also those that other members or disks shall have.
 
         Raises:
-            MeshError: the disk, or the archive's disk, has failed. Complete studies stay.
+            MeshError: the disk, the archive's disk or its bucket has failed. Complete studies stay.
         """
         folder = await on_disk(self._disk, self._open_folder)
         plan = await self._plan(folder, await on_disk(self._disk, folder.names), every=every)
@@ -126,7 +136,17 @@ class DiskExport(Component):
             else:
                 self._left += 1
                 self._left_bytes += size
+                self._leave_out(study_uid, DISK_FULL)
         names = self._context.names()
+        for count, reason in (
+            (plan.others, "Other clinics will keep them. --all writes them."),
+            (plan.other_disks, "Another disk has them. --all writes them."),
+            (plan.no_space, f"{names[self._receiver]} offers too little space for them."),
+        ):
+            self._not_done.append(NotDone("", reason, count, is_fault=False))
+        losses = await self._context.executor.read(self._context.archive.losses)
+        partial = self._on_disk & {each.study_uid for each in losses}
+        self._not_done += (NotDone(study_uid, PARTIAL) for study_uid in partial)
         view = DiskExportView(
             folder=folder.path,
             node=self._receiver,
@@ -141,6 +161,7 @@ class DiskExport(Component):
             other_disks=plan.other_disks,
             no_space=plan.no_space,
             unreadable=self._unreadable,
+            tally=Tally.of(plan.owed, len(self._on_disk - partial), self._not_done, "studies"),
         )
         log.info(
             "disk_written",
@@ -208,9 +229,11 @@ class DiskExport(Component):
                 study = one.study
                 if not one.can_get(receiver) or node not in one.holders:
                     continue
+                plan.owed += 1
                 name = folder.name(study.study_uid, study.root)
                 if name in present:
                     plan.kept.add(name)
+                    self._on_disk.add(study.study_uid)
                 elif study.study_uid in on_other_disks:
                     plan.other_disks += 1
                 elif given:
@@ -233,6 +256,7 @@ class DiskExport(Component):
             study = await self._sources.gate.open(CopyHolder(self._receiver), study_uid, None)
         except Withheld:
             self._total -= 1
+            self._leave_out(study_uid, "It must stay in this clinic.")
             return False
         manifests = await self._sources.manifests(study)
 
@@ -255,19 +279,31 @@ class DiskExport(Component):
         try:
             written = await trio.to_thread.run_sync(write)
         except (Damaged, Unavailable) as fault:
+            if is_store_down(fault):
+                raise
+            await self._context.executor.read(self._context.archive.check_folder)
+            self._not_done.append(NotDone(study_uid, f"An image cannot be read. {fault}"))
             log.warning("study_not_written", study=study_uid, cause=fault.what)
             self._unreadable += 1
             self._written_bytes = before
         except OSError as error:
             if error.errno not in FULL:
                 raise portable_disk_fault(error, self._disk) from error
+            self._leave_out(study_uid, DISK_FULL)
             self._left += 1
             self._left_bytes += self._written_bytes - before
             self._written_bytes = before
         else:
             self._written += written
+            if written:
+                self._on_disk.add(study_uid)
+            else:
+                self._leave_out(study_uid, "It is not here any more.")
             return written
         return False
+
+    def _leave_out(self, study_uid: str, reason: str) -> None:
+        self._not_done.append(NotDone(study_uid, reason, is_fault=False))
 
     async def _note_written(self, folder: CopyFolder, study_uid: str) -> None:
         name, now_s = folder.path.name, self._context.clock.wall_s()

@@ -17,6 +17,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import study_root
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
+from meshpacs.common.tally import NotDone, Tally
 from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
 from meshpacs.mesh.membership.authentication import RosterCrypto
@@ -52,6 +53,14 @@ OUTCOMES = {
     OfferAnswer.REFUSED: "declined",
 }
 """The field of `DiskImportView` that counts an answer."""
+
+REASONS = {
+    "no_space": "This node offers too little space.",
+    "declined": "A user has deleted it here.",
+    "erased": "It was erased at all clinics since the disk was written.",
+    "damaged": "It is damaged or incomplete on the disk. What is missing comes over the network.",
+}
+"""The reasons of the outcomes without a copy."""
 
 Check = Callable[[str, StudyManifests, NodeId], VerifiedManifests]
 
@@ -114,6 +123,7 @@ class DiskImport(Component):
         self._copied_bytes = self._done_bytes = self._total = self._total_bytes = 0
         self._open: dict[StudyReader, None] = {}
         self._failed_in_a_row = 0
+        self._not_done: list[NotDone] = []
         self._unusable: tuple[str, ...] = ()
 
     @property
@@ -147,7 +157,9 @@ class DiskImport(Component):
             finally:
                 # The writer may be offline now: then it hears of the copies at the next contact.
                 self._contacts.renew_now(folder.writer)
+        done = self._counts["studies"] + self._counts["held"]
         view = DiskImportView(
+            tally=Tally.of(self._total, done, self._not_done, "studies"),
             folder=self._disk,
             unusable=self._unusable,
             bytes=self._copied_bytes,
@@ -221,28 +233,35 @@ class DiskImport(Component):
 
         async def work() -> None:
             for study in rest:
-                self._counts[await self._take(folder, study)] += 1
+                uid, outcome = await self._take(folder, study)
+                self._counts[outcome] += 1
+                if reason := REASONS.get(outcome):
+                    reason += "" if uid else f" Its file is {study.path}."
+                    is_fault = outcome in ("no_space", "damaged")
+                    self._not_done.append(NotDone(uid, reason, is_fault=is_fault))
                 self._done_bytes += study.size_bytes
 
         async with trio.open_nursery() as nursery:
             for _ in range(AT_ONCE):
                 nursery.start_soon(work)
 
-    async def _take(self, folder: disk_folder.CopyFolder, stored: disk_folder.StoredStudy) -> str:
-        """Import one study; return the field of `DiskImportView` that counts it."""
+    async def _take(
+        self, folder: disk_folder.CopyFolder, stored: disk_folder.StoredStudy
+    ) -> tuple[str, str]:
+        """Import one study; return its UID if known, and its field of `DiskImportView`."""
         try:
             study = await trio.to_thread.run_sync(StudyReader, stored.path, folder.secret)
         except (Damaged, OSError) as error:
-            return self._damaged(error)
-        self._open[study] = None
+            return "", self._damaged(error)
+        self._open[study], uid = None, study.head.study_uid
         try:
-            return await self._copy(folder, study)
+            return uid, await self._copy(folder, study)
         except (DiskFull, OfferedSpaceUsed):
-            return "no_space"
+            return uid, "no_space"
         except LocalFault:  # it is being deleted here
-            return "declined"
+            return uid, "declined"
         except MeshError as fault:
-            return self._damaged(study.fault or fault)
+            return uid, self._damaged(study.fault or fault)
         finally:
             del self._open[study]
             study.close()

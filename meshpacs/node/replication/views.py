@@ -4,6 +4,7 @@ from pathlib import Path
 
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.structs import Frozen
+from meshpacs.common.tally import Tally
 from meshpacs.mesh.replication.copy_count import HALF_LIFE_DAYS
 
 
@@ -164,6 +165,7 @@ class DiskExportView(Frozen):
     """Studies for which the member does not offer enough space."""
     unreadable: int
     """Studies that this archive's disk could not deliver."""
+    tally: Tally
 
 
 class DiskImportView(Frozen):
@@ -186,3 +188,4 @@ class DiskImportView(Frozen):
     """Studies that cannot be read completely. The rest is copied over the network."""
     unusable: tuple[str, ...]
     """Why other copies for this node were not read: problem and remedy."""
+    tally: Tally

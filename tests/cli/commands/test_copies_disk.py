@@ -9,6 +9,7 @@ import pytest
 from meshpacs.cli.commands import copies_disk
 from meshpacs.cli.output import print_lines
 from meshpacs.common.structs import replace
+from meshpacs.common.tally import Tally
 from meshpacs.node.core.view_json import to_json
 from tests.cli.served_node import Served, run, served
 from tests.node.fake_node_service import FakeNodeService
@@ -29,8 +30,8 @@ def test_export_says_what_is_on_the_disk_and_what_to_do_next(node: Served) -> No
         "2 studies on the disk already.",
         "3 studies removed from the disk",
         "4 studies left out, because the disk is full: 8.0 MB.",
-        "5 studies left out, because other clinics will keep them.",
-        "6 studies left out, because another disk has them.",
+        "57 studies expected: 42 on the disk, 15 left out.",
+        "15 studies: The disk is full.",
         "At Süd type: meshpacs copies import FOLDER",
     ):
         assert words in result.stdout
@@ -43,8 +44,8 @@ def test_import_says_what_was_taken_and_what_was_not(node: Served) -> None:
     for words in (
         "39 studies copied and verified: 78.0 MB.",
         "2 studies here already.",
-        "1 study left out: deleted here by a user.",
-        "1 study left out: erased at all clinics since the disk was written.",
+        "43 studies expected: 41 here, 2 left out.",
+        "Study 1.2.3: It was erased.",
     ):
         assert words in result.stdout
     assert result.return_value == 0
@@ -60,22 +61,20 @@ def test_programs_get_the_whole_document(node: Served) -> None:
 def test_too_little_space_and_an_empty_result_are_explained(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    nothing = replace(DISK_EXPORT, studies=0, present=0, removed=0, left=0, others=0, other_disks=0)
+    nothing = replace(DISK_EXPORT, studies=0, present=0, removed=0, left=0, tally=Tally())
     print_lines(*copies_disk.export_lines(to_json(nothing)))
     print_lines(*copies_disk.export_lines(to_json(replace(nothing, no_space=7))))
     print_lines(
         *copies_disk.import_lines(to_json(replace(DISK_IMPORT, no_space=8, unusable=("Too new.",))))
     )
     print_lines(
-        *copies_disk.import_lines(
-            to_json(replace(DISK_IMPORT, studies=0, held=0, declined=0, erased=0))
-        )
+        *copies_disk.import_lines(to_json(replace(DISK_IMPORT, studies=0, held=0, tally=Tally())))
     )
     shown = " ".join(capsys.readouterr().out.split())
     for words in (
         "Süd lacks no study that needs a copy.",
-        "7 studies left out: Süd offers too little space for them. Raise copies.space_gib",
-        "8 studies left out, because this node offers too little space. Raise copies.space_gib",
+        "Raise copies.space_gib in config.toml at Süd",
+        "Raise copies.space_gib in config.toml, or free space",
         "Too new.",
         "The disk has no studies.",
     ):

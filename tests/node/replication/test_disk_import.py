@@ -87,7 +87,11 @@ async def test_each_study_is_counted_by_what_became_of_it(clinics):
         "1.wrong": PeerFault("Not signed."),
     }
     clinics.write("1.new", "1.erased", *clinics.answers)
-    assert await clinics.take() == {
+    taken = await clinics.take()
+    tally = taken.pop("tally")
+    assert (tally.expected, tally.done) == (7, 2)
+    assert [e.study_uid for e in tally.not_done if e.is_fault] == ["1.large", "1.larger", "1.wrong"]
+    assert taken == {
         "folder": clinics.disk, "studies": 1, "bytes": 10, "held": 1, "no_space": 2, "declined": 1,
         "erased": 1, "damaged": 1,
     }  # fmt: skip
