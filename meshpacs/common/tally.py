@@ -12,9 +12,9 @@ from typing import Literal, Self
 from meshpacs.common.limits import MAX_TALLY_ROWS
 from meshpacs.common.structs import Frozen, replace
 
-Unit = Literal["images", "studies", "files"]
+Unit = Literal["images", "studies", "files", "decisions"]
 
-SINGULAR = {"images": "image", "studies": "study", "files": "file"}
+SINGULAR = {"images": "image", "studies": "study", "files": "file", "decisions": "decision"}
 
 UNEXPLAINED = "Not done, for an unknown reason. Repeat the command."
 
@@ -71,7 +71,7 @@ class Tally(Frozen):
         parts = [f"Study {row.study_uid}"] if row.study_uid else []
         if row.item:
             parts.append(f"{'file' if self.unit == 'files' else 'image'} {row.item}")
-        elif not (parts and self.unit == "studies"):
+        elif not parts or self.unit in ("images", "files"):
             parts.append(self._amount(row.count))
         return f"{', '.join(parts)}: {row.reason}"
 

@@ -49,6 +49,7 @@ from meshpacs.node.erasure.mesh_erasure import Erasures
 from meshpacs.node.erasure.patient_traces import PatientTraces
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
+from meshpacs.node.export.decisions import ExportedDecisions
 from meshpacs.node.export.exports import Exports
 from meshpacs.node.health.alerts import Notifier
 from meshpacs.node.health.disks import databases_on_share
@@ -394,6 +395,10 @@ class NodeParts:
         )
         self.image_checks = ImageChecks(context, self.image_repair)
         self.backup_schedule = BackupSchedule(context.home, context.config)
+        self.exported_decisions = ExportedDecisions(
+            context, self.ownership, self.restrictions, self.opt_outs, self.consents, unreleased,
+            self.holds, self.patients, audit,
+        )  # fmt: skip
         self.old_home_import = partial(
             OldHomeImport, context, services, exchange, self.restrictions, self.opt_outs,
             self.consents, unreleased,

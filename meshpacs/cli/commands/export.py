@@ -6,21 +6,13 @@ import click
 
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, caller_command
-from meshpacs.cli.output import Json, Lines, if_interrupted, progress_text, warning
+from meshpacs.cli.output import Json, Lines, if_interrupted, progress_text, tally_lines, warning
 from meshpacs.cli.review import ReviewOptions, review_options, run_review
 from meshpacs.cli.typed_options import KEYS
 from meshpacs.cli.wording import count_studies, plural, size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"export": "Write a patient's studies, or the whole archive, to a folder."}}
-
-LEFT_OUT = {
-    "failed": "Could not be written",
-    "lost": "Lost",
-    "absent": "Not in this archive",
-    "erased": "Erased",
-    "inactive": "Inactive versions",
-}
 
 
 @caller_command()
@@ -68,8 +60,9 @@ def export(
     With --deidentify, --save only writes the review. Edit it, and export with --load.
 
     With --all, or keys as for `find`, the node writes the studies that this clinic owns, with a
-    table of contents, and reads each file back. The same command continues or updates the export.
-    Exits with 1 if an instance could not be written, is lost, or is not in this archive.
+    table of contents and one of decisions such as opt-outs, and reads each file back. The same
+    command continues or updates the export. Exits with 1 if an instance could not be written, is
+    lost, or is not in this archive.
     """  # noqa: D301 - click's sign for lines that it must not wrap
     from meshpacs.cli.received_files import receive_medium
 
@@ -142,20 +135,25 @@ def _archive_lines(done: Json) -> Lines:
         yield "No study was exported."
     if done["unchanged"]:
         yield f"{done['unchanged']} of them: unchanged since an earlier run."
+    if done["restricted"]:
+        yield f"{done['restricted']} of them: restricted. Only the tables say so, not the files."
     if done["parts"] > 1:
         yield f"The folder has {done['parts']} parts, each with its own DICOMDIR."
-    if done["restricted"]:
-        yield f"{done['restricted']} of them: restricted. Only contents.csv says so, not the files."
     if done["others"]:
         yield f"Not exported: {count_studies(done['others'])} of other clinics."
-    if done["left_out"]:
-        yield f"Left out, as {folder / 'left-out.csv'} lists:"
-    for kind, count in done["left_out"].items():
-        yield f"  {LEFT_OUT[kind]}: instances of {count_studies(count)}"
+    if done["reused"]:
+        yield (
+            f"REUSED has {plural(done['reused'], 'instance')} whose SOP Instance UID a device has "
+            "used twice. README.txt says what to do."
+        )
+    if done["decisions"]:
+        yield (
+            f"decisions.csv has {plural(done['decisions'], 'decision')}, such as restrictions and "
+            "opt-outs. Carry them over; `meshpacs import` does that."
+        )
+    yield from tally_lines(done["tally"], "exported")
     if not done["complete"]:
-        yield warning("The export is not complete:")
-    for each in done["faults"]:
-        yield warning(f"  {each['study_uid']}: {each['reason']}")
+        yield warning(f"The export is not complete. {folder / 'left-out.csv'} lists what it lacks.")
 
 
 def _lines(done: Json) -> Lines:
@@ -168,11 +166,7 @@ def _lines(done: Json) -> Lines:
         yield "They are pseudonymised, not anonymous."
     if not done["can_render"]:
         yield warning("For pictures, the node needs `pip install 'meshpacs[pixel]'`.")
-    if done["missing"]:
-        yield warning(
-            f"The export lacks {plural(done['missing'], 'instance')} that no clinic which answers "
-            "has. Export again when more clinics are running."
-        )
+    yield from tally_lines(done["tally"], "exported")
     if done["unheard"]:
         names = ", ".join(done["unheard"])
         yield warning(f"No complete answer from {names}. Other clinics may have more.")

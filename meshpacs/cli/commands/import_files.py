@@ -48,7 +48,8 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     here already are not stored again. Also reads Orthanc's storage folder, compressed or not.
     Exits with 1 if it found no instance, or if a file was refused or differs from the stored one.
 
-    Of a clinic's old home or its backup, erasures, restrictions and corrections are kept.
+    Of a clinic's old home or its backup, erasures, restrictions and corrections are kept. Of an
+    export, the decisions in decisions.csv are taken over; such a table can also be named alone.
     """
     if backups := {folder for path in paths if (folder := _own_backup(home, path))}:
         if issuer or len(backups) > 1 or not all(_own_backup(home, path) for path in paths):
@@ -58,12 +59,26 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
             )
         yield from _restore(home, backups.pop())
         return
-    summary, not_stored = import_paths(home, paths, issuer)
-    is_empty = not (summary["stored"] or summary["unchanged"] or not_stored)
+    from meshpacs.cli.imported_decisions import ImportedDecisions
+
+    decisions = ImportedDecisions(home, paths, issuer)
+    decisions.check()
+    decisions.send(holds=False)
+    summary, not_stored = dict.fromkeys(COUNTS, 0) | {"finished": True}, list[Json]()
+    if decisions.other_paths:
+        summary, not_stored = import_paths(home, decisions.other_paths, issuer)
+    decisions.send(holds=True)
+    tally = decisions.tally()
+    is_empty = not (summary["stored"] or summary["unchanged"] or not_stored or tally["expected"])
     if is_empty:
         yield warning("Nothing was found to store. Check the path.")
-    yield Answer({**summary, "troubled": not_stored}, incomplete=not_stored or is_empty)
-    yield from import_lines(summary, not_stored)
+    yield Answer(
+        {**summary, "troubled": not_stored, "decisions": tally},
+        incomplete=not_stored or is_empty or not tally["complete"],
+    )
+    if decisions.other_paths:
+        yield from import_lines(summary, not_stored)
+    yield from decisions.lines()
 
 
 def _own_backup(home: Home, path: Path) -> Path | None:

@@ -2,6 +2,8 @@
 
     README.txt                                explains the folder, and whether the export has ended
     contents.csv, left-out.csv                a row for each study, and for each omission
+    decisions.csv                             restrictions, consents and the like; see `import`
+    REUSED/                                   a part for instances whose UID another one has, too
     PART0001/DICOMDIR, SHA256SUMS             of up to `MAX_PART_INSTANCES` files
     PART0001/DICOM/S0000001/SE000001/IM000001
     export.sqlite                             what is done, so that an export can continue
@@ -21,14 +23,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import astuple
 
-from meshpacs.common import disk
+from meshpacs.common import decision_rows, disk
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.limits import MAX_PART_INSTANCES
 from meshpacs.common.structs import Frozen
 from meshpacs.node.audit.browsing import csv_text
 from meshpacs.node.export.dicomdir import Record, write_dicomdir
 from meshpacs.node.export.views import Omission, OmissionKind
+from meshpacs.node.patients.views import StudyPatient
 
 DATABASE = "export.sqlite"
 
@@ -36,7 +40,7 @@ SCHEMA = """
 CREATE TABLE IF NOT EXISTS export (node BLOB NOT NULL, id TEXT NOT NULL);
 CREATE TABLE IF NOT EXISTS studies (
     number    INTEGER PRIMARY KEY,
-    study_uid TEXT    NOT NULL UNIQUE,
+    study_uid TEXT    NOT NULL UNIQUE, -- in REUSED, with a blank and a digest of the patient
     part      INTEGER NOT NULL,
     instances INTEGER NOT NULL,
     bytes     INTEGER NOT NULL,
@@ -56,7 +60,13 @@ COLUMNS = (
 )  # fmt: skip
 """The columns of contents.csv that the caller fills, after `folder`, `instances` and `bytes`."""
 
-UNFINISHED = "This export is not finished. Repeat the command to continue it.\n"
+REUSED = 0
+"""The number of the part `REUSED`."""
+
+UNFINISHED = (
+    "This export is not finished, and decisions.csv may be missing or outdated.\n"
+    "Repeat `meshpacs export` to continue it.\n"
+)
 
 INCOMPLETE = "THIS EXPORT IS NOT COMPLETE. Studies that lack instances: {}. See left-out.csv.\n\n"
 
@@ -65,13 +75,19 @@ DICOM studies of {clinic}, exported by meshpacs. Studies: {studies}. Instances: 
 
 contents.csv   lists the studies and their folders.
 left-out.csv   lists what is not here, and why. Rows: {omissions}.
+decisions.csv  lists restrictions, opt-outs, consents, legal holds and links. Rows: {decisions}.
 PART0001 ...   hold the DICOM files. Each part has its own DICOMDIR. Import all parts.
-export.sqlite  lets meshpacs continue and update this export. Other programs do not need it.
+{reused}export.sqlite  lets meshpacs continue and update this export. Other programs do not need it.
 
 To check a part, run this in its folder: sha256sum --check --quiet SHA256SUMS
 
-The files are not encrypted. They do not say which patients have objected to sharing, or which
-studies have a legal hold: see the columns "restricted" and "legal_hold" of contents.csv.
+The files are not encrypted. They do not say which patients have objected to sharing or research,
+or which studies have a legal hold: carry decisions.csv over. `meshpacs import` does that.
+"""
+
+README_REUSED = """\
+REUSED         holds images whose SOP Instance UID a device has also used in another study or for
+               another patient. Give them new UIDs, or an archive may overwrite or drop images.
 """
 
 Rows = Sequence[Sequence[str]]
@@ -111,7 +127,7 @@ class Place(NamedTuple):
 
 
 def _part_name(part: int) -> str:
-    return f"PART{part:04}"
+    return "REUSED" if part == REUSED else f"PART{part:04}"
 
 
 class ArchiveFolder:
@@ -129,7 +145,8 @@ class ArchiveFolder:
             raise LocalFault(f"There is no folder {path.parent}.", "Mount its disk, or create it.")
         disk.make_folder(path)
         if not (path / DATABASE).exists():
-            for name in ("README.txt", "contents.csv", "left-out.csv", "unfinished", _part_name(1)):
+            tables = "contents.csv", "left-out.csv", decision_rows.FILE
+            for name in ("README.txt", *tables, "unfinished", _part_name(1), _part_name(REUSED)):
                 if os.path.lexists(path / name):
                     raise LocalFault(f"{path / name} exists already.", "Choose an empty folder.")
             (path / DATABASE).touch(0o600)
@@ -185,7 +202,7 @@ class ArchiveFolder:
         except OSError:
             return False
 
-    def begin(self, study_uid: str, instances: int) -> Place:
+    def begin(self, study_uid: str, instances: int, *, is_reused: bool = False) -> Place:
         """Empty `unfinished`, and return the study's place: its earlier one, or else a new one."""
         _remove(self.unfinished)
         self.unfinished.mkdir()
@@ -196,11 +213,10 @@ class ArchiveFolder:
             return Place(*found)
         part, filled, last = self._con.execute(
             "SELECT coalesce(max(part), 1), total(instances), (SELECT max(number) FROM studies)"
-            " FROM studies WHERE part = (SELECT max(part) FROM studies)"
+            " FROM studies WHERE part = (SELECT max(part) FROM studies WHERE part)"
         ).fetchone()
-        return Place(
-            part + bool(filled and filled + instances > MAX_PART_INSTANCES), (last or 0) + 1
-        )
+        part += bool(filled and filled + instances > MAX_PART_INSTANCES)
+        return Place(REUSED if is_reused else part, (last or 0) + 1)
 
     def write_file(
         self, path: str, sop_uid: str, pieces: Iterable[bytes | memoryview]
@@ -263,6 +279,18 @@ class ArchiveFolder:
             unlist = "UPDATE studies SET written = NULL WHERE study_uid = ?"
             return bool(self._con.execute(unlist, (study_uid,)).rowcount)
 
+    def reused(self) -> list[str]:
+        """The keys of the studies in `REUSED`."""
+        query = "SELECT study_uid FROM studies WHERE part = ?"
+        return [key for (key,) in self._con.execute(query, (REUSED,))]
+
+    def patients(self) -> list[StudyPatient]:
+        """The patient and the study of each row of contents.csv."""
+        found = self._con.execute("SELECT rows FROM studies WHERE rows NOT NULL")
+        rows = (row for (some,) in found for row in msgspec.msgpack.decode(some))
+        at = COLUMNS.index("study_uid")
+        return [StudyPatient(row[0], row[1], row[2], row[3], row[at]) for row in rows]
+
     def set_omissions(self, study_uid: str, omissions: Iterable[Omission]) -> None:
         with self._con:
             self._con.execute("DELETE FROM omissions WHERE study_uid = ?", (study_uid,))
@@ -307,8 +335,9 @@ class ArchiveFolder:
         with self._con:
             self._con.execute("DELETE FROM studies WHERE part = ? AND written IS NULL", (part,))
 
-    def finish(self, clinic: str) -> None:
-        """Write the two tables and the README, after `finish_part` of all parts."""
+    def finish(self, clinic: str, decisions: Sequence[decision_rows.Decision]) -> None:
+        """Write the tables and the README, after `finish_part` of all parts."""
+        self._write_table(decision_rows.FILE, decision_rows.COLUMNS, map(astuple, decisions))
         studies = self._con.execute("SELECT part, number, instances, bytes, rows FROM studies")
         self._write_table(
             "contents.csv",
@@ -323,13 +352,18 @@ class ArchiveFolder:
         self._write_table(
             "left-out.csv",
             ("study_uid", "kind", "instances", "reason"),
-            ((uid, kind, str(count or ""), reason) for uid, kind, count, reason in omissions),
+            ((key.partition(" ")[0], kind, str(n or ""), why) for key, kind, n, why in omissions),
         )
         count, instances, omitted = self._con.execute(
             "SELECT count(*), total(instances), (SELECT count(*) FROM omissions) FROM studies"
         ).fetchone()
         text = README.format(
-            clinic=clinic, studies=count, instances=int(instances), omissions=omitted
+            clinic=clinic,
+            studies=count,
+            instances=int(instances),
+            omissions=omitted,
+            decisions=len(decisions),
+            reused=README_REUSED * bool(self.reused()),
         )
         listed = self._con.execute("SELECT study_uid, kind FROM omissions")
         if lacking := len({uid for uid, kind in listed if OmissionKind(kind).is_fault}):

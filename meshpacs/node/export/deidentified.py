@@ -14,6 +14,7 @@ from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_EXPORT_PICTURES
+from meshpacs.common.tally import NotDone, Tally
 from meshpacs.dataset.byte_stream import memory_reader
 from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
@@ -22,7 +23,7 @@ from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.json_writer import write_json
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.export.dicomdir import Record, file_record, record, write_dicomdir
-from meshpacs.node.export.medium import WriteIndex, frames_of, rendering_of, spread
+from meshpacs.node.export.medium import NOT_FETCHED, WriteIndex, frames_of, rendering_of, spread
 from meshpacs.node.export.packing import NewFile, add_file
 from meshpacs.node.export.views import ExportedSeries, ExportedStudy, ExportView
 from meshpacs.node.research.reviews.reviews import Reviews
@@ -68,6 +69,7 @@ class DeidentifiedMedium:
         await add_file(new_file, "index.html", write_index(self._studies).encode())
         directory = await trio.to_thread.run_sync(write_dicomdir, self._patient, uid)
         await add_file(new_file, "DICOMDIR", directory)
+        not_done = (NotDone(uid, NOT_FETCHED, missing) for uid, missing in self._missing.items())
         return ExportView(
             studies=tuple(each.study_uid for each in self._studies),
             instances=count,
@@ -75,6 +77,7 @@ class DeidentifiedMedium:
             can_render=bool(self._transcoder.renderable),
             missing=self.missing,
             unheard=self._unheard,
+            tally=Tally.of(self._view.instances + self.missing, count, not_done),
         )
 
     async def _add(self, new_file: NewFile, original_study: str, file: bytes) -> None:

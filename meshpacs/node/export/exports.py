@@ -7,11 +7,14 @@ from collections.abc import Collection, Sequence
 
 import trio
 
-from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.archive.unreadable import is_store_down
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.fetch_results import FetchDone
+from meshpacs.common.instances import leaf_count
 from meshpacs.common.limits import EXPORT_REVIEW_S, MAX_EXPORT_INSTANCES
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import Component
+from meshpacs.common.structs import Component, replace
+from meshpacs.common.tally import NotDone
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.deidentification.pseudonyms import KEY_BYTES
 from meshpacs.deidentification.views import ReviewView
@@ -56,6 +59,9 @@ class Exports(Component):
         missing, unheard = await self._fetch(study_uids, patient_id)
         with noted_as("for the patient"):
             selected = [await self._open(LocalUser(), uid, (), missing[uid]) for uid in missing]
+        selected = [await self._context.executor.read(_readable, each) for each in selected]
+        if not any(each.entries for each in selected):
+            raise Unavailable("No image of these studies can be read.", "See `meshpacs health`.")
         return self._medium(selected, unheard)
 
     async def review(self, study_uids: Sequence[str], patient_id: str = "") -> str:
@@ -180,6 +186,21 @@ class Exports(Component):
                 "Export fewer studies at a time.",
             ).format(count=count, limit=MAX_EXPORT_INSTANCES)
         return Medium(self._context, self._transcoder.renderable, selected, sorted(unheard))
+
+
+def _readable(selected: SelectedStudy) -> SelectedStudy:
+    """Set the unreadable instances aside: a file that is being sent cannot be left out any more."""
+    study, failed = selected.study, {}
+    for entry in selected.entries:
+        try:
+            for index in range(leaf_count(entry.size_bytes)):
+                study.stored_leaf(entry.root, index, entry.transfer_syntax)
+        except MeshError as fault:
+            if is_store_down(fault):
+                raise
+            failed[entry] = NotDone(study.uid, str(fault), item=entry.sop_uid)
+    entries = tuple(each for each in selected.entries if each not in failed)
+    return replace(selected, entries=entries, unreadable=tuple(failed.values()))
 
 
 def _own(name: str) -> str:

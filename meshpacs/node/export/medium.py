@@ -22,6 +22,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Refused
 from meshpacs.common.instances import InstanceEntry, study_root
 from meshpacs.common.limits import MAX_EXPORT_CONVERTED_BYTES, MAX_EXPORT_PICTURES
 from meshpacs.common.structs import Frozen
+from meshpacs.common.tally import NotDone, Tally
 from meshpacs.dataset import uids
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import attributes, tag_of, text_in
@@ -43,6 +44,8 @@ READ = frozenset(
 )
 """The attributes that are kept of each instance while its study is written."""
 
+NOT_FETCHED = "No clinic that answers has it. Export again when more clinics are running."
+
 WriteIndex = Callable[[Sequence[ExportedStudy]], str]
 
 
@@ -52,6 +55,13 @@ class SelectedStudy(Frozen):
     study: OpenStudy
     entries: tuple[InstanceEntry, ...]
     missing: int = 0
+    """Instances that could not be fetched."""
+    unreadable: tuple[NotDone, ...] = ()
+    """Instances that are here, and not among `entries`."""
+
+    @property
+    def lacking(self) -> int:
+        return self.missing + len(self.unreadable)
 
 
 class Instance(NamedTuple):
@@ -76,8 +86,8 @@ class Medium:
         self._unheard = tuple(unheard)
         self._patients: dict[tuple[str, str], Record] = {}
         self._studies: list[ExportedStudy] = []
-        self.missing = sum(each.missing for each in selected)
-        """Instances that could not be fetched."""
+        self.missing = sum(each.lacking for each in selected)
+        """Instances that could not be fetched or read."""
 
     async def write(self, new_file: NewFile, write_index: WriteIndex) -> ExportView:
         """Write all files.
@@ -100,6 +110,9 @@ class Medium:
         directory, index = await trio.to_thread.run_sync(indexes)
         await add_file(new_file, "index.html", index)
         await add_file(new_file, "DICOMDIR", directory)
+        not_done = [row for each in self._selected for row in each.unreadable]
+        not_done += (NotDone(e.study.uid, NOT_FETCHED, e.missing) for e in self._selected)
+        written = sum(series.instances for each in self._studies for series in each.series)
         return ExportView(
             studies=tuple(each.study.uid for each in self._selected),
             instances=len(entries),
@@ -107,6 +120,7 @@ class Medium:
             can_render=bool(self._renderable),
             missing=self.missing,
             unheard=self._unheard,
+            tally=Tally.of(len(entries) + self.missing, written, not_done),
         )
 
     async def _write_study(

@@ -4,13 +4,14 @@ Instances keep their transfer syntax, so that only a correction changes a data s
 """
 
 import errno
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
 import trio
 
+from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.archive.index.stored_corrections import Correction, pack_correction
+from meshpacs.archive.unreadable import is_store_down
 from meshpacs.common.errors import MeshError, Reason, Refused, ungrouped
 from meshpacs.common.instances import InstanceEntry, leaf, study_root
 from meshpacs.json_xml.json_reader import Json
@@ -36,14 +37,15 @@ def state_of(entries: Iterable[InstanceEntry], correction: Correction) -> bytes:
 
 async def write_study(
     folder: ArchiveFolder, place: Place, study: OpenStudy, patients: Patients
-) -> tuple[WrittenStudy, Counter[str]]:
+) -> tuple[WrittenStudy, dict[InstanceEntry, str]]:
     """Write and verify a study in `unfinished`. Also returns why instances have failed.
 
     Raises:
         OSError, Damaged: the export's disk is full or failing.
+        Unavailable: the archive's whole disk or bucket is.
     """
     files: dict[InstanceEntry, WrittenFile] = {}
-    failed = Counter[str]()
+    failed: dict[InstanceEntry, str] = {}
     all_series = (series for some in patients.values() for series in some)
     for position, series in enumerate(all_series, 1):
         for index, (entry, _) in enumerate(series, 1):
@@ -54,7 +56,9 @@ async def write_study(
                         _write, folder, path, study, entry, data_set
                     )
             except MeshError as fault:
-                failed[str(fault)] += 1
+                if is_store_down(fault) or isinstance(fault, ArchiveMissing):
+                    raise
+                failed[entry] = str(fault)
     await _verify(folder, iter(files.values()))
     records = await trio.to_thread.run_sync(_records, place, patients, files)
     state = state_of(files, await study.correction())

@@ -3,6 +3,7 @@
 from enum import StrEnum
 
 from meshpacs.common.structs import Frozen, Mutable, field
+from meshpacs.common.tally import Tally
 
 
 class ExportedSeries(Mutable):
@@ -40,6 +41,7 @@ class ExportView(Frozen):
     missing: int
     unheard: tuple[str, ...]
     """Names of the clinics that have not answered, and may have more."""
+    tally: Tally
 
 
 class OmissionKind(StrEnum):
@@ -91,3 +93,9 @@ class ArchiveExportView(Mutable):
     """The number of studies with each kind of omission."""
     faults: list[Omission] = field(default_factory=list)
     """The first omissions that make it incomplete."""
+    reused: int = 0
+    """Exported instances whose SOP Instance UID another one has, too."""
+    decisions: int = 0
+    """Rows of decisions.csv."""
+    tally: Tally = Tally()
+    """The closing count; empty while the export runs."""

@@ -381,7 +381,9 @@ class Patients(Component):
                 "Name a study of each: `meshpacs patient confirm STUDY_UID OTHER_UID`.",
             )
         if confirmed:
-            await self._decide(_described(pairs[0][0]), _described(pairs[0][1]), by, same=True)
+            await self.keep_decision(
+                _described(pairs[0][0]), _described(pairs[0][1]), by, same=True
+            )
         return LinkView(pairs[0], linked=confirmed)
 
     async def match(self, study_uid: str, other_uid: str) -> MatchView:
@@ -413,10 +415,10 @@ class Patients(Component):
                 "Both studies have the same Patient ID, name and birth date.",
                 "If one is another person's, correct its patient.",
             )
-        await self._decide(one, other, by, same=same)
+        await self.keep_decision(one, other, by, same=same)
         return await self.match(study_uid, other_uid)
 
-    async def _decide(
+    async def keep_decision(
         self, one: StudyPatient, other: StudyPatient, by: str, *, same: bool | None
     ) -> None:
         async with self._changing:

@@ -154,7 +154,7 @@ class Consents(Component):
         Raises:
             LocalFault: a value is wrong, or an administrator has restricted the patient.
         """
-        day = self._checked_day(date)
+        day = self.checked_day(date)
         patient = parse_patient_id(patient_id)
         if any_case:
             patient = await self._resolver.as_stored(patient)
@@ -166,7 +166,7 @@ class Consents(Component):
         self._audit.note(Event.CHANGED, patient=patient, detail=f"consent of {day} recorded")
         return await self.view(patient)
 
-    def _checked_day(self, typed: str) -> str:
+    def checked_day(self, typed: str) -> str:
         today = datetime.fromtimestamp(self._context.clock.wall_s(), UTC).astimezone().date()
         day = read_day(typed, today) if typed.strip() else today
         if day > today:
@@ -200,9 +200,13 @@ class Consents(Component):
     async def adopt(self, consents: Iterable[Consent], issuers: Iterable[str]) -> None:
         """Take over the consents of this clinic's old home, unless a patient has objected here."""
         await trio.to_thread.run_sync(lambda: self._table.set_fact(ISSUERS, issuers, add=True))
-        now = self._table.objections[Purpose.CARE]
-        objected = {each.patient.number for each in (*now.patients, *now.ended)}
+        objected = self.objected()
         await self._add([each for each in consents if each.patient.number not in objected])
+
+    def objected(self) -> set[str]:
+        """The Patient IDs that are or were restricted."""
+        now = self._table.objections[Purpose.CARE]
+        return {each.patient.number for each in (*now.patients, *now.ended)}
 
     async def _add(self, consents: Sequence[Consent]) -> None:
         numbers = {each.patient.number for each in consents}

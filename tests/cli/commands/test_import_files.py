@@ -4,6 +4,7 @@ import json
 import os
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NoReturn
 
 import pydicom
@@ -114,3 +115,41 @@ def test_an_import_that_finds_no_instance_exits_with_1(tmp_path: Path) -> None:
     (folder / "image").write_bytes(instance("1.2.3"))
     for _ in range(2):
         assert run("import", str(folder), "--home", str(home)).return_value == 0
+
+
+def export_with_decisions(folder: Path) -> Path:
+    folder.mkdir()
+    (folder / "README.txt").write_text("Exported by meshpacs. See decisions.csv.")
+    rows = "decision,patient_id,study_uid", "legal hold,,1.2", "opt-out,7,", "consent,8,"
+    (folder / "decisions.csv").write_text("\n".join(rows))
+    return folder
+
+
+@pytest.mark.parametrize("other_person", ["", "Another person."])
+def test_decisions_are_checked_first_and_only_holds_come_after_the_images(
+    node: Served, tmp_path: Path, other_person: str
+) -> None:
+    async def other_people(rows, _issuer):
+        return [other_person for _ in rows]
+
+    async def take_over(rows, _issuer, *, is_named):
+        node.mesh.asked.append((" ".join(row.decision for row in rows), is_named))
+        return ["In use." * (row.decision == "consent") for row in rows]
+
+    node.mesh.exported_decisions = SimpleNamespace(other_people=other_people, take_over=take_over)
+    folder = export_with_decisions(tmp_path / "out")
+    result = node.run("import", str(folder))
+    if other_person:
+        assert "line 2: Another person." in str(result.exception)
+        assert node.mesh.asked == []
+        return
+    steps = [("opt-out consent", False), ("import", (folder,)), ("legal hold", False)]
+    assert node.mesh.asked == steps
+    assert "Taken over: opt-out (1), legal hold (1)." in result.stdout
+    assert "line 4: In use." in result.output
+
+
+def test_an_export_with_decisions_is_not_imported_without_a_running_node(tmp_path: Path) -> None:
+    home, folder = create_home(tmp_path / "home"), export_with_decisions(tmp_path / "out")
+    result = run("--home", str(home.folder), "import", str(folder))
+    assert "Only a running node" in str(result.exception)

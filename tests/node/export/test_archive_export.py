@@ -278,3 +278,56 @@ async def test_a_folder_with_other_content_is_refused(mesh, out, tmp_path):
     (out / "export.sqlite").write_bytes(b"x" * 4096)
     with pytest.raises(Damaged, match="empty folder"):
         await export(nord, out)
+
+
+def reusing(study, patient):
+    """An image of another patient with the SOP Instance UID of `image(1)`."""
+    values = {"PatientID": patient, "PatientName": f"Beispiel^{patient}"}
+    return instance("1.2.3.1.1.1", study=f"1.2.3.{study}", series=f"1.2.3.{study}.1", **values)
+
+
+def reused(folder):
+    return sorted(pydicom.dcmread(path).PatientID for path in (folder / "REUSED").rglob("IM*"))
+
+
+@pytest.mark.expensive
+async def test_each_patient_is_exported_whose_device_has_reused_a_uid(mesh, out, tmp_path):
+    nord = await mesh.founder()
+    for file in (image(1), reusing(2, "B"), reusing(3, "C"), reusing(1, "D")):
+        await take_in(nord, file)
+    await nord.service.restrictions.restrict("B")
+    for _ in range(2):
+        view = await export(nord, out)
+        assert (view.tally.expected, view.tally.done, view.reused, view.complete) == (4, 4, 3, True)
+        assert (reused(out), [each.PatientID for each in listed(out).values()]) == (
+            [*"BCD"],
+            ["P1"],
+        )
+    marks = {row["patient_id"]: row["restricted"] for row in table(out, "contents.csv")}
+    assert marks == {"P1": "no", "B": "yes", "C": "no", "D": "no"}
+    assert "Export" in [each.event for each in await nord.service.audit.who("", "1.2.3.3")]
+    await export(nord, tmp_path / "some", "PatientID=C")
+    assert (reused(tmp_path / "some"), listed(tmp_path / "some")) == (["C"], {})
+
+    (path,) = (e for e in nord.home.archive.glob("blobs/*/*") if e.read_bytes() == reusing(2, "B"))
+    path.unlink()
+    for _ in range(2):  # the first run finds the loss
+        rows = (await export(nord, tmp_path / "later")).tally.not_done
+        assert [(row.study_uid, row.count, row.is_fault) for row in rows] == [("1.2.3.2", 1, True)]
+    await take_in(nord, reusing(2, "B"))
+    assert (await export(nord, tmp_path / "later")).complete
+
+
+async def test_a_study_that_the_search_misses_is_named(mesh, out, monkeypatch):
+    nord, matches = await mesh.founder(), ArchiveExport._matches
+    await take_in(nord, image(1), image(2), image(2, 2))
+
+    async def without_second(self):
+        async for each in matches(self):
+            if each[0] != "1.2.3.2":
+                yield each
+
+    monkeypatch.setattr(ArchiveExport, "_matches", without_second)
+    view = await export(nord, out)
+    assert (view.tally.expected, view.tally.done, view.complete) == (3, 1, False)
+    assert left_out(out) == [("1.2.3.2", "failed", "2")]

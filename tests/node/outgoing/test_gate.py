@@ -24,6 +24,7 @@ from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.protocol.messages import Chunk, WantChunks
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.corrections.patient_corrections import typed_values
+from meshpacs.node.export.archive_export import ArchiveExport
 from meshpacs.node.replication.disk_export import DiskExport
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.web.admin_api import admin_app
@@ -127,6 +128,10 @@ class Clinics:
                 pass
         return pydicom.dcmread(*self.folder.glob("out/*/*.dcm"))
 
+    async def archive_export(self):
+        await ArchiveExport(self.nord.service, self.folder / "all", (), verify=False).run(ignore)
+        return pydicom.dcmread(*self.folder.glob("all/PART0001/DICOM/*/*/IM*"))
+
     async def _by_link(self, path):
         async with trio.open_nursery() as nursery:
             clinic = Clinic(self.nord.service, Path(mkdtemp(dir=self.folder)), nursery)
@@ -206,6 +211,7 @@ WAYS_OUT = [
     ("zip", False, CORRECTED, (EXPORT, "")),
     ("tar", False, CORRECTED, (EXPORT, "")),
     ("folder_export", False, CORRECTED, (EXPORT, "")),
+    ("archive_export", False, CORRECTED, (EXPORT, "")),
     ("patient_export", False, CORRECTED, (EXPORT, "")),
     ("link_download", True, CORRECTED, (EXPORT, "")),
     ("link_metadata", True, CORRECTED, (ACCESSED, "")),

@@ -1,0 +1,81 @@
+"""`ImportedDecisions`: sends the tables of decisions among the paths of an import to the node."""
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+from pathlib import Path
+
+from meshpacs.cli.client import Client, NodeNotRunning
+from meshpacs.cli.output import Json, Lines, tally_lines
+from meshpacs.common.decision_rows import Decision, Kind, find_tables, read_decisions
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.tally import NotDone, Tally
+from meshpacs.node.core.home import Home
+from meshpacs.node.core.view_json import to_json
+
+AT_ONCE = 1_000
+"""Rows of one request."""
+
+
+class ImportedDecisions:
+    def __init__(self, home: Home, paths: Sequence[Path], issuer: str) -> None:
+        """Read all tables. Raises `LocalFault` for a bad one, before anything is imported."""
+        self._home, self._issuer = home, issuer
+        named = [each for each in paths if _is_table(each)]
+        self.other_paths = tuple(each for each in paths if each not in named)
+        self._named = [each.resolve() for each in named]
+        files = dict.fromkeys((*self._named, *find_tables(self.other_paths)))
+        self._tables = {file: read_decisions(file) for file in files}
+        self._done, self._not_done = Counter[Kind](), list[NotDone]()
+
+    def check(self) -> None:
+        """Raise `LocalFault` if images would join another person's, or if the node is stopped."""
+        for file, line, _, reason in self._posted({*Kind} if self.other_paths else (), check=True):
+            if reason:
+                raise LocalFault(f"Nothing was imported. {file}, line {line}: {reason}")
+
+    def send(self, *, holds: bool) -> None:
+        """Send the legal holds, which need their studies; or else the rest, which comes first."""
+        for file, line, row, reason in self._posted([e for e in Kind if (e is Kind.HOLD) == holds]):
+            if reason:
+                self._not_done.append(NotDone(row.study_uid, f"{file}, line {line}: {reason}"))
+            else:
+                self._done[row.decision] += 1
+
+    def _posted(
+        self, kinds: Collection[Kind], *, check: bool = False
+    ) -> Iterator[tuple[Path, int, Decision, str]]:
+        """Send the rows of these kinds; yield file, line, row and the node's reason of each."""
+        for file, table in self._tables.items():
+            lines = [line for line, row in table.items() if row.decision in kinds]
+            for first in range(0, len(lines), AT_ONCE):
+                some = lines[first : first + AT_ONCE]
+                reasons = self._post(file, [to_json(table[line]) for line in some], check=check)
+                for line, reason in zip(some, reasons, strict=True):
+                    yield file, line, table[line], reason
+
+    def _post(self, file: Path, rows: list[Json], *, check: bool) -> list[str]:
+        body = {"rows": rows, "issuer": self._issuer, "named": file in self._named, "check": check}
+        try:
+            answer = Client(self._home).post("/v1/import/decisions", body, answer_s=None)
+        except NodeNotRunning:
+            raise LocalFault(
+                f"Only a running node can take over the decisions in {file}.",
+                f"Start this node, and repeat the import: `{self._home.start_command}`.",
+            ) from None
+        return list(answer["reasons"])
+
+    def tally(self) -> Json:
+        expected = sum(map(len, self._tables.values()))
+        return dict(to_json(Tally.of(expected, self._done.total(), self._not_done, "decisions")))
+
+    def lines(self) -> Lines:
+        """Yield the closing count, and what was taken over."""
+        if any(self._tables.values()):
+            yield from tally_lines(self.tally(), "taken over")
+        if self._done:
+            yield f"Taken over: {', '.join(f'{kind} ({n})' for kind, n in self._done.items())}."
+
+
+def _is_table(path: Path) -> bool:
+    """Other CSV files, as in `import folder/*`, are skipped like any file that is not DICOM."""
+    return path.suffix.lower() == ".csv" and "decisions" in path.name.lower() and path.is_file()

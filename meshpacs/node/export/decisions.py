@@ -1,0 +1,331 @@
+"""`ExportedDecisions`: lists the owner's decisions for an export, and takes those of another over.
+
+Two clinics may give one Patient ID to two people, so a row names its patient, and never applies to
+an ID that is another person's here. A consent or a link lets studies out, so the table that comes
+with a folder, which may be anybody's CD, gives them only to new Patient IDs.
+"""
+
+import time
+from collections.abc import Collection, Iterator, Sequence
+from itertools import chain
+
+import trio
+
+from meshpacs.common.acting_user import acting_user
+from meshpacs.common.decision_rows import OF_PAIRS, OF_STUDIES, Decision, Kind
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component, replace
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.erasure.legal_holds import LegalHolds
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.patients.identity import Patients
+from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
+from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.restrictions.consents import Consents
+from meshpacs.node.restrictions.objections import Objections
+from meshpacs.node.restrictions.opt_outs import OptOuts
+from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.node.restrictions.unreleased import UnreleasedStudies
+from meshpacs.node.restrictions.views import Consent
+
+Exported = Sequence[StudyPatient]
+"""The patient of each exported study, with its `study_uid`."""
+
+INDIRECT = "The decision was made under a linked or former Patient ID."
+
+BY_NAME = "If the row is right, import the table by its name."
+
+OBJECTIONS = Kind.RESTRICTION, Kind.WITHDRAWAL, Kind.OPT_OUT
+
+
+class OtherPerson(LocalFault):
+    """The Patient ID of a row is another person's at this clinic."""
+
+
+class ExportedDecisions(Component):
+    _context: NodeContext
+    _ownership: Ownership
+    _restrictions: Restrictions
+    _opt_outs: OptOuts
+    _consents: Consents
+    _unreleased: UnreleasedStudies
+    _holds: LegalHolds
+    _patients: Patients
+    _audit: AuditLog
+
+    def __post_init__(self) -> None:
+        self._resolver, self._links = self._restrictions.resolver, self._patients.decisions
+
+    # ------------------------------------------------------------ export
+
+    async def rows(self, exported: Exported, *, every: bool) -> list[Decision]:
+        """The decisions about these studies and their patients; with `every` about all patients."""
+        short = self._resolver.shortened
+        by_study = {each.study_uid: each for each in exported}
+        by_id = {short(each.patient_id): each for each in exported if each.number}
+        rows = [
+            self._about(Kind.CONSENT, each.patient, each.date, each.by)
+            for each in await self._consents.all()
+        ]
+        rows += (
+            Decision(
+                Kind.HOLD, study_uid=e.study_uid, date=_day(e.at_us), by=e.name, reason=e.reason
+            )
+            for e in await self._holds.holds()
+            if e.study_uid in by_study
+        )
+        rows += await self._context.executor.read(lambda: [*self._other_rows(exported)])
+
+        def exported_as(number: str, issuer: str, study_uid: str) -> StudyPatient | None:
+            return by_id.get(short(PatientId(number, issuer))) or by_study.get(study_uid)
+
+        found = []
+        for row in rows:
+            one = exported_as(row.patient_id, row.issuer, row.study_uid)
+            other = exported_as(row.other_patient_id, row.other_issuer, row.other_study_uid)
+            if row.decision is Kind.REJECTION:  # it names two people
+                found += [row] if every or (one and other) else []
+            elif one and row.patient_id and row.decision is not Kind.LINK:
+                uid, name, born = row.study_uid or one.study_uid, one.patient_name, one.birth_date
+                found.append(replace(row, study_uid=uid, patient_name=name, birth_date=born))
+            elif every or one or other:
+                found.append(row)
+        return sorted(found, key=lambda row: [*Kind].index(row.decision))
+
+    def _other_rows(self, exported: Exported) -> Iterator[Decision]:
+        yield from self._objections(self._restrictions, Kind.RESTRICTION, exported)
+        yield from self._objections(self._opt_outs, Kind.OPT_OUT, exported)
+        lacking = self._consents.lacking()
+        for each in exported:
+            if each.study_uid in self._unreleased:
+                yield Decision(Kind.UNRELEASED, study_uid=each.study_uid)
+            if each.study_uid in lacking:
+                row = self._about(Kind.NO_CONSENT, each.patient_id, "", "")
+                yield replace(row, study_uid=each.study_uid)
+        for kind, links in zip(OF_PAIRS, (self._links.all(), self._links.rejected()), strict=True):
+            for link in links:
+                ids = link.first, link.second
+                one, other = link.patients or (
+                    StudyPatient(e.number, e.issuer, "", "") for e in ids
+                )
+                yield Decision(
+                    kind, one.number, one.issuer, self._implied(one.issuer, other.issuer),
+                    one.study_uid, _day(link.at_us), link.by, "", one.patient_name, one.birth_date,
+                    other.number, other.issuer, other.patient_name, other.birth_date,
+                    other.study_uid,
+                )  # fmt: skip
+
+    def _objections(self, part: Objections, kind: Kind, exported: Exported) -> Iterator[Decision]:
+        """The listed objections, and one for each further Patient ID whose studies they cover."""
+        rows: dict[PatientId, Decision] = {}
+        for each in part.entries():
+            named = Kind.WITHDRAWAL if each.is_withdrawal else kind
+            rows[each.patient] = self._about(named, each.patient, _day(each.at_us), each.by)
+        covered, listed = part.studies(), {(e.patient_id, e.issuer) for e in rows.values()}
+        yield from rows.values()
+        for uid, number, issuer in ((e.study_uid, e.number, e.issuer) for e in exported):
+            if uid in covered and (number, issuer) not in listed:
+                listed.update([(number, issuer)] if number else ())
+                first = rows.get(covered[uid], Decision(kind))
+                row = self._about(first.decision, PatientId(number, issuer), first.date, first.by)
+                if number:
+                    yield replace(row, study_uid=uid, reason=INDIRECT)
+                else:  # only the study can be named
+                    yield Decision(Kind.UNRELEASED, study_uid=uid, reason=f"A linked {kind}.")
+
+    def _about(self, kind: Kind, patient: PatientId, date: str, by: str) -> Decision:
+        issuer = self._resolver.with_issuer(patient, self._context.node).issuer
+        return Decision(kind, patient.number, issuer, self._implied(issuer), date=date, by=by)
+
+    def _implied(self, *issuers: str) -> str:
+        """Those of these issuers that are this clinic's or a predecessor's."""
+        members = self._context.roster.issuers
+        ours = {issuer for node, issuer in members.items() if self._ownership.is_ours(node)}
+        ours.update(each for each in issuers if self._resolver.is_issued_here(PatientId("", each)))
+        return "\\".join(sorted(ours.intersection(issuers) - {""}))
+
+    async def stays_inside(self, patient: PatientId) -> bool:
+        """Whether a study of this patient would be restricted, or lack a required consent."""
+        if await self._restrictions.covering(patient):
+            return True
+        read = self._context.executor.read
+        return self._consents.is_required and not await read(self._consents.of, patient)
+
+    # ------------------------------------------------------------ import
+
+    async def other_people(self, rows: Sequence[Decision], issuer: str) -> list[str]:
+        """For each row, a message if its Patient ID is another person's here. Changes nothing."""
+        faults = await self._context.executor.read(self._faults, rows, issuer, True)
+        return [str(each) if isinstance(each, OtherPerson) else "" for each in faults]
+
+    async def take_over(
+        self, rows: Sequence[Decision], issuer: str, *, is_named: bool
+    ) -> list[str]:
+        """Apply rows, also repeatedly. Returns for each why it was not applied, or else nothing.
+
+        `issuer` is the one that the imported images get if they name none. `is_named`: a user has
+        named the table itself. Legal holds need their studies; all else must come before those.
+
+        Raises:
+            LocalFault: a row is incomplete, or there would be too many objections.
+        """
+        read, consents = self._context.executor.read, list[Consent]()
+        faults = await read(self._faults, rows, issuer, is_named)
+        valid = [row for row, fault in zip(rows, faults, strict=True) if fault is None]
+        for kind in OBJECTIONS:
+            ids = {e for row in valid if row.decision is kind for e in self._ids(row, issuer)}
+            if new := ids - self._listed(kind):
+                await self._part(kind).add(new, is_withdrawal=kind is Kind.WITHDRAWAL)
+        objected = self._consents.objected()
+        for at, row in enumerate(rows):
+            try:
+                if faults[at] is None and row.decision is Kind.CONSENT:
+                    consents += await read(self._consents_of, row, issuer, objected)
+                elif faults[at] is None and row.decision in OF_PAIRS:
+                    await self._decide(row, issuer)
+                elif faults[at] is None and row.decision in OF_STUDIES:
+                    await self._keep_study(row)
+            except LocalFault as fault:
+                faults[at] = fault
+        await self._consents.adopt(consents, ())
+        for each in consents:
+            self._audit.note(Event.CHANGED, patient=each.patient, detail="consent taken over")
+        return [str(each or "") for each in faults]
+
+    def _part(self, kind: Kind) -> Objections:
+        return self._opt_outs if kind is Kind.OPT_OUT else self._restrictions
+
+    def _listed(self, kind: Kind) -> set[PatientId]:
+        entries = self._part(kind).entries()
+        return {e.patient for e in entries if kind is Kind.WITHDRAWAL or not e.is_withdrawal}
+
+    def _ids(self, row: Decision, issuer: str) -> set[PatientId]:
+        """The IDs that the patient's images have here: some files may name their issuer."""
+        issuers = {row.issuer or issuer, _issuer_here(row, row.issuer, issuer)}
+        ids = {self._resolver.shortened(PatientId(row.patient_id, each)) for each in issuers}
+        of_any = {PatientId(row.patient_id, "")}  # an objection without an issuer covers all
+        return of_any if row.decision in OBJECTIONS and of_any <= ids else ids
+
+    def _pair(self, row: Decision, issuer: str) -> tuple[StudyPatient, StudyPatient]:
+        issuer = issuer or self._context.config.config.issuer
+        return StudyPatient(
+            row.patient_id, _issuer_here(row, row.issuer, issuer), row.patient_name,
+            row.birth_date, row.study_uid,
+        ), StudyPatient(
+            row.other_patient_id, _issuer_here(row, row.other_issuer, issuer),
+            row.other_patient_name, row.other_birth_date, row.other_study_uid,
+        )  # fmt: skip
+
+    def _decided(self, pair: Collection[StudyPatient]) -> Kind | None:
+        """What staff have decided here about two patients."""
+        for kind, links in zip(OF_PAIRS, (self._links.all(), self._links.rejected()), strict=True):
+            if any(
+                {e.first, e.second} == {one.patient_id for one in pair}
+                and all(one.number or one in (e.patients or ()) for one in pair)
+                and (e.first != e.second or {*(e.patients or ())} == {*pair})
+                for e in links
+            ):
+                return kind
+        return None
+
+    def _faults(
+        self, rows: Sequence[Decision], issuer: str, is_named: bool
+    ) -> list[LocalFault | None]:
+        """For each row, why its patient is in doubt. Rows that change nothing pass."""
+        listed, faults = {kind: self._listed(kind) for kind in OBJECTIONS}, []
+        for row in rows:
+            row.check()
+            kind, ids = row.decision, self._ids(row, issuer)
+            if kind in OBJECTIONS:
+                ids -= listed[kind]
+            elif kind is Kind.CONSENT:
+                ids = {each for each in ids if not self._consents.of(each)}
+            elif not (kind is Kind.NO_CONSENT and self._gets_own_consent(row)):
+                ids = set()
+            name, born = row.patient_name, row.birth_date
+            patients = [StudyPatient(e.number, e.issuer, name, born) for e in sorted(ids)]
+            if kind in OF_PAIRS and not self._decided(pair := self._pair(row, issuer)):
+                patients = [*pair]
+            found = [self._fault(row, each, is_named=is_named) for each in patients]
+            faults.append(next(filter(None, found), None))
+        return faults
+
+    def _gets_own_consent(self, row: Decision) -> bool:
+        """Whether this clinic's consent for the row's Patient ID will decide about its study."""
+        is_absent = self._context.archive.absent_studies([row.study_uid])
+        return bool(row.patient_id and self._consents.is_required and is_absent)
+
+    def _fault(self, row: Decision, patient: StudyPatient, *, is_named: bool) -> LocalFault | None:
+        short, is_objection = self._resolver.shortened, row.decision in OBJECTIONS
+        studies = {
+            each.study_uid
+            for each in self._resolver.owned({patient.number} - {""})
+            if short(each.patient) == short(patient.patient_id)
+            or (is_objection and not patient.issuer)
+        }
+        found = self._context.archive.study_patients(studies or {patient.study_uid})
+        records = chain.from_iterable(each.records for each in found.values())
+        here = [each for each in map(patient_in, records) if each.number == patient.number]
+        is_described = patient.patient_name or patient.birth_date or row.study_uid
+        if is_described and not all(are_same_at_one_issuer(each, patient) for each in here):
+            return OtherPerson(
+                f"At this clinic, Patient ID {patient.number} has another name and birth date.",
+                "Import the patients of another clinic with --issuer NAME. If it is the same "
+                "person, correct patient_name in the table.",
+            )
+        only_keeps_inside = is_described and row.decision in (*OBJECTIONS, Kind.NO_CONSENT)
+        if (studies or here) and not (is_named or only_keeps_inside):
+            return LocalFault("This clinic has studies of that Patient ID already.", BY_NAME)
+        if row.decision is Kind.CONSENT and not (is_named or row.study_uid):
+            return LocalFault("The export has no study with that Patient ID.", BY_NAME)
+        return None
+
+    def _consents_of(self, row: Decision, issuer: str, objected: Collection[str]) -> list[Consent]:
+        day = self._consents.checked_day(row.date)
+        new = [each for each in self._ids(row, issuer) if not self._consents.of(each)]
+        if new and row.patient_id in objected:
+            raise LocalFault(
+                "A patient with this ID is or was restricted here.",
+                "If the consent is newer, record it with `meshpacs patient consent`.",
+            )
+        by, now_us = row.by or acting_user().name, self._context.clock.wall()
+        return [Consent(each, by, now_us, day) for each in sorted(new)]
+
+    async def _decide(self, row: Decision, issuer: str) -> None:
+        pair, by = self._pair(row, issuer), row.by or acting_user().name
+        decided = await self._context.executor.read(self._decided, pair)
+        if decided is None:
+            await self._patients.keep_decision(*pair, by, same=row.decision is Kind.LINK)
+        elif decided is not row.decision:
+            raise LocalFault(
+                "Staff have decided the opposite here.", "See `meshpacs patient links`."
+            )
+
+    async def _keep_study(self, row: Decision) -> None:
+        uid, executor = row.study_uid, self._context.executor
+        if row.decision is Kind.HOLD:
+            if not self._holds.is_held(uid):
+                await self._holds.hold(uid, row.reason or "taken over from an export")
+            return
+        if uid in self._unreleased or (
+            row.decision is Kind.NO_CONSENT and self._consents.is_required
+        ):
+            return
+        if not await executor.read(executor.archive.absent_studies, [uid]):
+            raise LocalFault(
+                "The study is here already, and is released.",
+                "To keep it inside, use `meshpacs restrict PATIENT_ID`.",
+            )
+        await trio.to_thread.run_sync(self._unreleased.add, uid)
+
+
+def _issuer_here(row: Decision, named: str, default: str) -> str:
+    return default if not named or named in row.implied_issuers.split("\\") else named
+
+
+def _day(at_us: Micros) -> str:
+    return time.strftime("%Y-%m-%d", time.localtime(at_us // SECOND))
