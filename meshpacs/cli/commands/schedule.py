@@ -15,7 +15,6 @@ from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import BIRTH_DATE, DAY, DAY_AHEAD, MODALITY, TIME
 from meshpacs.cli.wording import iso_day, plural
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 from meshpacs.typed.modalities import unusual_modality
@@ -157,6 +156,8 @@ def _priors(examination: dict[str, Any]) -> str:
 
 def _possible_priors(examinations: list[dict[str, Any]]) -> Lines:
     """List the studies of similar patients under their own names, and the silent clinics."""
+    from meshpacs.common.patient_id import PatientId
+
     timelines = [(each, each["timeline"]) for each in examinations if each.get("timeline")]
     table = Table(
         "For", "Possibly the same patient", "Born", "Patient ID", "Study", "Held by", "UID"
