@@ -220,6 +220,7 @@ class PatientCheck(Component):
         found, _ = await self._differences(uid, listed)
         if found.values and await self._is_decided_here(store, uid, listed):
             finding = Finding.CORRECTED
+            await store.remark(uid, Remark.KEPT, found.detail, _checksum(uid, listed))
         elif found.values or (found.has_other_id and uid in self._unreleased):
             finding = Finding.OTHER_PATIENT
         else:

@@ -71,6 +71,8 @@ async def test_a_listed_name_is_a_correction_and_its_undoing_lasts(nord, pacs):
     assert b"Neu" not in b"".join(e.read_bytes() for e in nord.home.folder.glob("migration.*"))
 
     await nord.service.patient_corrections.correct("1.1", "", None, confirmed=True)
+    await verified(migration)
+    assert (await migration.view()).remarks == {"patient_kept": 1}
     pacs.add("1.1", first=3)
     assert (await migrate(migration)).remarks == {"patient_kept": 1}
     assert await found(nord, "PatientName=Muster*") == ["1.1"]
