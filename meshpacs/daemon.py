@@ -273,7 +273,7 @@ async def _source(
 ) -> Source:
     """The source of a migration."""
     if settings.is_web:
-        return WebSource(settings)
+        return await trio.to_thread.run_sync(WebSource, settings, config.config.ca)
     await registry.refresh()  # the AE may have been added a moment ago
     return AeSource(
         settings,

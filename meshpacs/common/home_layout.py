@@ -157,6 +157,7 @@ class HomeLayout:
     s3_restored = HomeFile("s3/restored", "mark: the folder was not taken over yet", NO, UNREAD)
     s3_credentials = HomeFile("s3/credentials.json", "the credentials for S3", KEPT, FAILS)
     s3_address = HomeFile("s3/bucket.json", "the bucket that has the images", KEPT, FAILS)
+    s3_trusted = HomeFile("s3/trusted.pem", "the public authorities and `archive.ca`", YES, ANEW)
     s3_compare = HomeFile("s3/compare", "mark: the index and the bucket may differ", YES, UNREAD)
 
     # ------------------------------------------------------------ decisions about patients

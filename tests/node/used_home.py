@@ -117,6 +117,7 @@ def _use_commands(home, config, folder):
     s3.enter_key(s3.key(create=True))
     s3.keep_credentials(Credentials("id", "secret"))
     s3.keep_address(BucketAddress())  # as after `s3 move --back`
+    s3.trust(str(home.authority))
     s3.claim(_AnyBucket())
     s3.needs_comparison = True
 

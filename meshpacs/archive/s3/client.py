@@ -7,6 +7,7 @@ tells a fault of that object (`ObjectUnavailable`) from one of the store.
 
 import base64
 import hashlib
+import os
 import secrets
 import time
 from collections.abc import Iterable, Iterator
@@ -14,7 +15,9 @@ from contextlib import contextmanager, suppress
 from datetime import datetime
 from itertools import chain
 from math import inf
+from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from meshpacs.archive.s3 import faults
 from meshpacs.archive.s3.location import Location
@@ -45,11 +48,28 @@ class Credentials(Frozen):
     secret_key: str = ""
 
 
+def default_authorities() -> str:
+    """The certificates that boto3 trusts by itself, as PEM."""
+    with suppress(ImportError, OSError):
+        from botocore.httpsession import get_cert_path
+
+        named = os.environ.get("AWS_CA_BUNDLE") or os.environ.get("REQUESTS_CA_BUNDLE")
+        return Path(get_cert_path(named or True)).read_text("ascii", "ignore")
+    return ""
+
+
 class S3Client:
     """One folder of a bucket."""
 
-    def __init__(self, location: Location, folder: str, region: str, login: Credentials) -> None:
-        """Create the client without sending a request.
+    def __init__(
+        self,
+        location: Location,
+        folder: str,
+        region: str,
+        login: Credentials,
+        trusted: Path | None = None,
+    ) -> None:
+        """Create the client without sending a request. `trusted` replaces boto3's authorities.
 
         Raises:
             LocalFault: boto3 is not installed, or refuses the settings.
@@ -76,7 +96,12 @@ class S3Client:
             session = boto3.Session(
                 login.access_key or None, login.secret_key or None, region_name=region or None
             )
-            self._s3 = session.client("s3", endpoint_url=location.endpoint or None, config=config)
+            self._s3 = session.client(
+                "s3",
+                endpoint_url=location.endpoint or None,
+                config=config,
+                verify=trusted and str(trusted),
+            )
         except (BotoCoreError, ValueError) as error:
             raise LocalFault("The settings of S3 cannot be used: {error}").format(
                 error=error
@@ -98,7 +123,7 @@ class S3Client:
         except ClientError as error:
             raise faults.refusal(error.response) from error
         except (BotoCoreError, HTTPError, OSError, ResponseParserError, KeyError) as error:
-            fault = faults.no_answer(error)
+            fault = faults.no_answer(error, urlsplit(self._s3.meta.endpoint_url).netloc)
             if not isinstance(fault, faults.Unexplained):
                 self._pause(fault)
             raise fault from error

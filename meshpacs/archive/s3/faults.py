@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from email.utils import mktime_tz, parsedate_tz
 from typing import Any
 
+from meshpacs.common.authorities import tls_failure
 from meshpacs.common.disk import (
     BucketUnavailable,
     ObjectInColdStorage,
@@ -92,15 +93,19 @@ def _refusal(code: str, status: int, message: str, skew_s: float) -> BucketUnava
     return Unexplained(fault.what, fault.mend) if is_unexplained else fault
 
 
-def no_answer(error: Exception) -> BucketUnavailable:
+def no_answer(error: Exception, server: str) -> BucketUnavailable:
     """The fault for a request that got no complete answer."""
     from botocore import exceptions
 
+    if failure := tls_failure(error, server):
+        return BucketUnavailable(failure.what, failure.mend)
+    if isinstance(error, exceptions.NoCredentialsError):
+        return BucketUnavailable("The node has no credentials for S3.", NEW_CREDENTIALS)
     fault = BucketUnavailable(
         "The S3 store cannot be reached ({name}).",
         "Check the internet connection, archive.s3, and the store's state.",
     ).format(name=type(error).__name__)
-    is_unconnected = isinstance(error, exceptions.ConnectionError | exceptions.NoCredentialsError)
+    is_unconnected = isinstance(error, exceptions.ConnectionError)
     return fault if is_unconnected else Unexplained(fault.what, fault.mend)
 
 

@@ -11,9 +11,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from meshpacs.archive.s3.bucket import Bucket
-from meshpacs.archive.s3.client import Credentials, S3Client
+from meshpacs.archive.s3.client import Credentials, S3Client, default_authorities
 from meshpacs.archive.s3.encryption import KEY_BYTES, BucketKey
 from meshpacs.archive.s3.location import Location
+from meshpacs.common.authorities import read_authorities
 from meshpacs.common.disk import disk_faults, make_folder, read_secret, write_secret
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.home_layout import HomeLayout
@@ -121,6 +122,26 @@ class S3Files(HomeLayout):
             make_folder(self._folder)
         self._credentials.write(login)
 
+    @property
+    def trusted(self) -> Path | None:
+        """The file of the authorities for the store, if `archive.ca` adds to the public ones."""
+        return self.s3_trusted if self.s3_trusted.exists() else None
+
+    def trust(self, ca: str) -> None:
+        """Follow the setting `archive.ca`. boto3 takes only one file, with all authorities.
+
+        Raises:
+            LocalFault: its file has no certificate.
+        """
+        if not ca:
+            self._remove(self.s3_trusted)
+            return
+        text = f"{default_authorities()}\n{read_authorities(ca, 'archive.ca')}"
+        with suppress(OSError):
+            if self.s3_trusted.read_bytes() == text.encode():
+                return
+        self._write(self.s3_trusted, text)
+
     def address(self) -> BucketAddress:
         """The bucket that has images of this archive. It stays until all have come back."""
         return self._address.read()
@@ -173,5 +194,5 @@ class S3Files(HomeLayout):
             LocalFault: the extra `s3` or the key is missing.
         """
         key, login = key or self.key(), login or self.credentials()
-        client = S3Client(Location.parse(address.url), key.fingerprint, address.region, login)
-        return Bucket(client, key)
+        location = Location.parse(address.url)
+        return Bucket(S3Client(location, key.fingerprint, address.region, login, self.trusted), key)

@@ -14,7 +14,6 @@ from meshpacs.archive.index.database import S3_SCHEMA_VERSION, SCHEMA_VERSION, I
 from meshpacs.archive.index.reader import find_content, is_uploaded, losses, not_done
 from meshpacs.archive.s3 import local_files
 from meshpacs.archive.s3.bucket import Bucket, ObjectLost, object_id
-from meshpacs.archive.s3.client import Credentials
 from meshpacs.archive.s3.comparison import compare_bucket
 from meshpacs.archive.s3.downloads import Downloads
 from meshpacs.archive.s3.encryption import ObjectId
@@ -51,7 +50,7 @@ class S3Storage:
         self._hidden = hidden
         self._contents = contents
         self._files = files
-        self._connected: tuple[BucketAddress, Credentials, Bucket] | None = None
+        self._connected: tuple[BucketAddress, object, Bucket] | None = None
         self._connecting = Lock()
         self._downloads = Downloads(storage, self._bucket)
         self._transfers = Transfers(
@@ -108,8 +107,9 @@ class S3Storage:
                     )
                 try:
                     login = self.files.credentials()
-                    if self._connected is None or self._connected[:2] != (address, login):
-                        self._connected = address, login, self.files.bucket(address, login=login)
+                    access = login, self.files.trusted
+                    if self._connected is None or self._connected[:2] != (address, access):
+                        self._connected = address, access, self.files.bucket(address, login=login)
                         self._comparison, self._has_aborted = None, False
                 except LocalFault as fault:
                     raise BucketUnavailable(fault.what, fault.mend) from fault

@@ -201,6 +201,11 @@ class Config(Frozen):
         "archive.s3_backup", "false",
         "Whether backups also have the images that are in the bucket.",
     )] = True
+    ca: Annotated[str, Setting(
+        "archive.ca", '"/etc/ssl/clinic-ca.pem"',
+        "The absolute path of further certificates to trust for the S3 store and for the DICOMweb "
+        "source of a migration.",
+    )] = ""
     default_charset: Annotated[str, Setting(
         "archive.default_charset", '"ISO_IR 192"',
         "The character set of new instances and queries that declare none (PS3.3 C.12.1.1.2).",

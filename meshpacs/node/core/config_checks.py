@@ -249,10 +249,11 @@ def _check_notify(file: str, config: Config) -> None:
             raise LocalFault(
                 "{file}: {key} is not a usable address.", joined(see_example(key), hint)
             ).format(file=file, key=key)
-    if config.notify_ca and not Path(config.notify_ca).is_absolute():
-        raise LocalFault(
-            "{file}: notify.ca is not an absolute path.", see_example("notify.ca")
-        ).format(file=file)
+    for key, path in {"notify.ca": config.notify_ca, "archive.ca": config.ca}.items():
+        if path and not Path(path).is_absolute():
+            raise LocalFault("{file}: {key} is not an absolute path.", see_example(key)).format(
+                file=file, key=key
+            )
 
 
 def _check_sharing(file: str, config: Config) -> None:

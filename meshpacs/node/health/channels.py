@@ -18,7 +18,8 @@ import msgspec
 
 from meshpacs import __version__
 from meshpacs.common.addresses import is_loopback
-from meshpacs.common.errors import Unavailable
+from meshpacs.common.authorities import client_context
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Problem
 from meshpacs.node.core.config import Config, WebhookFormat, mail_server
@@ -55,15 +56,10 @@ def _subject(config: Config, new: Sequence[Problem], over: Sequence[Problem]) ->
 
 
 def _tls(config: Config) -> ssl.SSLContext:
-    context = ssl.create_default_context()
-    if config.notify_ca:
-        try:
-            context.load_verify_locations(config.notify_ca)
-        except OSError as error:
-            raise Unavailable(
-                "{ca} has no readable certificate.", "Check notify.ca in config.toml."
-            ).format(ca=config.notify_ca) from error
-    return context
+    try:
+        return client_context(config.notify_ca, "notify.ca")
+    except LocalFault as fault:
+        raise Unavailable(fault.what, fault.mend) from fault
 
 
 def _reason(code: int, words: bytes | str, secrets: Iterable[str | None]) -> str:

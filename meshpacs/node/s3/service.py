@@ -9,7 +9,7 @@ import trio
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.archive.s3.home_files import BucketAddress
 from meshpacs.archive.s3.storage import Backlog
-from meshpacs.common.errors import MeshError
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import GIB, MIB
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
@@ -105,6 +105,7 @@ class S3Service:
         self._yield_s = LONGEST_PAUSE_S
         config, began_s, is_busy = self._context.config.config, trio.current_time(), False
         if config.s3 or self._s3.is_on:
+            await _in_thread(self._trust, config.ca)
             is_busy = await _in_thread(self._s3.step, BucketAddress(config.s3, config.s3_region))
         if self._s3.is_on and (self._present_fault or began_s > self._checked_s + CHECK_S):
             await _in_thread(self._s3.check_bucket)
@@ -113,6 +114,13 @@ class S3Service:
             return LOOK_S
         self._yield_s = min(PAUSE * (trio.current_time() - began_s), LONGEST_PAUSE_S)
         return 0.0
+
+    def _trust(self, ca: str) -> None:
+        try:
+            self._s3.files.trust(ca)
+        except LocalFault:
+            if self._s3.files.trusted is None:  # a restored host may have only the home's copy
+                raise
 
     async def _keep_cache(self) -> float:
         began_s = trio.current_time()

@@ -43,6 +43,7 @@ class S3Setup:
         Location.parse(url)
         address = BucketAddress(url, config.s3_region if region is None else region)
         credentials = files.credentials() if login is None else Credentials(*login)
+        files.trust(config.ca)
         bucket = files.bucket(address, files.key(create=True), credentials)
         writer, is_in_use = bucket.writer(), bool(files.address().url)
         takes_over = writer is not None and (take_over or files.s3_key_entered.exists())

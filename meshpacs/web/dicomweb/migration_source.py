@@ -17,6 +17,7 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 import trio
 
+from meshpacs.common.authorities import client_context, tls_failure
 from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.limits import MAX_MIGRATION_MATCHES, MAX_MIGRATION_PAGE_BYTES, MIB
 from meshpacs.common.phrases import phrase
@@ -41,11 +42,6 @@ AS_STORED = 'multipart/related; type="application/dicom"; transfer-syntax=*'
 
 CHECK_ADDRESS = "Check the address. It ends before /studies."
 
-CHECK_CERTIFICATE = (
-    "Use the host name in its certificate. For an authority of your own, start the node with "
-    "SSL_CERT_FILE."
-)
-
 TEMPORARY = frozenset({429, 502, 503})
 """HTTP statuses of temporary failures, which are not the request's fault."""
 
@@ -55,10 +51,11 @@ class WebSource:
 
     methods: tuple[str, ...] = ("wado",)
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, ca: str = "") -> None:
+        """`ca` is the value of `archive.ca`. Raises `LocalFault` if it cannot be read."""
         self._settings = settings
         is_secure = urlsplit(settings.source).scheme == "https"
-        self._tls = ssl.create_default_context() if is_secure else None
+        self._tls = client_context(ca, "archive.ca") if is_secure else None
         self._pages = list(PAGES)
 
     @asynccontextmanager
@@ -102,12 +99,12 @@ class _Session:
             return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
         except (OSError, HTTPException) as error:
             self.close()
-            cause = getattr(error, "verify_message", "") or getattr(error, "strerror", "")
+            if failure := tls_failure(error, self._address.netloc):
+                raise failure from error
+            cause = getattr(error, "strerror", "")
             raise Unavailable(
                 "The connection to {netloc} has failed: {cause}.",
-                CHECK_CERTIFICATE
-                if isinstance(error, ssl.SSLCertVerificationError)
-                else "Check that it is on and that no firewall blocks the port.",
+                "Check that it is on and that no firewall blocks the port.",
             ).format(
                 netloc=self._address.netloc, cause=(cause or type(error).__name__).rstrip(".")
             ) from error

@@ -147,6 +147,7 @@ def test_every_key_of_the_file_takes_effect():
         shared_for=("Ost",),
         default_charset="ISO_IR 144",
         keep_free_mib=77,
+        ca="/etc/ssl/clinic-ca.pem",
         check_days=30,
         corrections=CorrectionPolicy.ASK,
         search_text=False,

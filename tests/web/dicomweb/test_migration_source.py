@@ -2,6 +2,7 @@
 
 import json
 import random
+import ssl
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
@@ -9,8 +10,9 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.dataset.attributes import PATIENT_NAME, STUDY_INSTANCE_UID, Level
+from meshpacs.dicom.x509_certificates import make_authority, make_certificate
 from meshpacs.node.incoming.receiver import InstanceReceiver, open_temporary_archive
 from meshpacs.node.migration.settings import Settings
 from meshpacs.node.migration.source import Part
@@ -43,9 +45,25 @@ def server():
         server.shutdown()
 
 
-async def find(server, **settings):
-    async with WebSource(Settings(server.address, **settings)).session() as session:
+async def find(server, ca="", **settings):
+    async with WebSource(Settings(server.address, **settings), ca).session() as session:
         return await session.find(Level.STUDY, {STUDY_INSTANCE_UID: ""})
+
+
+@pytest.mark.expensive
+async def test_a_private_authority_is_named_and_trusted_by_the_setting(server, tmp_path):
+    server.address = server.address.replace("http", "https")
+    own = make_certificate(authority := make_authority("Clinic"), "pacs", ["127.0.0.1"])
+    (tmp_path / "own.pem").write_bytes(own.key + own.certificate)
+    (tmp_path / "ca.pem").write_bytes(authority.certificate)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(tmp_path / "own.pem")
+    accept = server.get_request
+    server.get_request = lambda: (tls.wrap_socket(accept()[0], server_side=True), ("", 0))
+    server.answer = lambda _: (204, {}, b"")
+    with pytest.raises(Unavailable, match=r"does not know\..*archive\.ca"):
+        await find(server)
+    assert not (await find(server, str(tmp_path / "ca.pem"))).refusal
 
 
 @pytest.mark.parametrize(("pages", "found"), [(True, 25), (False, 10)])

@@ -1,0 +1,81 @@
+"""Private certificate authorities for outgoing HTTPS, and the causes of a refused certificate."""
+
+import re
+import ssl
+from pathlib import Path
+
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.text_files import decoded, read_bytes
+
+PEM = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
+
+UNKNOWN_AUTHORITY = 2, 18, 19, 20, 21
+NOT_YET_VALID, EXPIRED = 9, 10
+OTHER_HOST = 62, 64
+"""OpenSSL's X509_V_ERR codes."""
+
+
+def read_authorities(file: str, key: str) -> str:
+    """The certificates of a PEM or DER file as PEM, without anything else that it has.
+
+    Raises:
+        LocalFault: it has none. The error names the setting `key`.
+    """
+    try:
+        raw = read_bytes(Path(file))
+        if b"-----BEGIN" in raw.replace(b"\0", b""):  # also in UTF-16
+            text = "\n".join(PEM.findall(decoded(raw, file))).replace("\r", "") + "\n"
+        else:
+            text = ssl.DER_cert_to_PEM_cert(raw)
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=text)
+    except (LocalFault, OSError, ValueError, TypeError) as error:
+        raise LocalFault("{ca} has no readable certificate.", "Check {key} in config.toml.").format(
+            ca=file, key=key
+        ) from error
+    return text
+
+
+def client_context(file: str, key: str) -> ssl.SSLContext:
+    """A context that trusts the system's authorities, and those of `file` unless it is empty."""
+    context = ssl.create_default_context()
+    if file:
+        context.load_verify_locations(cadata=read_authorities(file, key))
+    return context
+
+
+def tls_failure(error: BaseException | None, server: str) -> MeshError | None:
+    """Cause and remedy, if an error stems from a TLS handshake. The setting is `archive.ca`."""
+    # urllib3 compares the host names itself, and has an error of its own for that.
+    while error and not isinstance(error, ssl.SSLError) and not _is_of_urllib3(error):
+        error = error.__cause__ or error.__context__
+    code = getattr(error, "verify_code", None)
+    if getattr(error, "reason", "") == "WRONG_VERSION_NUMBER":
+        return Unavailable(
+            "{server} does not speak TLS.",
+            "Check the port, and whether the address begins with http:// or https://.",
+        ).format(server=server)
+    if code in OTHER_HOST or _is_of_urllib3(error):
+        return Unavailable(
+            "The certificate of {server} is for another host name.",
+            "Use the host name in its certificate.",
+        ).format(server=server)
+    if code in UNKNOWN_AUTHORITY:
+        return Unavailable(
+            "The certificate of {server} is from an authority that this node does not know.",
+            "If it is your own, run `meshpacs config set archive.ca=FILE` with its certificate.",
+        ).format(server=server)
+    if code in (NOT_YET_VALID, EXPIRED):
+        return Unavailable(
+            "By this host's clock, the certificate of {server} has expired or is not valid yet.",
+            "Set the clock if it is wrong. Otherwise renew the certificate.",
+        ).format(server=server)
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return Unavailable(
+            "The certificate of {server} is refused: {cause}.",
+            "Have the server's certificate replaced.",
+        ).format(server=server, cause=error.verify_message.rstrip("."))
+    return None
+
+
+def _is_of_urllib3(error: BaseException | None) -> bool:
+    return type(error).__name__ == "CertificateError"
