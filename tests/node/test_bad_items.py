@@ -2,7 +2,7 @@
 
 import errno
 import shutil
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import cache, partial
 from pathlib import Path
 
@@ -448,6 +448,18 @@ async def test_a_portable_disk_names_a_study_that_lacks_a_lost_image(site):
     while not (view := await copies.export_to_disk(folder, "Sued", ignore)).studies:
         await trio.sleep(0.02)  # replication notes the loss
     assert [(row.study_uid, row.is_fault) for row in view.tally.not_done] == [(BAD[0], True)]
+
+
+@pytest.mark.parametrize("place", ["disk unreadable"])
+async def test_the_index_of_a_patient_export_says_that_an_image_is_missing(site):
+    node, shown = await site.start(), []
+    values = {"PatientID": "4711", "PatientName": "Muster^Eva"}
+    second = instance("1.2.9", study=BAD[0], series=f"{BAD[0]}.1", **values)
+    await node.take_in(site.folder / "second", {"1": second})
+    site.spoil()
+    medium = await node.service.exports.for_patient(BAD[:1])
+    await medium.write(lambda *_: nullcontext(ignore), lambda studies: shown.extend(studies) or "")
+    assert [each.missing for each in shown] == [1]
 
 
 @pytest.mark.parametrize("place", ["bucket unreadable"])

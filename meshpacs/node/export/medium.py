@@ -137,7 +137,7 @@ class Medium:
         )  # fmt: skip
         name, number, born, date, time, description = (text_in(first, each) for each in described)
         view = ExportedStudy(
-            study.uid, name, number, born, date, time, description, selected.missing
+            study.uid, name, number, born, date, time, description, selected.lacking
         )
         self._studies.append(view)
         study_record = record("STUDY", first, len(self._studies))
