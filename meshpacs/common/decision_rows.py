@@ -28,11 +28,13 @@ class Kind(StrEnum):
     REJECTION = "rejected match"
     HOLD = "legal hold"
     UNRELEASED = "unreleased"
+    UNDECIDED = "patient undecided"
+    """An unreleased study that a release of all leaves out."""
     NO_CONSENT = "no consent"
     """A study of a clinic that requires consents."""
 
 
-OF_STUDIES = Kind.HOLD, Kind.UNRELEASED, Kind.NO_CONSENT
+OF_STUDIES = Kind.HOLD, Kind.UNRELEASED, Kind.UNDECIDED, Kind.NO_CONSENT
 
 OF_PAIRS = Kind.LINK, Kind.REJECTION
 

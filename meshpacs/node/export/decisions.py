@@ -29,7 +29,7 @@ from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.objections import Objections
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions
-from meshpacs.node.restrictions.unreleased import UnreleasedStudies
+from meshpacs.node.restrictions.unreleased import UnreleasedStudies, Wait
 from meshpacs.node.restrictions.views import Consent
 
 Exported = Sequence[StudyPatient]
@@ -102,7 +102,9 @@ class ExportedDecisions(Component):
         lacking = self._consents.lacking()
         for each in exported:
             if each.study_uid in self._unreleased:
-                yield Decision(Kind.UNRELEASED, study_uid=each.study_uid)
+                waits = self._unreleased.waits.get(each.study_uid) not in (None, Wait.NOTHING)
+                kind = Kind.UNDECIDED if waits else Kind.UNRELEASED
+                yield Decision(kind, study_uid=each.study_uid)
             if each.study_uid in lacking:
                 row = self._about(Kind.NO_CONSENT, each.patient_id, "", "")
                 yield replace(row, study_uid=each.study_uid)
@@ -320,7 +322,8 @@ class ExportedDecisions(Component):
                 "The study is here already, and is released.",
                 "To keep it inside, use `meshpacs restrict PATIENT_ID`.",
             )
-        await trio.to_thread.run_sync(self._unreleased.add, uid)
+        wait = Wait.DECISION if row.decision is Kind.UNDECIDED else None
+        await trio.to_thread.run_sync(self._unreleased.add, uid, wait)
 
 
 def _issuer_here(row: Decision, named: str, default: str) -> str:

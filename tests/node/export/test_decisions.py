@@ -6,6 +6,7 @@ from meshpacs.common.decision_rows import Decision, Kind, find_tables, read_deci
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.patient_id import PatientId
 from meshpacs.node.outgoing.gate import CollectionReader, LinkVisitor
+from meshpacs.node.restrictions.unreleased import Wait
 from tests.node.export.test_archive_export import export, image, take_in
 from tests.node.whole_nodes import local_mesh
 
@@ -127,6 +128,19 @@ async def test_a_rejected_match_is_exported_with_both_patients_and_ends_no_link(
     await patients.decide("1.2.3.1", "1.2.3.2", "Eva", same=True)
     assert await import_export(nord, tmp_path / "out", is_named=True) == [Kind.REJECTION]
     assert len(patients.decisions.all()) == 1
+
+
+@pytest.mark.expensive
+async def test_a_study_with_an_undecided_patient_waits_for_a_decision_again(mesh, tmp_path):
+    nord, sued = await mesh.founder(), await mesh.founder("Sued")
+    await take_in(nord, image(1), image(2))
+    nord.service.recipients._unreleased.add("1.2.3.1", Wait.DECISION)
+    nord.service.recipients._unreleased.add("1.2.3.2")
+    await export(nord, tmp_path / "out")
+    assert await import_export(sued, tmp_path / "out") == []
+    await sued.service.migration.release()
+    assert await withheld(sued, LinkVisitor()) == [1]
+    assert sued.service.migration.undecided() == ["1.2.3.1"]
 
 
 def test_a_table_is_read_as_a_spreadsheet_saves_it_or_refused_with_its_line(tmp_path):
