@@ -39,7 +39,10 @@ def client_context(file: str, key: str) -> ssl.SSLContext:
     """A context that trusts the system's authorities, and those of `file` unless it is empty."""
     context = ssl.create_default_context()
     if file:
-        context.load_verify_locations(cadata=read_authorities(file, key))
+        try:
+            context.load_verify_locations(file)  # also reads OpenSSL's TRUSTED CERTIFICATE
+        except OSError:
+            context.load_verify_locations(cadata=read_authorities(file, key))
     return context
 
 

@@ -277,7 +277,7 @@ async def test_the_paper_key_gives_a_new_node_the_images(mesh, s3_store, tmp_pat
 
 async def test_wrong_credentials_change_nothing(mesh, s3_store):
     nord = await mesh.founder()
-    with pytest.raises(MeshError, match="Check the credentials"):
+    with pytest.raises(MeshError, match="secret key for S3 is wrong"):
         S3Setup(nord.home).connect(s3_store.new_folder(), (ACCESS_KEY, "x"), None, None, new=False)
     await nord.service.reload()
     assert (nord.context.config.config.s3, S3Setup(nord.home).has_credentials) == ("", False)
