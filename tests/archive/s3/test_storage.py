@@ -134,8 +134,9 @@ def test_an_upload_counts_only_if_the_store_returns_it(site, monkeypatch):
     take(site.archive, image(1))
     put = S3Client.put
     monkeypatch.setattr(S3Client, "put", lambda s, name, parts: put(s, name, map(flipped, parts)))
-    with pytest.raises(BucketUnavailable, match="does not return"):
-        site.move()
+    site.move()
+    (failed,) = site.archive.s3.failed(to_bucket=True)
+    assert "does not return" in failed.reason
     assert site.archive.s3.backlog().waiting == 1
 
 

@@ -32,7 +32,8 @@ def test_one_command_moves_an_archive_to_the_bucket_and_one_moves_it_back(tmp_pa
         assert (code, node.run("s3", "status")["key_saved"]) == (2, False)
         assert said("key", typed=re.search(r"(\w{4}-){13}\w{4}", shown)[0] + "\n")[0] == 0
         assert node.run("s3", "status")["key_saved"]
-        assert said("move", "--back") == (0, "All images are on the local disk.\n")
+        moved = "All images are on the local disk.\n3 images expected: 3 on the disk.\n"
+        assert said("move", "--back") == (0, moved)
         assert s3_store.versions(url) == []
 
         node.down()  # else it reads new images for metadata and text, and so caches them again
