@@ -126,7 +126,7 @@ class HomeLayout:
         "dicom-tls/page-authority.pem", "the certificate that browsers trust", KEPT, FAILS
     )
     dicom_tls = HomeFile("dicom-tls/", "trusted certificates, in `trusted/`", YES, FAILS)
-    viewer = HomeFile("viewer/", "the full viewer", YES, FAILS)
+    viewer = HomeFile("viewer/", "the full viewer, if one was added", YES, FAILS)
     next_viewer = HomeFile("viewer.*/", "a viewer that is being replaced", NO, UNREAD)
     grants = HomeFile(
         "grants.sqlite", "the patients whom clinics have named or fetched, as digests", NO, ANEW

@@ -505,6 +505,8 @@ MAX_LOG_LINE_BYTES = 1 * MIB
 
 # ---------------------------------------------------------------- full viewer
 
+MAX_VIEWER_UPLOAD_BYTES = 128 * MIB
+"""Package of the OHIF viewer that the page takes, in memory; version 3.13 has 50 MB."""
 MAX_VIEWER_BYTES = 1024 * MIB
 """Unpacked package of the OHIF viewer; version 3.13 has 213 MB."""
 MAX_VIEWER_FILES = 5_000

@@ -21,23 +21,31 @@ def viewer() -> None:
 def add(file: Path, *, untried: bool, home: Home) -> Output:
     """Add the viewer from its npm package FILE, instead of the one that is there.
 
-        npm pack @ohif/app
         meshpacs viewer add ohif-app-*.tgz
 
-    The page then has the button "Full viewer". The node can stay up.
+    The page then has the button "Full viewer". The node can stay up. On the page, Settings, Full
+    viewer says where to get the package, and takes it too.
     """
-    from meshpacs.web.viewer_package import add_viewer
+    from meshpacs.web.viewer_package import ViewerFiles, add_viewer
 
     added = add_viewer(home.viewer, file, untried=untried)
     yield Answer({"version": added.version})
-    yield f"The page has OHIF {added.version} as its full viewer."
+    if (files := ViewerFiles(home.viewer)).uses_bundled and files.bundled:
+        yield f"The page keeps OHIF {files.bundled.version}, which comes with meshpacs."
+        yield "`meshpacs viewer remove` removes the added copy."
+    else:
+        yield f"The page has OHIF {added.version} as its full viewer."
 
 
 @home_command(viewer)
 def remove(home: Home) -> Output:
-    """Remove the viewer from the page."""
-    from meshpacs.web.viewer_package import remove_viewer
+    """Remove the viewer that was added. One that comes with meshpacs stays."""
+    from meshpacs.web.viewer_package import ViewerFiles, remove_viewer
 
     removed = remove_viewer(home.viewer)
     yield Answer({"removed": removed})
-    yield "The full viewer is removed." if removed else "There is no full viewer."
+    if bundled := ViewerFiles(home.viewer).bundled:
+        yield "The added viewer is removed." if removed else "No viewer was added."
+        yield f"The page has OHIF {bundled.version}, which comes with meshpacs."
+    else:
+        yield "The full viewer is removed." if removed else "There is no full viewer."

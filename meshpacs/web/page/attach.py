@@ -9,7 +9,7 @@ from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.attachments.attachments import too_large
-from meshpacs.web.page.view_base import HEADERS, Views, body_pieces, get, post
+from meshpacs.web.page.view_base import HEADERS, Views, get, post, read_upload
 from meshpacs.web.users import UserRole
 
 
@@ -43,17 +43,5 @@ class AttachViews(Views):
 
 
 async def read_attachment(request: Request) -> bytes:
-    """The body of a request.
-
-    Raises:
-        LocalFault: it is incomplete or too large. All is read anyway, as clients read no response
-            before they have sent everything.
-    """
-    pieces, size = [], 0
-    async for piece in body_pieces(request):
-        size += len(piece)
-        if size <= MAX_ATTACHMENT_BYTES:
-            pieces.append(piece)
-    if size > MAX_ATTACHMENT_BYTES:
-        raise too_large()
-    return b"".join(pieces)
+    """The body of a request. Raises LocalFault if it is incomplete or too large."""
+    return await read_upload(request, MAX_ATTACHMENT_BYTES, too_large)

@@ -15,9 +15,12 @@ import trio
 from markupsafe import Markup
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
-from starlette.responses import FileResponse, Response
+from starlette.responses import FileResponse, JSONResponse, Response
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_VIEWER_UPLOAD_BYTES, MIB
+from meshpacs.web.page.advice import advice_text
+from meshpacs.web.page.settings import settings_page
 from meshpacs.web.page.view_base import (
     HEADERS,
     STATIC,
@@ -26,8 +29,14 @@ from meshpacs.web.page.view_base import (
     caller_of,
     get,
     media_type_of,
+    post,
+    read_upload,
+    redirect,
     static_digest,
+    texts_of,
 )
+from meshpacs.web.users import UserRole
+from meshpacs.web.viewer_package import KEEP_PACKED, add_viewer, remove_viewer, tested_version
 
 POLICY = (
     "default-src 'none'; script-src 'self' 'unsafe-eval' blob: {inline}; worker-src 'self' blob:; "
@@ -47,7 +56,32 @@ ROOTS = {
 
 
 class FullViewer(Views):
-    """Serves the viewer from the node's home, if an administrator has added it."""
+    """Serves the viewer, and lets administrators add and remove it as `meshpacs viewer` does."""
+
+    @get("/settings/viewer", UserRole.ADMINISTRATOR)
+    async def show(self, request: Request) -> Response:
+        """The viewer in use, and the form for its package."""
+        return settings_page(
+            self._writer,
+            request,
+            "settings_viewer.html",
+            viewer=self._writer.viewer_files,
+            tested=tested_version(),
+            limit=MAX_VIEWER_UPLOAD_BYTES,
+            too_large=advice_text(texts_of(request).language, str(_too_large())),
+        )
+
+    @post("/settings/viewer", UserRole.ADMINISTRATOR)
+    async def add(self, request: Request) -> Response:
+        """Take the package that is the body, but only the tested one: its scripts act as users."""
+        package = await read_upload(request, MAX_VIEWER_UPLOAD_BYTES, _too_large)
+        added = await trio.to_thread.run_sync(add_viewer, self._node.context.home.viewer, package)
+        return JSONResponse({"version": added.version}, headers=HEADERS)
+
+    @post("/settings/viewer/remove", UserRole.ADMINISTRATOR)
+    async def remove(self, request: Request) -> Response:
+        await trio.to_thread.run_sync(remove_viewer, self._node.context.home.viewer)
+        return redirect(request, "/settings/viewer")
 
     @get("/viewer")
     @get("/viewer/{path:path}")
@@ -57,7 +91,7 @@ class FullViewer(Views):
         if file is None:
             raise LocalFault(
                 "The full viewer is not installed.",
-                "An administrator can add it with `meshpacs viewer add FILE`.",
+                "An administrator can add it under Settings.",
             )
         html = await trio.to_thread.run_sync(_read, file, _root(request))
         scripts = re.findall(rb"<script>(.*?)</script>", html, re.DOTALL)
@@ -89,7 +123,7 @@ class FullViewer(Views):
         package = self._writer.viewer_files.package
         if file is None or package is None:
             raise HTTPException(404)
-        tag = f'"{package.version}"'
+        tag = f'"{package.version}{package.sha512[:16]}"'
         headers = {
             "Cache-Control": "private, no-cache",
             "Content-Security-Policy": POLICY.format(inline=""),
@@ -109,6 +143,13 @@ class FullViewer(Views):
         if is_compressed:
             content = await trio.to_thread.run_sync(gzip.compress, content, 3)
         return Response(content, headers=headers, media_type=media_type)
+
+
+def _too_large() -> LocalFault:
+    return LocalFault(
+        "The file has more than {mib} MiB: it has been unpacked, or is not the viewer's package.",
+        KEEP_PACKED,
+    ).format(mib=MAX_VIEWER_UPLOAD_BYTES // MIB)
 
 
 def _root(request: Request) -> bytes:

@@ -112,7 +112,7 @@ class PageWriter:
         self.node = node
         self.callers = callers
         self.viewer_files = viewer_files or ViewerFiles(Path())
-        """The full viewer, if it was added."""
+        """The full viewer, if there is one."""
 
     @property
     def start(self) -> str:
@@ -300,6 +300,23 @@ async def body_pieces(request: Request) -> AsyncGenerator[bytes]:
             yield piece
     except (ClientDisconnect, trio.TooSlowError) as error:
         raise LocalFault("The file is incomplete.", "Upload it again.") from error
+
+
+async def read_upload(request: Request, limit: int, too_large: Callable[[], MeshError]) -> bytes:
+    """The file that is the request's body.
+
+    Raises:
+        MeshError: it is incomplete or too large. All is read anyway, as clients read no response
+            before they have sent everything.
+    """
+    pieces, size = [], 0
+    async for piece in body_pieces(request):
+        size += len(piece)
+        if size <= limit:
+            pieces.append(piece)
+    if size > limit:
+        raise too_large()
+    return b"".join(pieces)
 
 
 class ViewHandler:

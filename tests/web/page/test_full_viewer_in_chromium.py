@@ -6,6 +6,7 @@ import pytest
 from pydicom import dcmread
 from pydicom.data import get_testdata_file
 
+from meshpacs.node.core.home import Home
 from tests.web.page.browser import PASSWORD
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(600)]
@@ -22,8 +23,8 @@ STUDIES = (
 
 
 @pytest.fixture
-def node(clinics, tmp_path):
-    """A clinic with the viewer; the other one also has studies."""
+def node(clinics, open_page, tmp_path):
+    """A clinic whose administrator has uploaded the viewer; the other one also has studies."""
     if not PACKAGE.exists():
         pytest.skip("the OHIF viewer is not here; scripts/setup --peers gets it")
     for clinic, uid, name, birth_date, description in STUDIES:
@@ -34,7 +35,11 @@ def node(clinics, tmp_path):
         image.StudyDescription, image.IssuerOfPatientID = description, "REGION"
         image.save_as(tmp_path / uid)
         clinics[clinic].import_files(tmp_path / uid)
-    clinics[0].run("viewer", "add", str(PACKAGE))
+    if not Home(clinics[0].home).viewer.exists():
+        page = open_page(clinics[0], "/settings/viewer")
+        page.get_by_label("The package").set_input_files(PACKAGE)
+        page.get_by_role("button", name="Upload").click()
+        page.get_by_text("is in use").wait_for(timeout=300_000)
     return clinics[0]
 
 

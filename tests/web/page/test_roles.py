@@ -64,6 +64,7 @@ ROUTES = {
         GET /settings/backup  POST /settings/backup
         GET /settings/backup/state  POST /settings/backup/start  POST /settings/backup/key
         GET /settings/mail  POST /settings/mail  POST /settings/restart  GET /settings/started
+        GET /settings/viewer  POST /settings/viewer  POST /settings/viewer/remove
         GET /settings/audit  POST /settings/audit  GET /settings/audit.csv
         GET /patients/{study}/accesses
         GET /settings/privacy  GET /privacy/patient/{study}  GET /privacy/study/{study}

@@ -40,3 +40,20 @@ addEventListener("submit", (event) => {
 addEventListener("pageshow", () => {
   for (const form of document.querySelectorAll("[data-slow]")) form.ariaBusy = null;
 });
+
+// A form with one file sends it as the body, and shows the view again when it was taken.
+document.querySelector("[data-upload]")?.addEventListener("submit", async (event) => {
+  event.preventDefault();
+  const form = event.target;
+  if (form.ariaBusy) return;
+  const [body] = form.querySelector("[type=file]").files;
+  const say = (textContent, className) => Object.assign(form.querySelector("[role=status]"), { textContent, className });
+  if (body.size > form.dataset.limit) return say(form.dataset.tooLarge, "notice failed");
+  say(form.dataset.sending, "quiet");
+  form.ariaBusy = "true";
+  const response = await fetch(form.action, { method: "POST", headers: { Accept: "application/json" }, body }).catch(() => null);
+  if (response?.ok) return location.assign(`${form.action}?done=saved`);
+  const reply = await response?.json().catch(() => null);
+  say(reply ? `${reply.what} ${reply.mend}` : `${form.dataset.lost} ${response ? `(HTTP ${response.status})` : ""}`, "notice failed");
+  form.ariaBusy = null;
+});
