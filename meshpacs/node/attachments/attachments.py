@@ -130,7 +130,7 @@ class Attachments(Component):
                 "Attach the file to that study.",
             )
         if not as_new_study:
-            await self._learn_owners(study_uid)
+            await self.learn_owners(study_uid)
         attachment = instances.Attachment(
             title, instances.new_study(study, title, now) if as_new_study else study, now
         )
@@ -149,7 +149,7 @@ class Attachments(Component):
             stored.study_uid, stored.series_uid, stored.sop_uid, kind, title, name, number
         )
 
-    async def _learn_owners(self, study_uid: str) -> None:
+    async def learn_owners(self, study_uid: str) -> None:
         """Keep the manifests of a study that is not here, so that its owners' corrections apply."""
         context = self._finder.context
         if await self._executor.read(context.archive.study_entries, study_uid):

@@ -1,16 +1,19 @@
-"""Reads annotations from presentation states (PS3.3 C.10.5), for the page to draw them.
+"""Reads presentation states (PS3.3 A.33) for the viewer: their annotations, and how images look.
 
-An object with odd attributes is left out, and the others are still drawn. What else a presentation
-state says, such as a window, a shutter or a rotation, is not applied.
+An object with odd attributes is left out, and the others are still drawn.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from itertools import chain
 from typing import Any
 
 import msgspec
 from pydicom.datadict import tag_for_keyword
+from pydicom.uid import (
+    ColorSoftcopyPresentationStateStorage,
+    GrayscaleSoftcopyPresentationStateStorage,
+)
 
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import person_name
@@ -19,8 +22,26 @@ from meshpacs.node.core.view_json import Json
 Item = Mapping[str, Any]
 """A data set or an item of a sequence in the DICOM JSON model. Another clinic may have sent it."""
 
+Reference = tuple[str, list[int]]
+"""An image with its frames; none: all frames."""
+
 Point = tuple[float, float]
 """Column and row in an image; 0, 0 is its upper left corner."""
+
+STATE_CLASSES = GrayscaleSoftcopyPresentationStateStorage, ColorSoftcopyPresentationStateStorage
+
+MOST_STATES = 200
+"""Maximum presentation states of a study that are read. No more can be added in the viewer."""
+
+LOOK = (
+    "ImageRotation", "ImageHorizontalFlip", "PresentationLUTShape", "RescaleSlope",
+    "RescaleIntercept", "ModalityLUTSequence", "ShutterShape", "ShutterLeftVerticalEdge",
+    "ShutterRightVerticalEdge", "ShutterUpperHorizontalEdge", "ShutterLowerHorizontalEdge",
+    "CenterOfCircularShutter", "RadiusOfCircularShutter", "VerticesOfThePolygonalShutter",
+    "ShutterPresentationValue",
+)  # fmt: skip
+WINDOW = "WindowCenter", "WindowWidth", "VOILUTFunction", "VOILUTSequence"
+"""The viewer reads `LOOK` and `WINDOW` of a presentation state as it reads those of an image."""
 
 SHAPES = {
     "POINT": ("point", 1),
@@ -48,25 +69,29 @@ LONGEST_NAME = 64
 
 
 def read_states(documents: Iterable[bytes], is_shown: Callable[[str, str], bool]) -> Json:
-    """The annotations of presentation states, the newest first.
+    """The annotations and looks of presentation states, the newest first.
 
     `documents` are their metadata. `is_shown` says of a state and an image, by their SOP Instance
     UIDs, whether the image is there and of the same patient.
     """
-    states, size, complete = [], 0, True
-    for document in documents:
-        state = msgspec.json.decode(document)
-        annotations = []
-        for annotation in annotations_in(state, partial(is_shown, _text(state, "SOPInstanceUID"))):
-            size += len(msgspec.json.encode(annotation))
-            if size > MOST_BYTES:
-                complete = False
-                break
-            annotations.append(annotation)
-        if annotations:
-            states.append({**describe_state(state), "marks": annotations})
-    states.sort(key=lambda state: str(state["day"]), reverse=True)
-    return {"states": states, "complete": complete}
+    states, size = [], 0
+    parsed = [msgspec.json.decode(document) for document in documents]
+    for state in sorted(parsed, key=_created, reverse=True):
+        shows = partial(is_shown, _text(state, "SOPInstanceUID"))
+        found: dict[str, list[Json]] = {"marks": [], "looks": []}
+        for name, parts in zip(found, (annotations_in, looks_in), strict=True):
+            for part in parts(state, shows):
+                size += len(msgspec.json.encode(part))
+                if size > MOST_BYTES:
+                    break
+                found[name].append(part)
+        if any(found.values()):
+            states.append(describe_state(state) | found)
+    return {"states": states, "complete": size <= MOST_BYTES}
+
+
+def _created(state: Item) -> tuple[str, str]:
+    return _text(state, "PresentationCreationDate"), _text(state, "PresentationCreationTime")
 
 
 def describe_state(state: Item) -> Json:
@@ -87,12 +112,9 @@ def annotations_in(state: Item, is_shown: Callable[[str], bool]) -> Iterator[Jso
 
     `is_shown` says of an image whether annotations on it are wanted.
     """
-    series = _items(state, "ReferencedSeriesSequence")
-    everywhere = [reference for each in series for reference in _references(each)]
-    areas = _displayed_areas(state)
+    everywhere, areas = _images_of(state), _displayed_areas(state)
     for annotation in _items(state, "GraphicAnnotationSequence"):
-        names_images = _name("ReferencedImageSequence") in annotation
-        for image, frames in _references(annotation) if names_images else everywhere:
+        for image, frames in _references(annotation, everywhere):
             if is_shown(image):
                 area = areas.get(image, areas.get(""))
                 for graphic in _items(annotation, "GraphicObjectSequence"):
@@ -101,11 +123,25 @@ def annotations_in(state: Item, is_shown: Callable[[str], bool]) -> Iterator[Jso
                     yield from _text_object(text, area, image=image, frames=frames)
 
 
+def looks_in(state: Item, is_shown: Callable[[str], bool]) -> Iterator[Json]:
+    """How a presentation state shows its images: for each window, and then for all other images."""
+    everywhere = _images_of(state)
+    for item in (*_items(state, "SoftcopyVOILUTSequence"), {}):
+        if images := [each for each in _references(item, everywhere) if is_shown(each[0])]:
+            yield {"images": images, "attributes": _some(state, LOOK) | _some(item, WINDOW)}
+
+
 # ------------------------------------------------------------ images
 
 
-def _references(item: Item) -> list[tuple[str, list[int]]]:
-    """Each referenced image with its frames; none: all frames."""
+def _images_of(state: Item) -> list[Reference]:
+    series = _items(state, "ReferencedSeriesSequence")
+    return [reference for each in series for reference in _references(each)]
+
+
+def _references(item: Item, default: Sequence[Reference] = ()) -> Sequence[Reference]:
+    if _name("ReferencedImageSequence") not in item:
+        return default
     found = []
     for reference in _items(item, "ReferencedImageSequence"):
         frames = _numbers(reference, "ReferencedFrameNumber")
@@ -208,6 +244,10 @@ def _name(keyword: str) -> str:
     tag = tag_for_keyword(keyword)
     assert tag is not None
     return f"{tag:08X}"
+
+
+def _some(item: Item, keywords: Iterable[str]) -> Json:
+    return {name: item[name] for name in map(_name, keywords) if name in item}
 
 
 def _values(item: Item, keyword: str) -> list[Any]:

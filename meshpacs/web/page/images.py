@@ -1,13 +1,13 @@
-"""The quick look: shows the images of a study in the browser, also beside those of another one."""
+"""The quick look: shows the images of a study in the browser, also beside those of priors."""
 
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
 import trio
-from pydicom.uid import UID, GrayscaleSoftcopyPresentationStateStorage
+from pydicom.uid import UID
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp
 
 from meshpacs.common.errors import LocalFault, MeshError
@@ -26,11 +26,11 @@ from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Query, Status
 from meshpacs.web.admin_json import EventStream
-from meshpacs.web.page.annotations import read_states
-from meshpacs.web.page.stacks import Kind, Stack, arrange, main_stack, text
+from meshpacs.web.page.annotations import MOST_STATES, STATE_CLASSES, read_states
+from meshpacs.web.page.stacks import Kind, Stack, arrange, instance_number, main_stack, text
 from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import PageWriter, Views, get, texts_of
+from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, get, texts_of
 
 RETURNED = tuple(
     sorted(
@@ -48,8 +48,10 @@ RETURNED = tuple(
 FIRST_ANSWERS_US: Micros = SECOND // 2
 """Images are shown once the clinics that answer in this time have done so."""
 
-MOST_STATES = 200
-"""Maximum presentation states of a study that are read. Visitors of links cannot add more."""
+MOST_PRIORS = 3
+"""Studies beside the opened one: the viewer has up to four panes."""
+
+INSTANCES = tag_of("NumberOfStudyRelatedInstances")
 
 
 class Images(Views):
@@ -67,22 +69,38 @@ class Images(Views):
     @get("/images/{study}")
     async def show(self, request: Request) -> Response:
         """The view without its images."""
-        study, prior = request.path_params["study"], request.query_params.get("with", "")
-        for uid in (study, prior or study):
-            check_uid(uid)
-        studies = [study, prior] if prior not in ("", study) else [study]
+        studies = [check_uid(uid) for uid in (request.path_params["study"], *priors_of(request))]
         for uid in studies:
-            with suppress(MeshError):  # the request for its contents reports the error
-                await self._node.retrievals.prepare_viewing(uid)
+            await self._prepare(uid)
         return self._writer.page(request, "images.html", studies=studies)
+
+    async def _prepare(self, study: str) -> None:
+        with suppress(MeshError):  # the request for its contents reports the error
+            await self._node.retrievals.prepare_viewing(study)
+
+    @get("/images/{study}/count")
+    async def count(self, request: Request) -> Response:
+        """An open viewer asks this again and again, to notice images that arrive late."""
+        count = await self.count_instances(check_uid(request.path_params["study"]))
+        return JSONResponse({"count": count}, headers=HEADERS)
+
+    async def count_instances(self, study: str, *, local_only: bool = False) -> int:
+        """The number of instances of a study at the clinics that answer quickly."""
+        query = Query(Level.STUDY, ((attributes.STUDY_INSTANCE_UID, (study,)),), (INSTANCES,))
+        found = await self._node.finder.find_quickly(query, local_only=local_only)
+        counts = (first_text(match.record, INSTANCES) for match in found.matches)
+        return sum(map(int, filter(str.isdecimal, counts)))
 
     @get("/images/{study}/contents")
     async def contents(self, request: Request) -> ASGIApp:
         """Stream a study's series: first by the quick answers, then by all.
 
-        The annotations on its images follow, those in this archive at once.
+        The annotations on its images follow, those in this archive at once. `later` in the query
+        says that the view was loaded earlier, or without this study.
         """
         study, texts = check_uid(request.path_params["study"]), texts_of(request)
+        if "later" in request.query_params:
+            await self._prepare(study)
 
         async def work(send: SendEvents) -> None:
             sent: Json = {}
@@ -165,6 +183,7 @@ class Images(Views):
                 entries.append(
                     {
                         "uid": first_text(entry.record, attributes.SOP_INSTANCE_UID),
+                        "number": instance_number(entry.record),
                         "frames": entry.frames,
                         "position": entry.position,
                         "person": people.index(person),
@@ -194,6 +213,7 @@ class Images(Views):
         return {
             "title": text(record, "StudyDescription"),
             "day": texts.day_time(text(record, "StudyDate"), text(record, "StudyTime")),
+            "count": len(result.matches),
             "main": main_stack(stacks),
             "people": people,
             "series": series,
@@ -259,6 +279,12 @@ class Images(Views):
         }
 
 
+def priors_of(request: Request) -> list[str]:
+    """The studies that an address shows beside its own."""
+    priors = dict.fromkeys(request.query_params.getlist("with"))
+    return [uid for uid in priors if uid not in ("", request.path_params["study"])][:MOST_PRIORS]
+
+
 def check_uid(uid: str) -> str:
     """Refuse an address that names no study; it may be a patient's name."""
     if not is_uid(uid) or not any(map(str.isdigit, uid)):
@@ -272,7 +298,7 @@ def _uid(match: Match) -> str:
 
 def _is_state(match: Match) -> bool:
     """Whether a match is a presentation state whose annotations are drawn."""
-    return text(match.record, "SOPClassUID") == GrayscaleSoftcopyPresentationStateStorage
+    return text(match.record, "SOPClassUID") in STATE_CLASSES
 
 
 def _holders(by_uid: Mapping[str, Match], record: Record) -> tuple[NodeId, ...]:

@@ -151,8 +151,13 @@ def _stack(uid: str, kind: Kind, records: Sequence[Record]) -> Stack:
     return Stack(uid, kind, tuple(map(StackEntry, ordered, frames)))
 
 
+def instance_number(record: Record) -> int:
+    """The Instance Number; 0 if there is none."""
+    return int(_number(text(record, "InstanceNumber")))
+
+
 def _by_number(record: Record) -> tuple[object, ...]:
-    return _number(text(record, "InstanceNumber")), first_text(record, SOP_INSTANCE_UID)
+    return instance_number(record), first_text(record, SOP_INSTANCE_UID)
 
 
 def _normal(record: Record) -> tuple[float, ...]:

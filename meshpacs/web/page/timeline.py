@@ -11,6 +11,7 @@ from meshpacs.common.ids import short
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timeline
 from meshpacs.node.patients.views import Relation
+from meshpacs.web.page.images import priors_of
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -50,19 +51,21 @@ class TimelineViews(Views):
 
     @get("/timeline/{study}")
     async def show(self, request: Request) -> Response:
-        """The part of the page that `static/timeline.js` loads; `with` is the second study."""
-        study, beside = request.path_params["study"], request.query_params.get("with", "")
+        """The part of the page that `static/timeline.js` loads; `with` names the other studies."""
+        study, priors = request.path_params["study"], priors_of(request)
         timeline = await find_timeline(self._node.patients, study)
-        # Two studies are of two people unless the timeline says otherwise.
-        relations = {each for match, each in timeline.studies if study_uid_of(match) == beside}
-        if relations == {Relation.SAME}:
-            await self._node.patients.person_of(beside)  # refuses a study of two patients
+        relations = set()
+        for prior in priors:  # two studies are of two people unless the timeline says otherwise
+            found = {each for match, each in timeline.studies if study_uid_of(match) == prior}
+            if found == {Relation.SAME}:
+                await self._node.patients.person_of(prior)  # refuses a study of two patients
+            relations.add(found.pop() if len(found) == 1 else Relation.OTHER)
         return self._writer.page(
             request,
             "timeline_studies.html",
             study=study,
-            beside=beside,
-            relation=relations.pop() if len(relations) == 1 else Relation.OTHER,
+            priors=priors,
+            relations=relations,
             **timeline_values(self._writer, request, timeline),
         )
 

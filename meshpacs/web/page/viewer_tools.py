@@ -1,6 +1,7 @@
-"""Serves the tools of the viewer: names of attributes, and entries in the audit log."""
+"""Serves the viewer's tools: names of attributes, saved measurements, entries in the audit log."""
 
 from functools import cache
+from hashlib import sha256
 
 import msgspec
 from pydicom.datadict import DicomDictionary  # type: ignore[attr-defined]
@@ -8,11 +9,16 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import LocalUser, Recipient, noted_as
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
-from meshpacs.web.page.view_base import HEADERS, Views, get, post
+from meshpacs.web.admin_authentication import read_body
+from meshpacs.web.page.images import check_uid
+from meshpacs.web.page.presentation_states import Author
+from meshpacs.web.page.stored_annotations import read_marks, store_states
+from meshpacs.web.page.view_base import HEADERS, Views, caller_of, get, post
 from meshpacs.web.users import UserRole
 
 NAMES = "/attribute-names"
@@ -30,6 +36,28 @@ class ViewerTools(Views):
         return await note_picture(
             self._node, LocalUser(), request.path_params["study"], request.path_params["use"]
         )
+
+    @post("/images/{study}/marks", UserRole.STAFF)
+    async def save_measurements(self, request: Request) -> Response:
+        """Store measurements in a series of their own. This clinic owns it like an attachment."""
+        node, study_uid = self._node, check_uid(request.path_params["study"])
+        body, name = await read_body(request.receive), caller_of(request).name
+        marks = read_marks(body).marks
+        issuer = text_in(await node.attachments.check(study_uid), "IssuerOfPatientID")
+        await node.attachments.learn_owners(study_uid)
+        images = frozenset(each.image for each in marks)
+        found = await node.retrievals.find_metadata(study_uid, instances=images)
+        series = f"{node.node.hex()}/{name}/{sha256(body).hexdigest()}"
+        await store_states(
+            node,
+            study_uid,
+            found.documents(),
+            marks,
+            issuers=dict.fromkeys(images, issuer),
+            author=Author(name, series, ""),
+            came_from=f"measured by {name}",
+        )
+        return JSONResponse({}, headers=HEADERS)
 
 
 async def note_picture(node: NodeService, to: Recipient, study_uid: str, use: str) -> Response:

@@ -30,10 +30,10 @@ from meshpacs.web.dicomweb.http.responses import ROOT
 from meshpacs.web.error_responses import ErrorHandler
 from meshpacs.web.page.export import zip_download
 from meshpacs.web.page.images import Images
+from meshpacs.web.page.presentation_states import series_of_link
 from meshpacs.web.page.view_base import texts_of
 from meshpacs.web.page.viewer_tools import note_picture
 from meshpacs.web.sharing.direct_channels import is_installed
-from meshpacs.web.sharing.presentation_states import series_of_link
 from meshpacs.web.sharing.share_state import present_state
 from meshpacs.web.sharing.shares import ENDED, Share, Shares, ShareState
 from meshpacs.web.sharing.stored_annotations import store_annotations
@@ -75,6 +75,7 @@ class SharedStudy:
             ("GET", "/alive", self._alive),
             ("POST", "/direct", self._connect_directly),
             ("GET", "/contents", self._contents),
+            ("GET", "/count", self._count),
             ("GET", "/manifests", self._manifests),
             ("GET", "/series/{series}/metadata", self._metadata),
             ("GET", "/series/{series}/instances", self._instances),
@@ -162,6 +163,14 @@ class SharedStudy:
         contents = self._images.describe(texts_of(request), await self._find(share))
         allowed = {"marks": share.marks, "download": share.download}
         return JSONResponse({**contents, "uid": share.study_uid, **allowed})
+
+    async def _count(self, request: Request) -> Response:
+        """The number of shared instances, by which a browser notices late ones."""
+        share = _viewing(request).share
+        if share.series:
+            return JSONResponse({"count": len((await self._find(share)).matches)})
+        count = await self._images.count_instances(share.study_uid, local_only=True)
+        return JSONResponse({"count": count})
 
     async def _find(self, share: Share) -> QueryResult:
         """The records of all instances that a link shares, and of the annotations stored by it.

@@ -13,7 +13,7 @@ import shutil
 from collections.abc import Callable, Iterator
 
 import pytest
-from playwright.sync_api import Browser, Page
+from playwright.sync_api import Browser, Page, expect
 
 from meshpacs.node.core.home import Home
 from meshpacs.web.users import UserRole, add_user
@@ -46,8 +46,16 @@ def open_page(chromium: Browser) -> Iterator[Callable[..., Page]]:
     `role` is also the person's name. `options` are those of Playwright's `new_context`, such as
     `viewport` and `color_scheme`. An error of a script or in the console fails the test.
     """
+    expect.set_options(timeout=WAIT_MS)
     errors: list[str] = []
     contexts = []
+
+    def note_error(said) -> None:
+        # An open viewer asks for late images at any moment, also just after its session has ended.
+        if said.type == "error" and not (
+            said.location["url"].endswith("/count") and "401" in said.text
+        ):
+            errors.append(said.text)
 
     def open_view(node: NodeProcess, path: str, role: str = "administrator", **options) -> Page:
         running = Home(node.home).running()
@@ -59,7 +67,7 @@ def open_page(chromium: Browser) -> Iterator[Callable[..., Page]]:
         context.set_default_timeout(WAIT_MS)
         page = context.new_page()
         page.on("pageerror", lambda error: errors.append(str(error)))
-        page.on("console", lambda said: errors.append(said.text) if said.type == "error" else None)
+        page.on("console", note_error)
         page.goto(f"/sign-in?next={path}")
         page.get_by_label("Name").fill(role)
         page.get_by_label("Password").fill(PASSWORD)

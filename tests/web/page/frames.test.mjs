@@ -15,7 +15,7 @@ Object.defineProperty(globalThis, "navigator", { value: { hardwareConcurrency: 2
 const folder = new URL("../../../meshpacs/web/page/static/images/", import.meta.url);
 const { Frames } = await import(new URL("frames.js", folder));
 const { ImageLoader } = await import(new URL("source.js", folder));
-const { knownOffset, matchingIndex, presentOffset } = await import(new URL("linking.js", folder));
+const { indexAt, ScrollLinks } = await import(new URL("linking.js", folder));
 
 const stackOf = (count) =>
   Array.from({ length: count }, (_, i) => ({
@@ -131,20 +131,36 @@ test("memory is bounded, and what is looked at stays", async () => {
   }
 });
 
-test("two stacks show the same place, also in the opposite order", () => {
-  const picture = (normal, positions, index, place) => ({
-    series: { normal, frame_of_reference: place },
-    stack: positions.map((position) => ({ position })),
-    frame: { position: positions[index] },
-  });
+const picture = (normal, positions, index, place) => {
+  const stack = positions.map((position) => ({ position }));
+  return { series: { normal, frame_of_reference: place }, stack, frame: stack[index] };
+};
+
+test("stacks in one frame of reference show the same place, also in the opposite order", () => {
   const one = picture([0, 0, 1], [0, 5, 10, 15], 2, "1.2");
   const other = picture([0, 0, -1], [-20, -15, -10, -5, 0], 0, "1.2");
-  assert.equal(knownOffset(one, other), 0);
-  assert.equal(matchingIndex(one, other, 0, true), 2);
-  const offset = presentOffset(one, other);
-  assert.equal(offset, -10);
-  assert.equal(matchingIndex(one, other, offset, true), 0);
-  assert.equal(matchingIndex(other, one, offset, false), 2);
-  assert.equal(knownOffset(one, picture([0, 0, 1], [0], 0, "1.3")), null);
-  assert.equal(knownOffset(one, picture([1, 0, 0], [0], 0, "1.2")), null);
+  const links = new ScrollLinks();
+  assert.equal(indexAt(other, links.positionIn(other, one)), 2);
+  assert.equal(links.positionIn(picture([0, 0, 1], [0], 0, "1.3"), one), null);
+  assert.equal(links.positionIn(picture([1, 0, 0], [0], 0, "1.2"), one), null);
+  assert.equal(links.positionIn({ ...one }, one), null);
+  links.toggle([one, other]);
+  assert.equal(links.positionIn(other, one), null);
+});
+
+test("a user links other stacks as they stand", () => {
+  const all = ["1.2", "1.2", "1.3"].map((place, i) => picture([0, 0, 1], [0, 5, 10, 15], i, place));
+  const links = new ScrollLinks();
+  assert.equal(links.state(all), "mixed");
+  links.toggle(all);
+  all[0].frame = all[0].stack[1];
+  assert.deepEqual([links.state(all), links.positionIn(all[2], all[0])], [true, 15]);
+  assert.equal(links.positionIn(all[0], all[2]), 0);
+  links.forget(all[2]);
+  assert.equal(links.positionIn(all[2], all[0]), null);
+});
+
+test("a linked stack stays in its volume", () => {
+  const stack = [1, 2].flatMap((volume) => [0, 5].map((position) => ({ position, names: [["volume", volume]] })));
+  assert.equal(indexAt({ stack, frame: stack[3] }, 0), 2);
 });

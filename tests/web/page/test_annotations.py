@@ -140,5 +140,5 @@ def test_too_many_annotations_are_cut_off_and_the_newest_state_comes_first(monke
     assert everything["complete"]
     monkeypatch.setattr(annotations_module, "MOST_BYTES", 250)
     some = read_states(documents, lambda *_: True)
-    assert [(each["day"], len(each["marks"])) for each in some["states"]] == [("20250101", 2)]
+    assert [(each["day"], len(each["marks"])) for each in some["states"]] == [("20260101", 2)]
     assert not some["complete"]

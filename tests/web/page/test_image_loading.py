@@ -1,9 +1,12 @@
-"""The quick look's scripts: which frames are loaded, and how two studies are linked."""
+"""The viewer's scripts: which frames are loaded, and how series are split and linked."""
 
 from pathlib import Path
+
+import pytest
 
 from tests.web.script_tests import run_script_tests
 
 
-def test_frames_are_loaded_in_order_and_two_studies_linked():
-    run_script_tests(Path(__file__).with_name("frames.test.mjs"))
+@pytest.mark.parametrize("name", ["frames", "dimensions"])
+def test_the_scripts_pass_their_tests(name):
+    run_script_tests(Path(__file__).with_name(f"{name}.test.mjs"))

@@ -76,7 +76,7 @@ async def test_no_address_has_a_name_instead_of_a_study(browser):
         assert (await browser.get(path)).status == 400
     shown = await browser.get(f"/images/{STUDY}?with=1.2.3")
     assert shown.status == 200
-    assert shown.body.count(b'data-study="1.2.3"') == 2
+    assert f'data-studies="{STUDY},1.2.3"'.encode() in shown.body
 
 
 async def test_annotations_are_sent_of_the_same_patient_only_and_their_states_are_not_listed(

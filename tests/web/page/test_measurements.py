@@ -4,6 +4,7 @@ import json
 from math import hypot
 from pathlib import Path
 
+import numpy as np
 import pydicom
 import pytest
 from pydicom.data import get_testdata_file
@@ -36,6 +37,19 @@ def ask(*questions):
     done = run_script(Path(__file__).with_name("measure.mjs"), given=json.dumps(asked))
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
+
+
+def test_an_ellipse_has_the_mean_and_deviation_that_numpy_computes():
+    ct = read("CT_small.dcm", PixelSpacing=[0.5, 2], RescaleSlope=3)
+    stored = pydicom.dcmread(get_testdata_file("CT_small.dcm")).pixel_array
+    boxes = [[90.2, 20], [10.2, 70]], [[5.1, 5.1], [5.2, 5.2]]
+    found, tiny = ask(*(("ellipse", ct, stored.ravel().tolist(), box) for box in boxes))
+    y, x = np.mgrid[: ct.Rows, : ct.Columns] + 0.5
+    inside = 3.0 * stored[((x - 50.2) / 40) ** 2 + ((y - 45) / 25) ** 2 <= 1] + ct.RescaleIntercept
+    wanted = inside.mean(), inside.std(), np.pi * 80 * 12.5
+    assert (found["mean"], found["deviation"], found["area"]) == pytest.approx(wanted)
+    assert (found["unit"], found["areaUnit"]) == ("HU", "mm²")
+    assert "mean" not in tiny
 
 
 def test_distances_are_within_one_percent_of_pydicoms_geometry():

@@ -40,7 +40,7 @@ async def nord(tmp_path):
 
 
 async def browser(node, folder, role=UserRole.STAFF):
-    (folder / "web").mkdir()
+    (folder / "web").mkdir(parents=True)
     person = Browser(node, folder / "web", role)
     await person.sign_in()
     return person

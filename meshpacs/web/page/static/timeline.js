@@ -1,20 +1,71 @@
-// Loads the patient's timeline above an opened study.
+// The patient's timeline above an opened study. It opens priors in the viewer's panes.
+
+import { follow, viewer } from "./images/main.js";
+import { offer } from "./images/placing.js";
 
 const timeline = document.querySelector(".timeline");
+const priors = () => viewer.studies.slice(1);
+const query = () => String(new URLSearchParams(priors().map(({ uid }) => ["with", uid])));
+let loads = 0;
 
-async function load() {
-  const response = await fetch(timeline.dataset.address, { headers: { Accept: "application/json" } });
-  if (!response.ok) {
-    const { what = "", mend = "" } = await response.json();
-    throw new Error(`${what} ${mend}`);
+async function load(focused) {
+  const turn = ++loads;
+  try {
+    const response = await fetch(`${timeline.dataset.address}?${query()}`, { headers: { Accept: "application/json" } });
+    const text = await response.text();
+    if (turn !== loads) return;
+    if (!response.ok) {
+      const { what = "", mend = "" } = JSON.parse(text);
+      throw new Error(`${what} ${mend}`);
+    }
+    timeline.innerHTML = text;
+  } catch (error) {
+    if (turn !== loads) return;
+    timeline.querySelector("[role=status]").textContent = error.message;
+    // Two studies are of two people unless the node says that they are not.
+    return timeline.querySelector("[role=alert]")?.removeAttribute("hidden");
   }
-  timeline.innerHTML = await response.text();
-  const shown = [...timeline.querySelectorAll("[aria-current]")].at(-1);
-  shown?.scrollIntoView({ block: "nearest", inline: "nearest" });
+  for (const card of timeline.querySelectorAll("[data-uid]")) {
+    offer(card, (pane) => change(card, () => open(card.dataset.uid, pane)));
+    card.addEventListener("click", (event) => {
+      if (event.ctrlKey || event.metaKey || event.shiftKey) return; // a new tab or window
+      event.preventDefault();
+      change(card, () => toggle(card.dataset.uid));
+    });
+    if (card.dataset.uid === focused && document.activeElement === document.body) card.focus();
+  }
+  [...timeline.querySelectorAll("[aria-current]")].at(-1)?.scrollIntoView({ block: "nearest", inline: "nearest" });
 }
 
-load().catch((error) => {
-  timeline.querySelector("[role=status]").textContent = error.message;
-  // Two studies are of two people unless the node says that they are not.
-  timeline.querySelector("[role=alert]")?.removeAttribute("hidden");
-});
+/** Show a study in a pane. A prior that no pane shows any more is closed. */
+function open(uid, pane) {
+  const isNew = !viewer.studies.some((study) => study.uid === uid);
+  const study = viewer.addStudy(uid, pane);
+  if (isNew) follow(study, "?later");
+  for (const prior of priors()) if (!viewer.pictures.some((picture) => picture.study === prior)) viewer.removeStudy(prior);
+  if (priors().length > 3) viewer.removeStudy(priors()[0]);
+}
+
+/** Close a prior, or all with the opened study. Another one takes the place of a prior, or a pane beside the active one. */
+function toggle(uid) {
+  const { studies, pictures, active } = viewer;
+  const shown = studies.find((study) => study.uid === uid);
+  if (shown) return (shown === studies[0] ? priors() : [shown]).forEach((prior) => viewer.removeStudy(prior));
+  const free = [pictures.findIndex(({ study }) => !study), pictures.findIndex(({ study }) => study !== studies[0])];
+  open(uid, free.find((pane) => pane >= 0) ?? pictures.indexOf(active) ^ 1);
+}
+
+/** Open or close priors, and ask the node again whether they are of one patient. */
+function change(card, work) {
+  const before = query();
+  work();
+  if (!viewer.pictures.some(({ study }) => study)) open(viewer.studies[0].uid, 0);
+  if (query() === before) return;
+  history.replaceState(null, "", `${location.pathname}${query() && "?"}${query()}`);
+  const full = document.querySelector("[data-part=full_viewer]");
+  if (full) full.search = `StudyInstanceUIDs=${viewer.studies.map(({ uid }) => uid)}`;
+  timeline.replaceChildren(document.querySelector("#checking").content.cloneNode(true));
+  load(card.dataset.uid);
+}
+
+load();

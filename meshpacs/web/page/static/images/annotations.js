@@ -1,5 +1,6 @@
-/** Draws annotations on a picture, such as those that are stored with its study. */
+/** Draws annotations on a picture, and knows the presentation states of a study. */
 
+import { modality, number, shutter, suggestedWindows, text } from "./attributes.js";
 import { isolate } from "./labels.js";
 
 const SVG = "http://www.w3.org/2000/svg";
@@ -37,7 +38,7 @@ const SHAPES = {
   text([start, end], text) {
     const [x, y] = start.map((part, i) => Math.min(part, end?.[i] ?? part)); // it may be rotated
     const made = element("text", { y });
-    const lines = text.split("\n").flatMap((line) => line.match(LINE) ?? []);
+    const lines = text.split(/\n| · /).flatMap((line) => line.match(LINE) ?? []);
     const shown = lines.map((line, i) => {
       const dy = i ? "1.2em" : end ? "1em" : 0;
       return element("tspan", { x, dy }, line.trim());
@@ -54,32 +55,26 @@ export const draw = (picture, { shape, points, text }) =>
     text,
   );
 
-/** The annotations that are stored with the study of a picture. */
-export class StoredAnnotations {
-  /** Whether they are drawn. */
-  isShown = true;
-  #picture;
-  #svg;
-  #ofImages = new Map(); // by SOP Instance UID
-  #isComplete = true;
+/** A presentation state's window in the units of an image, as the state has its own modality LUT. */
+function windowOf(state, image) {
+  const [window] = suggestedWindows(state);
+  const [from, to] = [modality(state), modality(image)];
+  if (!window?.width || from.table || to.table) return window;
+  const factor = to.slope / from.slope;
+  return { ...window, center: (window.center - from.intercept) * factor + to.intercept, width: window.width * Math.abs(factor) };
+}
 
-  /** `parent` comes from the template. */
-  constructor(picture, parent) {
-    this.#picture = picture;
-    this.#svg = parent.querySelector(".annotations svg");
-  }
+/** The presentation states of a study, as the node has read them: the newest first. */
+export class PresentationStates {
+  #ofImages = new Map(); // annotations and looks, by SOP Instance UID
 
-  /** Use what the node has read: {states, complete}. */
-  set({ states, complete }) {
-    this.#isComplete = complete;
-    this.#ofImages.clear();
-    for (const { label, creator, day, marks } of states) {
+  constructor({ states = [], complete = true } = {}) {
+    this.isComplete = complete;
+    const add = (image, part) => this.#ofImages.set(image, [...(this.#ofImages.get(image) ?? []), part]);
+    for (const { label, creator, day, marks, looks = [] } of states) {
       const maker = [isolate(label), isolate(creator), day].filter(Boolean).join(" · ");
-      for (const annotation of marks) {
-        const { image } = annotation;
-        if (!this.#ofImages.has(image)) this.#ofImages.set(image, []);
-        this.#ofImages.get(image).push({ ...annotation, maker });
-      }
+      for (const mark of marks) add(mark.image, { ...mark, maker });
+      for (const { images, attributes } of looks) for (const [image, frames] of images) add(image, { attributes, frames, maker });
     }
   }
 
@@ -87,24 +82,31 @@ export class StoredAnnotations {
     return !this.#ofImages.size;
   }
 
-  /** Those of the frame that is on the page. */
-  get #drawn() {
-    const frame = this.#picture.drawnFrame;
-    const marks = (this.isShown && frame && this.#ofImages.get(frame.instance.uid)) || [];
-    return marks.filter(({ frames }) => !frames.length || frames.includes(frame.number));
+  #on({ instance, number }) {
+    return (this.#ofImages.get(instance.uid) ?? []).filter(({ frames }) => !frames.length || frames.includes(number));
   }
 
-  /** Draw them where the picture has their image. */
-  paint() {
-    this.#svg.replaceChildren(...this.#drawn.map((annotation) => draw(this.#picture, annotation)));
+  marksOn(frame) {
+    return this.#on(frame).filter(({ shape }) => shape);
   }
 
-  /** Who has made those on the image, and when. */
-  describe(texts) {
-    const makers = [...new Set(this.#drawn.map(({ maker }) => maker))].filter(Boolean);
-    const named = makers.slice(0, MOST_MAKERS).map((maker) => `${texts.annotations}: ${maker}`);
-    if (makers.length > MOST_MAKERS) named.push(`${named.pop()} …`);
-    if (!this.#isComplete && this.isShown) named.push(texts.annotations_missing);
-    return named.join("\n");
+  /** How the newest state shows a frame: {window, inverted, shutter, mirrored, turns, maker}; null if none does. */
+  lookOf(frame, document) {
+    const { attributes, maker } = this.#on(frame).find((part) => part.attributes) ?? {};
+    if (!attributes) return null;
+    // The state turns first and then mirrors (PS3.3 C.10.6); a picture does it the other way round.
+    const mirrored = text(attributes, "00700041") === "Y";
+    const turns = ((mirrored ? -1 : 1) * Math.round(number(attributes, "00700042") / 90)) & 3;
+    const inverted = { INVERSE: true, IDENTITY: false }[text(attributes, "20500020")];
+    return { window: windowOf(attributes, document), inverted, shutter: shutter(attributes), mirrored, turns, maker };
   }
+}
+
+/** The lines that say who has made the annotations of an image and its look, and when. */
+export function makersText(marks, look, texts) {
+  const makers = [...new Set(marks.map(({ maker }) => maker))].filter(Boolean);
+  const named = makers.slice(0, MOST_MAKERS).map((maker) => `${texts.annotations}: ${maker}`);
+  if (makers.length > MOST_MAKERS) named.push(`${named.pop()} …`);
+  if (look && !makers.includes(look.maker)) named.push([texts.presentation_state, look.maker].filter(Boolean).join(": "));
+  return named;
 }

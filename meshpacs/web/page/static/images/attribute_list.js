@@ -1,5 +1,6 @@
 /** Lists the DICOM attributes of the instance that a picture shows. */
 
+import { isPrivate } from "./attributes.js";
 import { request } from "./source.js";
 
 const MOST_ROWS = 1500; // an enhanced image has some for each of its frames
@@ -19,7 +20,7 @@ function valueOf({ vr, Value: values = [], InlineBinary, BulkDataURI }, texts) {
 function* rowsOf(document, texts, depth = 0) {
   for (const tag of Object.keys(document).sort()) {
     const attribute = document[tag];
-    const name = names[tag] ?? (parseInt(tag.slice(0, 4), 16) % 2 ? texts.private : "");
+    const name = names[tag] ?? (isPrivate(tag) ? texts.private : "");
     const written = `(${tag.slice(0, 4)},${tag.slice(4)})`;
     yield { depth, cells: [written, name, attribute.vr, valueOf(attribute, texts)] };
     if (attribute.vr !== "SQ") continue;
@@ -49,10 +50,10 @@ function fill(dialog, rows, texts) {
 }
 
 /** Open the dialog of `viewer.html`. */
-export async function showAttributes(view, { study, series, frame }, source, texts) {
+export async function showAttributes(view, { series, frame }, source, texts) {
   const dialog = view.querySelector("dialog.attributes");
   const [input, note] = [dialog.querySelector("input"), dialog.querySelector("p")];
-  const instance = frame?.instance ?? { study: study.uid, series: series.uid, uid: series.instances[0].uid };
+  const instance = (frame ?? series.frames[0]).instance;
   dialog.dataset.instance = instance.uid;
   dialog.querySelector("tbody").replaceChildren();
   note.textContent = texts.loading;

@@ -29,17 +29,101 @@ export function items(document, tag) {
   return values(document, tag).filter((item) => item !== null);
 }
 
+/** The meaning of a code. */
+export const meaning = (item) => text(item, "00080104") || text(item, "00080100");
+
+export const isPrivate = (tag) => parseInt(tag.slice(0, 4), 16) % 2 === 1;
+
+/** The images that an entry of a report names: {uid, frames}; no frames: all. */
+export function referencesIn(entry) {
+  const references = text(entry, "0040A040") === "IMAGE" ? items(entry, "00081199") : [];
+  return references.map((item) => ({ uid: text(item, "00081155"), frames: numbers(item, "00081160") }));
+}
+
 /** The attributes of one frame (the first is 1), with those of its functional groups at the top. */
 export function ofFrame(document, frame) {
   const groups = [items(document, FUNCTIONAL_GROUPS.shared)[0]];
   groups.push(items(document, FUNCTIONAL_GROUPS.perFrame)[frame - 1]);
   const merged = { ...document };
   for (const group of groups) {
-    for (const attribute of Object.values(group ?? {})) {
-      if (attribute.vr === "SQ") Object.assign(merged, attribute.Value?.[0]);
+    for (const [tag, attribute] of Object.entries(group ?? {})) {
+      if (attribute.vr === "SQ" && !isPrivate(tag)) Object.assign(merged, attribute.Value?.[0]);
     }
   }
   return merged;
+}
+
+/** The views of mammography (PS3.16 CID 4014), by their codes in SNOMED CT and SNOMED RT. */
+const VIEWS = {
+  CC: ["399162004", "R-10242"],
+  MLO: ["399368009", "R-10226"],
+  ML: ["399260004", "R-10224"],
+  LM: ["399352003", "R-10228"],
+  LMO: ["399099002", "R-10230"],
+  FB: ["399196006", "R-10244"],
+  XCCL: ["399192008", "R-1024A"],
+  XCCM: ["399101009", "R-1024B"],
+  SIO: ["399188001", "R-102D0"],
+  ISO: ["441555000", "R-40AAA"],
+};
+
+/** Laterality and view, such as "R MLO" or "PA", with the view's modifiers. */
+export function sideAndView(document) {
+  const side = ["00209072", "00200062", "00200060"].map((tag) => text(document, tag).toUpperCase()).find(Boolean);
+  const coded = items(document, "00540220")[0];
+  const isBreast = text(document, "00080060") === "MG";
+  const short = isBreast && Object.keys(VIEWS).find((view) => VIEWS[view].includes(text(coded, "00080100")));
+  const view = short || text(document, "00185101") || meaning(coded);
+  const modifiers = items(coded, "00540222").map(meaning);
+  return [{ R: "R", L: "L", B: "R+L" }[side], view, ...modifiers].filter(Boolean).join(" ");
+}
+
+/** The echo time in milliseconds; undefined if there is none. */
+export const echoTime = (document) => numbers(document, "00189082")[0] ?? numbers(document, "00180081")[0];
+
+/** Where vendors put the b-value: group, private creator and element. */
+const PRIVATE_B_VALUES = [
+  ["0019", "SIEMENS MR HEADER", "0C"],
+  ["0043", "GEMS_PARM_01", "39"],
+];
+
+/** The first number of a private attribute with the VR IS, also if its VR is unknown. */
+function privateNumber(document, group, creator, element) {
+  const written = (tag) => text(document, tag) || new TextDecoder().decode(inlineBytes(document[tag]) ?? undefined);
+  const block = ["10", "11", "12", "13"].find((each) => written(`${group}00${each}`).trim() === creator);
+  return block ? parseInt(written(group + block + element), 10) : NaN;
+}
+
+/** The diffusion b-value in s/mm²; undefined if there is none. GE may add a thousand million. */
+export function bValue(document) {
+  const own = PRIVATE_B_VALUES.map((place) => privateNumber(document, ...place) % 1e9);
+  return numbers(document, "00189087")[0] ?? own.find(Number.isFinite);
+}
+
+const LOSSY = /^1\.2\.840\.10008\.1\.2\.4\.(5[01]|81)$/;
+
+/** Whether an image has ever been compressed with loss. `syntax` is the present transfer syntax. */
+export const isLossy = (document, syntax) => text(document, "00282110") === "01" || LOSSY.test(syntax);
+
+/**
+ * The display shutter (PS3.3 C.7.6.11): {shapes, level}; null if there is none. A shape is {circle} or
+ * {corners}, in columns and rows from the image's corner. `level` is the grey outside, up to 255.
+ */
+export function shutter(document) {
+  const [left, right, top, bottom] = ["02", "04", "06", "08"].map((element) => numbers(document, `001816${element}`)[0]);
+  const [row, column] = numbers(document, "00181610");
+  const vertices = numbers(document, "00181620");
+  const all = {
+    RECTANGULAR: { corners: [[left - 1, top - 1], [right, top - 1], [right, bottom], [left - 1, bottom]] },
+    CIRCULAR: { circle: [column - 0.5, row - 0.5, number(document, "00181612") || NaN] },
+    POLYGONAL: { corners: vertices.flatMap((y, i) => (i % 2 ? [] : [[vertices[i + 1] - 0.5, y - 0.5]])) },
+  };
+  const isEmpty = { RECTANGULAR: !(left < right && top < bottom), POLYGONAL: vertices.length < 6 };
+  const shapes = values(document, "00181600")
+    .filter((name) => Object.hasOwn(all, name) && !isEmpty[name])
+    .map((name) => all[name])
+    .filter(({ corners, circle }) => (circle ?? corners.flat()).every(Number.isFinite));
+  return shapes.length ? { shapes, level: number(document, "00181622") / 257 } : null;
 }
 
 /** How the pixels of an image are stored (PS3.3 C.7.6.3). */
@@ -167,7 +251,7 @@ export function suggestedWindows(document) {
   return [...windows, ...luts];
 }
 
-/** The palette of an image with the photometric interpretation PALETTE COLOR; null if none. */
+/** The palette of an image, which may be a supplemental one; null if none. */
 export function palette(document) {
   const colours = ["1", "2", "3"].map((colour) => {
     const descriptor = numbers(document, `0028110${colour}`);

@@ -47,14 +47,15 @@ function grey(level) {
 }
 
 /** The colour of each stored value up to 16 bits, by its lowest 16 bits. */
-function colourTable(pixels, { modality, palette, window, inverted }) {
+function colourTable(pixels, { modality, palette, supplement, window, inverted }) {
   const colours = new Uint32Array(pixels.BYTES_PER_ELEMENT === 1 ? 256 : 65536);
   const signed = pixels instanceof Int8Array || pixels instanceof Int16Array;
   const half = colours.length / 2;
   for (let index = 0; index < colours.length; index++) {
     const stored = signed && index >= half ? index - colours.length : index;
-    if (palette) {
-      const [red, green, blue] = palette.map((table) => Math.round(lookUp(table, stored)));
+    const tables = palette ?? (stored >= supplement?.[0].first && supplement);
+    if (tables) {
+      const [red, green, blue] = tables.map((table) => Math.round(lookUp(table, stored)));
       colours[index] = (OPAQUE | (blue << 16) | (green << 8) | red) >>> 0;
     } else {
       const level = brightness(window, modalityValue(modality, stored));
@@ -67,7 +68,7 @@ function colourTable(pixels, { modality, palette, window, inverted }) {
 /**
  * Draw a frame of `decodeFrame` into the bytes of an RGBA image.
  *
- * `look`: {modality, palette, window, inverted}; `inverted` also for MONOCHROME1.
+ * `look`: {modality, palette, supplement, window, inverted}; `inverted` also for MONOCHROME1.
  */
 export function draw({ pixels, samples }, look, rgba) {
   const target = new Uint32Array(rgba.buffer, rgba.byteOffset, rgba.length / 4);
@@ -100,4 +101,30 @@ export function drawOverlay({ rows, columns, top, left, firstBit }, bytes, rgba,
     const [x, y] = [left + (i % columns), top + Math.floor(i / columns)];
     if (x >= 0 && x < width && y >= 0 && y < height) target[y * width + x] = 0xffffffff;
   }
+}
+
+/** Cover all that is outside of one of a shutter's shapes. */
+function drawShutter({ shapes, level }, context) {
+  context.fillStyle = `rgb(${level} ${level} ${level})`;
+  for (const { circle, corners = [] } of shapes) {
+    const [outside, inside] = [new Path2D(), new Path2D()];
+    if (circle) inside.arc(circle[0], circle[1], Math.abs(circle[2]), 0, 2 * Math.PI);
+    for (const corner of corners) inside.lineTo(...corner);
+    outside.rect(0, 0, context.canvas.width, context.canvas.height);
+    outside.addPath(inside);
+    context.fill(outside, "evenodd");
+  }
+}
+
+/** Draw a loaded frame in its own size, with its overlays. `look` changes its own: see `draw`, and `shutter`. */
+export function render(loaded, look, canvas) {
+  const { rows, columns } = loaded.format;
+  const used = { ...loaded.look, ...look };
+  const context = Object.assign(canvas, { width: columns, height: rows }).getContext("2d");
+  const image = context.createImageData(columns, rows);
+  draw(loaded, used, image.data);
+  for (const overlay of loaded.overlays.filter(Boolean)) drawOverlay(overlay, overlay.bytes, image.data, columns);
+  context.putImageData(image, 0, 0);
+  if (used.shutter) drawShutter(used.shutter, context);
+  return canvas;
 }

@@ -52,6 +52,7 @@ export class Frames {
   source;
   #decoder = new Decoder();
   #loaded = new Map();
+  #arrived = new Set();
   #bytes = 0;
   #running = new Map();
   #wanted = new Map(); // by who wants them, in the order of importance
@@ -86,6 +87,17 @@ export class Frames {
     );
     for (const [key, { abort }] of this.#running) if (!near.has(key)) abort.abort();
     this.#loadNext();
+  }
+
+  /** Drop the wish of a picture that shows no images any more. */
+  forget(who) {
+    this.#wanted.delete(who);
+    this.#loadNext();
+  }
+
+  /** Whether a frame has arrived, even if there was no memory to keep it. */
+  hasArrived(frame) {
+    return this.#arrived.has(keyOf(frame));
   }
 
   /** Load a single frame after what is looked at and its neighbours, such as for a thumbnail. */
@@ -142,13 +154,15 @@ export class Frames {
       (await requested) || (await this.source.frame(frame.instance, frame.number, signal));
     const own = attributes.ofFrame(document, frame.number);
     const format = attributes.pixelFormat(own);
-    const look = { modality: attributes.modality(own) };
-    if (format.photometric === "PALETTE COLOR") {
-      look.palette = attributes.palette(await this.#withPalette(frame.instance, own));
+    const look = { modality: attributes.modality(own), shutter: attributes.shutter(own) };
+    // A supplemental palette colours only the values from its first one on (PS3.3 C.8.16.2.1.1.1).
+    const isSupplemented = format.photometric === "MONOCHROME2" && /^(COLOR|MIXED)$/.test(attributes.text(own, "00089205"));
+    if (isSupplemented || format.photometric === "PALETTE COLOR") {
+      look[isSupplemented ? "supplement" : "palette"] = attributes.palette(await this.#withPalette(frame.instance, own));
     }
     const decoded = await this.#decoder.decode(data, syntax, format);
     const overlays = await this.#overlays(frame, own);
-    return { ...decoded, format, look, overlays, document: own };
+    return { ...decoded, format, look, overlays, document: own, isLossy: attributes.isLossy(own, syntax) };
   }
 
   /** The overlays of a frame with their bytes. An image is also shown if they are not available. */
@@ -176,6 +190,7 @@ export class Frames {
 
   #keep(key, result) {
     this.#loaded.set(key, result);
+    if (!result.error) this.#arrived.add(key);
     this.#later.delete(key);
     this.#bytes += result.pixels?.byteLength ?? 0;
     if (this.#bytes > MEMORY_BYTES) this.#forgetLeastImportant();
@@ -187,7 +202,7 @@ export class Frames {
     const order = [...this.#loaded.keys()].sort(
       (a, b) => (rank.get(a) ?? -1) - (rank.get(b) ?? -1),
     );
-    for (const key of order.slice(0, -this.#wanted.size)) {
+    for (const key of order.slice(0, order.length - this.#wanted.size)) {
       if (this.#bytes <= MEMORY_BYTES) return;
       this.#bytes -= this.#loaded.get(key).pixels?.byteLength ?? 0;
       this.#loaded.delete(key);

@@ -1,4 +1,4 @@
-/** Computes distances, angles and pixel values. A point is a column and a row; 0, 0 is a corner. */
+/** Computes distances, angles, pixel values and ellipses. A point is a column and a row from a corner. */
 
 import { items, number, numbers, spacing, text } from "./attributes.js";
 import { modalityValue } from "./drawing.js";
@@ -83,8 +83,36 @@ export function pixelValue({ pixels, samples, format, look, document }, [x, y]) 
   const inside = (part, size) => Math.min(Math.max(Math.floor(part), 0), size - 1);
   const at = samples * (inside(y, format.rows) * format.columns + inside(x, format.columns));
   if (samples === 3) return { values: [...pixels.slice(at, at + 3)], unit: "RGB" };
-  // Without Rescale Type, a CT has Hounsfield units (PS3.3 C.8.2.1). "US" means unspecified.
+  return { values: [modalityValue(look.modality, pixels[at])], unit: unitOf(document) };
+}
+
+function unitOf(document) {
+  // Without Rescale Type, a CT has Hounsfield units (PS3.3 C.8.2.1). "US" means unspecified, as does Philips' word.
   const isCt = text(document, "00080060") === "CT" && "00281052" in document;
   const unit = text(document, "00541001") || text(document, "00281054") || (isCt ? "HU" : "");
-  return { values: [modalityValue(look.modality, pixels[at])], unit: unit === "US" ? "" : unit };
+  return ["US", "normalized"].includes(unit) ? "" : unit;
+}
+
+/**
+ * The ellipse in the box between two points of a loaded frame: {area, areaUnit}, and the scale. A grey
+ * image has `mean`, `deviation` and `unit`, too, of the pixels whose centres are inside.
+ */
+export function ellipse({ pixels, samples, format, look, document }, points) {
+  const [[x1, y1], [x2, y2]] = points;
+  const [x, y, across, down] = [(x1 + x2) / 2, (y1 + y2) / 2, Math.abs(x2 - x1) / 2, Math.abs(y2 - y1) / 2];
+  const scale = scaleAt(document, points);
+  const [rowMm, columnMm] = scale.mm ?? [1, 1];
+  const size = { area: Math.PI * across * columnMm * down * rowMm, areaUnit: scale.mm ? "mm²" : "px²", ...scale };
+  if (samples === 3 || look.palette) return size;
+  let [count, mean, squares] = [0, 0, 0];
+  for (let row = Math.max(Math.floor(y - down), 0); row < Math.min(y + down, format.rows); row++) {
+    for (let column = Math.max(Math.floor(x - across), 0); column < Math.min(x + across, format.columns); column++) {
+      if (!(((column + 0.5 - x) / across) ** 2 + ((row + 0.5 - y) / down) ** 2 <= 1)) continue;
+      const value = modalityValue(look.modality, pixels[row * format.columns + column]);
+      const step = value - mean; // Welford's way, which loses no digits
+      mean += step / ++count;
+      squares += step * (value - mean);
+    }
+  }
+  return count ? { ...size, mean, deviation: Math.sqrt(squares / count), unit: unitOf(document) } : size;
 }

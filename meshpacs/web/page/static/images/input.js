@@ -36,6 +36,7 @@ export class Input {
   #onWheel(event) {
     if (!this.#picture.canScroll) return;
     event.preventDefault();
+    this.#picture.onChange("active");
     if (event.ctrlKey) {
       this.#picture.zoomBy(Math.exp(-event.deltaY / 200));
       return;
@@ -104,9 +105,9 @@ export class Input {
     if (!picture.canScroll) return;
     const keys = {
       ArrowDown: () => this.#scroll(1),
-      ArrowRight: () => this.#scroll(1),
+      ArrowRight: () => picture.goAcross(1),
       ArrowUp: () => this.#scroll(-1),
-      ArrowLeft: () => this.#scroll(-1),
+      ArrowLeft: () => picture.goAcross(-1),
       PageDown: () => this.#scroll(10),
       PageUp: () => this.#scroll(-10),
       Home: () => picture.go(0),
@@ -121,10 +122,11 @@ export class Input {
       v: () => picture.flip(true),
       d: () => picture.setMode("distance"),
       a: () => picture.setMode("angle"),
+      e: () => picture.setMode("ellipse"),
       p: () => picture.setMode("value"),
       Delete: () => picture.measurements.removeLast(),
       Backspace: () => picture.measurements.removeLast(),
-      " ": () => (picture.isPlaying ? picture.stop() : picture.play()),
+      " ": () => picture.cine.toggle(),
     };
     if (picture.measurements.isActive) Object.assign(keys, this.#measuringKeys(event));
     const choice = picture.windows[Number(event.key) - 1];

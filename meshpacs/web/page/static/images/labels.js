@@ -1,6 +1,7 @@
 /** Writes the texts on a picture: whose image it is, what it shows and how. */
 
-import { edgeLetters, turnedEdges } from "./attributes.js";
+import { bValue, edgeLetters, number, sideAndView, turnedEdges } from "./attributes.js";
+import { sliceLocation } from "./planes.js";
 
 const short = (number) => String(Math.round(number * 10) / 10);
 const joined = (separator, ...parts) => parts.filter(Boolean).join(separator);
@@ -21,7 +22,27 @@ function isolated(name, ...content) {
 export function titleAndDay({ title, day }) {
   const whole = document.createElement("span");
   Object.assign(whole, { className: "day", textContent: day });
-  return [isolate(title), title && day && " · ", day && whole].filter(Boolean);
+  const before = Object.assign(document.createElement("span"), { className: "title" });
+  before.append(isolate(title), day && " · ");
+  return [title && before, day && whole].filter(Boolean);
+}
+
+/** What tells a part of a series or a volume from the others, such as "TE 80 ms". */
+export const namesText = (names = [], texts) =>
+  names.map(([name, value]) => texts[`by_${name}`].replace("{n}", typeof value === "number" ? short(value) : value)).join(" · ");
+
+const MOST_RANGES = 4;
+
+const some = (ranges) => ranges.slice(0, MOST_RANGES).join(", ") + (ranges.length > MOST_RANGES ? ", …" : "");
+
+/** Ascending numbers, with runs such as 9–12. */
+function rangesOf(numbers) {
+  const runs = [];
+  for (const each of numbers) {
+    if (runs.at(-1)?.[1] === each - 1) runs.at(-1)[1] = each;
+    else runs.push([each, each]);
+  }
+  return some(runs.map(([first, last]) => (first === last ? first : `${first}–${last}`)));
 }
 
 export class Labels {
@@ -38,42 +59,73 @@ export class Labels {
   }
 
   /** Write the person of an image, the study, and where it is. */
-  describe(person, study, series) {
+  describe(person, series) {
+    if (!series) return ["who", "where"].forEach((name) => this.#part(name).replaceChildren());
     const first = document.createElement("span");
     for (const name of person.names) first.append(isolated("b", name), " ");
     first.append(joined(" · ", person.born, person.sex));
-    const others = [[person.number], titleAndDay(study)].filter(([start]) => start);
+    const others = [[person.number], titleAndDay(series.study.contents)].filter(([start]) => start);
     const lines = [first, ...others.map((content) => isolated("span", ...content))];
     this.#part("who").replaceChildren(...lines);
     const from = this.#texts.from.replace("{clinics}", series.clinics.join(", "));
     this.#part("where").textContent = series.here ? this.#texts.here : from;
   }
 
-  /**
-   * Write what the picture shows. `document` has the attributes of the drawn image, if any;
-   * `makers` says who has made the annotations on it.
-   */
-  write(picture, document, window, makers) {
-    const edges = document && turnedEdges(edgeLetters(document), picture);
-    for (const side of ["left", "right", "top", "bottom"]) {
-      this.#part(side).textContent = edges?.[side] ?? "";
-    }
-    const { series, stack, index, zoom } = picture;
-    const place = stack.length
-      ? this.#texts.image_of.replace("{n}", index + 1).replace("{total}", stack.length)
-      : "";
-    this.#part("place").textContent = place && joined("\n", makers, series.title, place);
-    const values = window?.width
-      ? `W ${short(window.width)}  L ${short(window.center)}`
-      : window?.name;
+  #set(name, text) {
+    const part = this.#part(name);
+    if (part.textContent !== text) part.textContent = text;
+  }
+
+  /** Write what the picture shows. `makers` are lines about its presentation states. */
+  write(picture, makers) {
+    const texts = this.#texts;
+    const { series, stack, index, zoom, orientation, drawnFrame } = picture;
+    const { document, isLossy } = picture.drawnImage ?? {};
+    const edges = document && turnedEdges(edgeLetters(document), orientation);
+    for (const side of ["left", "right", "top", "bottom"]) this.#set(side, edges?.[side] ?? "");
+    const side = document ? sideAndView(document) : "";
+    this.#set("side", side);
+    const notes = drawnFrame ? series.study.notesOn(drawnFrame) : [];
+    const marked = notes.map(({ title, isRejection }) => (isRejection ? `⚠ ${title}` : joined(": ", `★ ${texts.key_image}`, title)));
+    this.#set("key", [...new Set(marked)].join("\n"));
+    const place = stack.length ? texts.image_of.replace("{n}", index + 1).replace("{total}", stack.length) : "";
+    const title = place && joined(" · ", series.title, series.part, this.#volume(picture));
+    this.#set("place", place && joined("\n", ...makers, title, place));
+    const window = drawnFrame && picture.shownWindow;
+    const values = window?.width ? `W ${short(window.width)}  L ${short(window.center)}` : window?.name;
     const turned = joined(
       " · ",
-      picture.mirrored && this.#texts.flipped,
-      picture.turns && this.#texts.rotated.replace("{degrees}", 90 * picture.turns),
+      document && orientation.mirrored && texts.flipped,
+      document && orientation.turns && texts.rotated.replace("{degrees}", 90 * orientation.turns),
     );
-    const enlarged = zoom === 1 ? "" : `${this.#texts.zoom} ${short(zoom)}`;
-    this.#part("look").textContent = joined("\n", turned, values, enlarged);
-    const label = joined(", ", series?.modality, series?.title, place);
-    this.#element.querySelector("canvas").setAttribute("aria-label", label);
+    const enlarged = zoom === 1 ? "" : `${texts.zoom} ${short(zoom)}`;
+    const ratio = number(document, "00282112");
+    const lossy = isLossy && joined(" ", texts.lossy, ratio > 1 && `${Math.round(ratio)}:1`);
+    this.#set("slice", document ? this.#slice(document).join("\n") : "");
+    this.#set("look", joined("\n", lossy, turned, values, enlarged));
+    const label = joined(", ", series?.modality, title, side, place);
+    this.#element.querySelector("canvas").setAttribute("aria-label", label || texts.title);
+  }
+
+  /** What tells the drawn frame from the others at its position. A b-value is always worth knowing. */
+  #volume({ series, drawnFrame, drawnImage }) {
+    const names = drawnFrame?.names ?? [];
+    const b = drawnImage && Math.round(bValue(drawnImage.document));
+    const isNamed = [...series.names, ...names].some(([name]) => name === "b_value");
+    return namesText(b && !isNamed ? [["b_value", b], ...names] : names, this.#texts);
+  }
+
+  #slice(document) {
+    const sizes = { location: sliceLocation(document), thickness: number(document, "00180050") || undefined };
+    const known = Object.entries(sizes).filter(([, mm]) => mm !== undefined);
+    return known.map(([name, mm]) => this.#texts[name].replace("{n}", short(mm)));
+  }
+
+  /** Name the gaps of a stack, and the numbers of its images that cannot be loaded. */
+  writeMissing(gaps, failed) {
+    const count = gaps.reduce((sum, gap) => sum + gap.count, 0);
+    const skipped = this.#texts.gaps.replace("{n}", count).replace("{places}", some(gaps.map(({ after }) => after + 1)));
+    const unreadable = this.#texts.not_loaded.replace("{places}", rangesOf(failed));
+    this.#set("missing", joined("\n", count && skipped, failed.length && unreadable));
   }
 }

@@ -1,38 +1,51 @@
-/** Scrolls two stacks of parallel slices together. */
+/** Scrolls the pictures with parallel slices together. */
 
-const PARALLEL = 0.999;
+import { dot, isParallel } from "./planes.js";
 
-const dot = (one, other) => one.reduce((sum, part, i) => sum + part * other[i], 0);
-
-/** 1 or -1 if two series have parallel slices, in the same or the opposite order; else 0. */
-function direction(one, other) {
-  if (!one?.normal.length || !other?.normal.length) return 0;
-  const cosine = dot(one.normal, other.normal);
-  return Math.abs(cosine) > PARALLEL ? Math.sign(cosine) : 0;
-}
+const hasSlices = ({ series, frame }) => Boolean(frame) && series.normal.length > 0;
 
 /** Whether two pictures can be scrolled together. */
-export const canLink = (one, other) => direction(one.series, other.series) !== 0;
+export const canLink = (one, other) =>
+  one !== other && hasSlices(one) && hasSlices(other) && isParallel(one.series.normal, other.series.normal);
 
-/** The offset in millimetres with which two pictures now show the same place. */
-export function presentOffset(one, other) {
-  return other.frame.position - direction(one.series, other.series) * one.frame.position;
+/** The index of the frame that is nearest to a position. Of several volumes, the picture stays in its own. */
+export function indexAt({ stack, frame }, wanted) {
+  const volumeOf = ({ names }) => String(names);
+  const costs = stack.map((each) => Math.abs(each.position - wanted) + (volumeOf(each) === volumeOf(frame) ? 0 : 1e6));
+  return costs.reduce((best, cost, i) => (cost < costs[best] ? i : best), 0);
 }
 
-/** The offset that is known without a person: 0 in one frame of reference, else null. */
-export function knownOffset(one, other) {
-  const place = one.series?.frame_of_reference;
-  const isSame = Boolean(place) && place === other.series?.frame_of_reference;
-  return isSame && canLink(one, other) ? 0 : null;
-}
+export class ScrollLinks {
+  #isOff = false;
+  #anchors = new Map(); // by picture: the position that a user has matched with those of the others
 
-/**
- * The index in the stack of `other` at the place that `moved` shows. `offset` is from the first
- * picture to the second; `isFirst` says whether `moved` is the first.
- */
-export function matchingIndex(moved, other, offset, isFirst) {
-  const sign = direction(moved.series, other.series);
-  const wanted = sign * moved.frame.position + (isFirst ? offset : -sign * offset);
-  const distances = other.stack.map(({ position }) => Math.abs(position - wanted));
-  return distances.indexOf(Math.min(...distances));
+  /** The position in `other` of the place that `moved` shows; null if they are not linked. */
+  positionIn(other, moved) {
+    if (this.#isOff || !canLink(moved, other)) return null;
+    const sign = Math.sign(dot(moved.series.normal, other.series.normal));
+    if (this.#anchors.has(moved) && this.#anchors.has(other)) {
+      return this.#anchors.get(other) + sign * (moved.frame.position - this.#anchors.get(moved));
+    }
+    // One stack is in two panes to show two of its slices.
+    const place = moved.series !== other.series && moved.series.frame_of_reference;
+    return place && place === other.series.frame_of_reference ? sign * moved.frame.position : null;
+  }
+
+  /** Whether all that can be linked are: true, false or "mixed"; null if none can. */
+  state(pictures) {
+    const pairs = pictures.flatMap((one) => pictures.filter((other) => canLink(one, other)).map((other) => [one, other]));
+    const linked = pairs.filter((pair) => this.positionIn(...pair) !== null).length;
+    return pairs.length ? linked === pairs.length || (linked > 0 && "mixed") : null;
+  }
+
+  /** Link all pictures as they stand, or none. */
+  toggle(pictures) {
+    this.#isOff = this.state(pictures) === true;
+    this.#anchors = new Map(pictures.filter(hasSlices).map((picture) => [picture, picture.frame.position]));
+  }
+
+  /** A picture shows another series now. */
+  forget(picture) {
+    this.#anchors.delete(picture);
+  }
 }

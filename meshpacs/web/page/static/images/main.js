@@ -1,40 +1,45 @@
-/** The quick look: shows one or two studies, and scrolls two of them together. */
+/** The viewer on the page: loads a study and its priors from the node, and what arrives later. */
 
+import { watch } from "./late_images.js";
 import { lines } from "./lines.js";
-import { canLink, knownOffset, matchingIndex, presentOffset } from "./linking.js";
-import { DicomWebSource } from "./source.js";
+import { DicomWebSource, request } from "./source.js";
 import { Viewer } from "./viewer.js";
 
 const view = document.querySelector(".images");
-const viewer = new Viewer(view, new DicomWebSource(view.dataset.dicomweb));
-const { studies, texts } = viewer;
-const uids = studies.map(({ element }) => element.dataset.study);
+const source = new DicomWebSource(view.dataset.dicomweb);
+export const viewer = new Viewer(view, source);
+const { texts } = viewer;
 
-// ------------------------------------------------------------ what the studies consist of
+const JSON_TYPE = "application/json";
+const BACKGROUND = { "X-Background": "1" }; // it does not prolong the session
+const addressOf = (study, path) => `${view.dataset.address}/${study.uid}/${path}`;
 
-/** Show a study. `onKnown` is called once its series are known; annotations may follow. */
-async function load(study, uid, onKnown) {
-  try {
-    const response = await fetch(`${view.dataset.address}/${uid}/contents`); // begun by the head
-    if (!response.ok) {
-      const { what, mend } = await response.json().catch(() => ({}));
-      throw new Error(what ? `${what} ${mend}` : `${texts.failed} (HTTP ${response.status})`);
-    }
-    for await (const line of lines(response.body)) {
-      const event = JSON.parse(line);
-      if (event.event === "error") throw new Error(`${event.what} ${event.mend}`);
-      if (event.event === "contents") study.update({ ...event, uid });
-      else if (event.event === "marks") study.picture.setAnnotations(event);
-      else {
-        showMissing(study, event);
-        onKnown();
-      }
-    }
-  } catch (error) {
-    study.showState(error.message);
-  } finally {
-    onKnown();
+/** Show what a study consists of, and then its presentation states. */
+async function load(study, response, isAgain = false) {
+  if (!response.ok) {
+    const { what, mend } = await response.json().catch(() => ({}));
+    throw new Error(what ? `${what} ${mend}` : `${texts.failed} (HTTP ${response.status})`);
   }
+  let newest = null;
+  for await (const line of lines(response.body)) {
+    const event = JSON.parse(line);
+    if (event.event === "error") throw new Error(`${event.what} ${event.mend}`);
+    if (event.event === "marks") study.setStates(event);
+    else if (event.event === "contents" && isAgain) newest = event; // the first answers may lack images
+    else if (event.event === "contents") study.update(event);
+    else {
+      // Images stay listed while their clinic is silent.
+      if (newest && !(event.missing.length && newest.count < study.contents?.count)) {
+        source.renew();
+        study.update(newest);
+      }
+      showMissing(study, event);
+    }
+  }
+}
+
+async function loadAgain(study) {
+  await load(study, await fetch(addressOf(study, "contents?later"), { headers: BACKGROUND }), true);
 }
 
 /** Say which clinics may have more of a study, or that it is lost. */
@@ -43,51 +48,20 @@ function showMissing(study, { missing, lost, limited }) {
   if (!study.contents) {
     const elsewhere = texts.maybe_elsewhere.replace("{clinics}", clinics);
     const absent = limited ? texts.not_named : clinics ? elsewhere : texts.nowhere;
-    study.showState(lost ? texts.lost : absent);
+    study.fail(lost ? texts.lost : absent);
   }
-  if (clinics && (study.contents || limited)) {
-    const note = document.createElement("p");
-    note.textContent = texts.maybe_more.replace("{clinics}", clinics);
-    study.list.append(note);
-  }
+  study.note(clinics && (study.contents || limited) ? texts.maybe_more.replace("{clinics}", clinics) : "");
 }
 
-// ------------------------------------------------------------ two studies
-
-let offset = null; // millimetres from the first picture to the second one, if they are linked
-let isFollowing = false;
-
-const pictures = () => studies.map(({ picture }) => picture);
-
-function link() {
-  const [one, other] = pictures();
-  offset = other ? knownOffset(one, other) : null;
+/** Load a study, and keep it up to date. The page's head has begun the request for those that it names. */
+export async function follow(study, query = "") {
+  await fetch(addressOf(study, `contents${query}`))
+    .then((response) => load(study, response))
+    .catch((error) => study.fail(error.message));
+  if (!("grows" in view.dataset)) return;
+  const count = async () => (await (await request(fetch, addressOf(study, "count"), JSON_TYPE, null, BACKGROUND)).json()).count;
+  watch(study, count, () => loadAgain(study), () => viewer.studies.includes(study));
 }
-
-/** Show the same place in the other picture. */
-function follow(moved) {
-  const [one, two] = pictures();
-  if (isFollowing || offset === null || !canLink(one, two)) return;
-  const other = moved === one ? two : one;
-  isFollowing = true;
-  other.go(matchingIndex(moved, other, offset, moved === one));
-  isFollowing = false;
-}
-
-function showLink() {
-  const [one, other] = pictures();
-  const tool = viewer.tool("link");
-  tool.hidden = !other;
-  tool.disabled = !other || !canLink(one, other);
-  tool.setAttribute("aria-pressed", offset !== null);
-}
-
-viewer.tool("link").addEventListener("click", () => {
-  offset = offset === null ? presentOffset(...pictures()) : null;
-  viewer.showTools();
-});
-
-// ------------------------------------------------------------ views about the shown image
 
 for (const button of view.querySelectorAll("[data-opens]")) {
   button.addEventListener("click", () => {
@@ -99,20 +73,11 @@ for (const button of view.querySelectorAll("[data-opens]")) {
   });
 }
 
-// ------------------------------------------------------------ start
+const post = (body) => (address, options) => fetch(address, { ...options, method: "POST", body });
 
-viewer.onMoved = follow;
-viewer.noteExport = (study, use) =>
-  fetch(`${view.dataset.address}/${study}/picture/${use}`, {
-    method: "POST",
-    headers: { Accept: "application/json" },
-  });
-viewer.onChosen = link;
-viewer.onTools = showLink;
-viewer.showTools();
-await Promise.all(
-  studies.map((study, i) => new Promise((resolve) => load(study, uids[i], resolve))),
-);
-link();
-viewer.showTools();
-if (!viewer.active.stack.length) viewer.prepareMore(); // a report, for example
+viewer.noteExport = (uid, use) => post()(addressOf({ uid }, `picture/${use}`), { headers: { Accept: JSON_TYPE } });
+viewer.saveMarks = async (study, marks) => {
+  await request(post(JSON.stringify(marks)), addressOf(study, "marks"), JSON_TYPE);
+  await loadAgain(study).catch(() => {}); // they are saved, and the next count finds them
+};
+for (const study of viewer.studies) follow(study);

@@ -1,11 +1,11 @@
-/** Lets a user measure distances, angles and pixel values on a picture. Nothing is stored. */
+/** Lets a user measure distances, angles, ellipses and pixel values on a picture. */
 
 import { element } from "./annotations.js";
 import { keyOf } from "./frames.js";
-import { angle, distance, pixelValue } from "./geometry.js";
+import { angle, distance, ellipse, pixelValue } from "./geometry.js";
 
 /** The kinds of measurements, and how many points each has. */
-export const POINTS = { distance: 2, angle: 3, value: 1 };
+export const POINTS = { distance: 2, angle: 3, ellipse: 2, value: 1 };
 
 const WARNINGS = ["none", "outside", "detector", "unknown"]; // the worst first
 const NEAR = { mouse: 7, touch: 20 }; // CSS pixels within which a point is grabbed
@@ -16,11 +16,15 @@ const within = (value, least, most) => Math.max(Math.min(value, most), least);
 const written = (value, options) => value.toLocaleString(document.documentElement.lang, options);
 const tenths = (value) => written(value, { minimumFractionDigits: 1, maximumFractionDigits: 1 });
 
+const digits = (value) => (Math.abs(value) < 10 ? written(value, { maximumSignificantDigits: 3 }) : tenths(value));
+const pairs = (points) => points.slice(1).map((point, i) => [points[i], point]);
+const labelPoint = (kind, points) => (kind === "angle" ? points[1] : points.at(-1));
+
 export class Measurements {
   #picture;
   #element;
   #texts;
-  #all = []; // {key, kind, points}, where `key` names the frame
+  #all = []; // {frame, key, kind, points}, and `result` and `window` as they were drawn last
   #begun = null; // the measurement that lacks points; its last one follows the pointer
   #held = null; // {measurement, index}: the point that is being moved
   #cursor = null; // where the keyboard points, as column and row
@@ -79,7 +83,8 @@ export class Measurements {
   #begin(point) {
     const kind = this.#picture.mode;
     const points = kind === "value" ? [point] : [point, point];
-    this.#begun = { key: keyOf(this.#picture.drawnFrame), kind, points };
+    const frame = this.#picture.drawnFrame;
+    this.#begun = { frame, key: keyOf(frame), kind, points };
     this.#held = { measurement: this.#begun, index: points.length - 1 };
     this.#all.push(this.#begun);
   }
@@ -138,6 +143,26 @@ export class Measurements {
     this.#keep(() => false);
   }
 
+  /** The complete measurements, in the parts of which a presentation state consists. */
+  get marks() {
+    return this.#all.flatMap((measurement) => {
+      const { frame, kind, points, result, window } = measurement;
+      if (measurement === this.#begun || !result) return [];
+      const [shape, corners] = kind === "value" ? ["point", [points]] : [kind === "ellipse" ? kind : "line", pairs(points)];
+      const text = [result.label, this.#caveat(result)].filter(Boolean).join(" · ");
+      const parts = [...corners.map((some) => ({ shape, points: some })), { shape: "text", points: [labelPoint(kind, points)], text }];
+      const { study, uid } = frame.instance;
+      return parts.map((part) => ({ ...part, study, image: uid, frame: frame.number, window }));
+    });
+  }
+
+  /** Remove the measurements of these `marks`. */
+  remove(marks) {
+    const isSaved = ({ frame, kind, points }) =>
+      marks.some((mark) => mark.image === frame.instance.uid && String(mark.points) === String(labelPoint(kind, points)));
+    this.#keep((each) => !isSaved(each));
+  }
+
   #keep(isKept) {
     this.#all = this.#all.filter(isKept);
     this.#begun = this.#held = null;
@@ -157,27 +182,51 @@ export class Measurements {
     if (kind === "angle") {
       return { label: points.length < 3 ? "" : `${tenths(angle(image.document, points))}°` };
     }
+    if (kind === "ellipse") {
+      const { mean, deviation, unit, area, areaUnit, basis, factor } = ellipse(image, points);
+      const grey = mean === undefined ? [] : [["mean", mean], ["deviation", deviation]];
+      const lines = grey.map(([name, value]) => `${this.#texts[name]} ${digits(value)} ${unit}`.trim());
+      return { label: [...lines, `${tenths(area)} ${areaUnit}`].join(" · "), basis, factor };
+    }
     const { value, unit, basis, factor } = distance(image.document, points);
     return { label: `${tenths(value)} ${unit}`, basis, factor };
   }
 
   #shapes({ kind, points }, { label }) {
     const places = points.map((point) => this.#picture.toPicture(point));
-    const [x, y] = kind === "angle" ? places[1] : places.at(-1);
-    const fits = x + 12 + label.length * LETTER < this.#element.clientWidth;
-    const anchor = { x: x + (fits ? 12 : -12), y: y - 10, "text-anchor": fits ? "start" : "end" };
+    const [x, y] = labelPoint(kind, places);
+    const lines = label.split(" · ");
+    const fits = x + 12 + Math.max(...lines.map(({ length }) => length)) * LETTER < this.#element.clientWidth;
+    const left = x + (fits ? 12 : -12);
+    const text = element("text", { y: y - 10, "text-anchor": fits ? "start" : "end" });
+    text.append(...lines.map((line, i) => element("tspan", { x: left, dy: i ? "1.2em" : 0 }, line)));
+    const [[x1, y1], [x2, y2] = []] = places;
+    const around = { cx: (x1 + x2) / 2, cy: (y1 + y2) / 2, rx: Math.abs(x2 - x1) / 2, ry: Math.abs(y2 - y1) / 2 };
     return [
-      element("polyline", { points: places.join(" ") }),
+      kind === "ellipse" ? element("ellipse", around) : element("polyline", { points: places.join(" ") }),
       ...places.map(([cx, cy]) => element("circle", { cx, cy, r: 3.5 })),
-      element("text", anchor, label),
+      text,
     ];
+  }
+
+  #update(measurement) {
+    const { center, width, shape } = this.#picture.shownWindow ?? {};
+    const isChosen = width && (this.#picture.window || this.#picture.presented?.window);
+    measurement.window = isChosen ? { center, width, shape } : null;
+    const place = String(measurement.points);
+    if (measurement.place !== place) Object.assign(measurement, { place, result: this.#result(measurement) });
+    return measurement.result;
+  }
+
+  #caveat({ basis, factor = 1 } = {}) {
+    return basis ? this.#texts[`scale_${basis}`].replace("{factor}", written(factor)) : "";
   }
 
   /** Draw those of the image that is on the page, and say how far to trust them. */
   paint() {
     const shown = this.#shown;
     if (this.#held && !shown.includes(this.#held.measurement)) return this.cancel();
-    const results = shown.map((measurement) => this.#result(measurement));
+    const results = shown.map((measurement) => this.#update(measurement));
     const shapes = shown.flatMap((measurement, i) => this.#shapes(measurement, results[i]));
     if (this.#cursor && this.isActive) {
       const d = `M${this.#cursorAt}m-14,0h10m8,0h10m-14,-14v10m0,8v10`;
@@ -189,10 +238,8 @@ export class Measurements {
 
   #explain(results) {
     const warning = WARNINGS.find((name) => results.some(({ basis }) => basis === name));
-    const { basis, factor = 1 } =
-      results.find((each) => each.basis && (!warning || each.basis === warning)) ?? {};
     /** What limits the shown distances, for a picture that is saved. */
-    this.caveat = basis ? this.#texts[`scale_${basis}`].replace("{factor}", written(factor)) : "";
+    this.caveat = this.#caveat(results.find((each) => each.basis && (!warning || each.basis === warning)));
     const help = `${this.#texts[`help_${this.#picture.mode}`]} ${this.#texts.help_keys}`;
     const text = this.caveat || (this.isActive && !results.length ? help : "");
     const note = this.#element.querySelector("[data-part=measuring]");

@@ -1,4 +1,4 @@
-/** Saves or prints what a picture shows, with its annotations, measurements and labels. */
+/** Saves or prints what pictures show, with their annotations, measurements and labels. */
 
 const SHARPNESS = 2; // pixels of the file for one of CSS
 const BORDER = { x: 90, y: 24 }; // around the image, for the labels of measurements
@@ -6,7 +6,11 @@ const LINE = 18;
 const STYLES = ["fill", "stroke", "stroke-width", "stroke-linejoin", "paint-order", "font-family", "font-size", "font-weight"];
 
 const partOf = (element, name) => element.querySelector(`[data-part="${name}"]`);
-const linesOf = (element, name) => partOf(element, name).innerText.split("\n").filter(Boolean);
+/** Also those that a small pane hides. */
+function linesOf(element, name) {
+  const part = partOf(element, name);
+  return (part.children.length ? [...part.children].map((line) => line.textContent) : part.textContent.split("\n")).filter(Boolean);
+}
 
 /** The part of the picture that has the image: [left, top, width, height] in CSS pixels. */
 function boundsOf(picture, { clientWidth, clientHeight }) {
@@ -40,14 +44,15 @@ async function layerImage(svg) {
 }
 
 /** The picture as a JPEG file, with the patient above the image and the rest below it. */
-async function pictureFile(picture, element, texts) {
-  picture.stop();
+async function pictureFile(picture, texts) {
+  const { element } = picture;
+  picture.cine.stop();
   await new Promise(requestAnimationFrame); // the labels are those of the drawn image then
   if (!picture.drawnImage) throw new Error(texts.loading);
   const [left, top, width, height] = boundsOf(picture, element);
-  const above = linesOf(element, "who");
-  const [place, look] = ["place", "look"].map((name) => linesOf(element, name).join(" · "));
-  const below = [place, look, picture.measurements.caveat, texts.not_for_diagnosis].filter(Boolean);
+  const above = ["who", "side"].flatMap((name) => linesOf(element, name));
+  const labels = ["key", "place", "slice", "look"].map((name) => linesOf(element, name).join(" · "));
+  const below = [...labels, picture.measurements.caveat, texts.not_for_diagnosis].filter(Boolean);
   const edges = ["left", "right", "top", "bottom"].map((side) => partOf(element, side).textContent);
   const layers = [...element.querySelectorAll(".annotations svg")].map(layerImage);
   const start = (above.length + 1) * LINE;
@@ -80,31 +85,39 @@ export function saveFile(blob, name) {
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
 }
 
-export async function savePicture(picture, element, texts) {
+export async function savePicture(picture, texts) {
   const { study, series, index } = picture;
-  const name = [study.day.split(" ")[0], series.modality, index + 1].filter(Boolean).join(" ");
-  saveFile(await pictureFile(picture, element, texts), `${name}.jpg`); // it names no patient
+  const name = [study.contents.day.split(" ")[0], series.modality, index + 1].filter(Boolean).join(" ");
+  saveFile(await pictureFile(picture, texts), `${name}.jpg`); // it names no patient
 }
 
-/** Print the picture, or the report or ECG in its place. */
-export async function printPicture(picture, element, texts) {
-  const sheet = document.createElement("div");
-  sheet.className = "printed";
-  const image = new Image();
+/** The element that prints a picture, or the report or ECG in its place. Each names its patient. */
+export async function printedPart(picture, texts) {
   if (picture.hasImages) {
-    image.src = URL.createObjectURL(await pictureFile(picture, element, texts));
+    const image = Object.assign(new Image(), { src: URL.createObjectURL(await pictureFile(picture, texts)) });
     await image.decode();
-    sheet.append(image);
-  } else {
-    const heading = document.createElement("p");
-    heading.textContent = [...linesOf(element, "who"), texts.not_for_diagnosis].join(" · ");
-    sheet.append(heading, partOf(element, "document").firstChild.cloneNode(true));
+    return image;
   }
+  const [part, heading] = ["section", "p"].map((name) => document.createElement(name));
+  heading.textContent = [...linesOf(picture.element, "who"), texts.not_for_diagnosis].join(" · ");
+  part.append(heading, partOf(picture.element, "document").firstChild.cloneNode(true));
+  return part;
+}
+
+/** Print the images of `printedPart`, up to six on a page, and then the documents. */
+export function printParts(parts) {
+  const images = parts.filter((part) => part instanceof Image);
+  const sheet = Object.assign(document.createElement("div"), { className: "printed" });
+  const grid = Object.assign(document.createElement("div"), { className: "films" });
+  grid.style.setProperty("--columns", images.length > 2 ? 2 : 1);
+  grid.style.setProperty("--rows", images.length > 4 ? 3 : Math.min(images.length, 2));
+  grid.append(...images);
+  sheet.append(...(images.length ? [grid] : []), ...parts.filter((part) => !images.includes(part)));
   document.querySelector(".printed")?.remove();
   document.body.append(sheet);
   const remove = () => {
     sheet.remove();
-    URL.revokeObjectURL(image.src);
+    for (const { src } of images) URL.revokeObjectURL(src);
   };
   addEventListener("afterprint", remove, { once: true });
   print();

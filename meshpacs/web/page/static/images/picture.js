@@ -1,13 +1,16 @@
-/** One picture on the page: a stack of images that a user scrolls, or a document. */
+/** The picture in one pane: a stack of images that a user scrolls, or a document. */
 
+import { draw, element, makersText } from "./annotations.js";
 import * as attributes from "./attributes.js";
-import { showDocument, video } from "./documents.js";
-import { draw, drawOverlay, fullWindow } from "./drawing.js";
+import { Cine } from "./cine.js";
+import { fullWindow, render } from "./drawing.js";
 import { keyOf } from "./frames.js";
 import { Input } from "./input.js";
 import { Labels } from "./labels.js";
 import { Measurements } from "./measurements.js";
-import { StoredAnnotations } from "./annotations.js";
+import { referenceLine } from "./planes.js";
+import { ScrollBar } from "./scroll_bar.js";
+import { middleOf } from "./thumbnail.js";
 
 /** Windows for CT, in Hounsfield units: name of the text, centre, width. */
 const CT_WINDOWS = [
@@ -22,8 +25,10 @@ const MARGINS = { top: 74, bottom: 34, from: 420 };
 
 const FIRST_MODE = matchMedia("(pointer: coarse)").matches ? "scroll" : "window";
 
-const RATES = ["00082144", "00180040"]; // Recommended Display Frame Rate, Cine Rate
-const FRAME_TIME_MS = "00181063";
+const PLAIN = { window: null, inverted: false, zoom: 1, pan: [0, 0], mirrored: false, turns: 0 };
+const PROGRESS_MS = 200; // between two states of the scroll bar
+
+const outline = ({ frames }) => `${frames.length} ${keyOf(frames[middleOf(frames)])}`;
 
 const isSame = (one, other) => JSON.stringify(one) === JSON.stringify(other);
 
@@ -33,97 +38,142 @@ function transformed(matrix, [x, y]) {
 }
 
 export class Picture {
-  #element;
+  #viewer;
   #frames;
   #texts;
   #labels;
-  #annotations;
+  #scrollBar;
   #canvas;
   #image = document.createElement("canvas");
   #drawn = null; // {frame, loaded}: what is on the canvas
   #size = [1, 1]; // of the picture, in CSS pixels
-  #cine = 0;
   #painting = 0;
+  #progress = 0;
   #videos = new Set(); // UIDs of instances whose frames are one stream
+  #openedWith = "";
+  #documents = ""; // what the shown documents depend on
 
-  measurements;
+  /** The `Study` that it shows or waits for, and one of its series; null if there is none. */
+  study = null;
+  series = null;
   stack = [];
   index = 0;
-  series = null;
   mode = FIRST_MODE;
+  /** Until a user has touched it, the viewer may choose something else for it. */
+  isUsed = false;
+  /** Whether presentation states apply, and how the newest one shows the drawn frame. */
+  areStatesShown = true;
+  presented = null;
   onChange = () => {};
-  /** Called after the image was drawn on the page. */
-  onPaint = () => {};
 
-  /** `element` comes from the template; `texts` are those of the section `images`. */
-  constructor(element, frames, texts) {
-    this.#element = element;
-    this.#frames = frames;
-    this.#texts = texts;
-    this.#labels = new Labels(element, texts);
-    this.#annotations = new StoredAnnotations(this, element);
-    this.measurements = new Measurements(this, element, texts);
+  /** `element` comes from the template. */
+  constructor(element, viewer) {
+    this.element = element;
+    this.#viewer = viewer;
+    this.#frames = viewer.frames;
+    this.#texts = viewer.texts;
+    this.#labels = new Labels(element, viewer.texts);
+    this.#scrollBar = new ScrollBar(this);
+    this.measurements = new Measurements(this, element, viewer.texts);
+    this.cine = new Cine(this, viewer.frames);
     this.#canvas = element.querySelector("canvas");
-    this.reset();
-    frames.onLoaded((key) => {
-      if (this.stack.length && key === keyOf(this.stack[this.index])) this.#show();
+    this.wait(null);
+    this.#frames.onLoaded((key) => {
+      if (this.stack.length && key === keyOf(this.frame)) this.#show();
+      else if (this.stack.length) this.#paintProgress();
     });
-    new ResizeObserver(() => this.#paint()).observe(element);
+    new ResizeObserver(() => this.paint()).observe(element);
     element.addEventListener("focusin", () => this.onChange("active"));
+    for (const type of ["keydown", "pointerdown", "wheel"]) {
+      element.addEventListener(type, () => (this.isUsed = Boolean(this.series)), { passive: true, capture: true });
+    }
     new Input(this, element);
   }
 
   // ------------------------------------------------------------ what is shown
 
-  /** Show a series of a study. */
-  open(study, series) {
-    this.study = study;
-    this.series = series;
-    this.#drawn = null;
-    this.stop();
-    this.reset();
-    const isImage = series.kind === "image";
-    this.#element.classList.toggle("with-document", !isImage);
+  #clear(study, series) {
+    Object.assign(this, { study, series, stack: [], index: 0, presented: null });
+    [this.#drawn, this.#documents] = [null, ""];
+    this.cine.stop();
+    this.use(PLAIN);
+    this.element.classList.toggle("with-document", Boolean(series) && series.kind !== "image");
     delete this.#part("document").dataset.video;
-    this.stack = [];
-    if (isImage) {
-      this.setStack(study, series);
-      this.go(series.clip ? 0 : Math.floor((this.stack.length - 1) / 2));
-    } else {
-      this.#describe(study.people[series.instances[0].person]);
-      showDocument(this.#part("document"), study, series, this.#frames.source, this.#texts);
-    }
-    this.#paint();
+    this.#part("document").replaceChildren();
+    if (series?.kind !== "image") this.#frames.forget(this);
+    this.onChange("drawn");
+  }
+
+  /** Show nothing until a study is known; null: until a user chooses a series. */
+  wait(study) {
+    this.#clear(study, null);
+    this.isUsed = false;
+    this.#labels.describe();
+    const text = study ? (!study.contents && study.problem) || this.#texts.loading : this.#texts.empty_pane;
+    Object.assign(this.#part("state"), { hidden: false, textContent: text });
+  }
+
+  /** Show a series of a study, at an index or else where one begins to look. */
+  open(series, index) {
+    this.#clear(series.study, series);
+    this.setSeries(series);
+    this.#openedWith = outline(series);
+    this.go(index ?? (series.clip ? 0 : middleOf(this.stack)));
   }
 
   /** Use a newer list of the same series, without moving. */
-  setStack(study, series) {
-    const shown = this.stack[this.index];
-    this.study = study;
+  setSeries(series) {
+    const shown = this.frame;
     this.series = series;
-    this.stack = series.instances.flatMap((instance) =>
-      Array.from({ length: this.#videos.has(instance.uid) ? 1 : instance.frames }, (_, i) => ({
-        instance: { study: study.uid, series: series.uid, uid: instance.uid },
-        number: i + 1,
-        isSingle: instance.frames === 1 && !this.#videos.has(instance.uid),
-        isElsewhere: series.here === false,
-        person: study.people[instance.person],
-        position: instance.position,
-      })),
-    );
+    if (series.kind !== "image") return this.#showDocuments();
+    const isVideo = ({ instance }) => this.#videos.has(instance.uid);
+    this.stack = series.frames
+      .filter((frame) => frame.number === 1 || !isVideo(frame))
+      .map((frame) => (isVideo(frame) ? { ...frame, isSingle: false } : frame));
     if (!shown) return;
     const same = this.stack.findIndex((each) => keyOf(each) === keyOf(shown));
     const near = this.stack.findIndex(({ instance }) => instance.uid === shown.instance.uid);
     this.go(Math.max(same, near, 0));
   }
 
+  /** Whether the stack has other frames or another order than when it was opened. */
+  get hasChanged() {
+    return this.#openedWith !== outline(this.series);
+  }
+
+  async #showDocuments() {
+    const { series, study } = this;
+    this.#labels.describe(series.frames[0].person, series);
+    // A later report can replace this one, and late images can be those that it names.
+    const documents = (this.#documents = `${series.key} ${series.frames.length} ${series.kind === "report" && study.contents.count}`);
+    const place = this.#part("document");
+    const { showDocuments } = await import("./documents.js");
+    if (documents !== this.#documents || place.firstChild?.dataset.documents === documents) return;
+    const showImage = (uid, number) => this.#viewer.showBeside(this, study.find(uid, number) ?? study.find(uid));
+    showDocuments(place, series, { source: this.#frames.source, texts: this.#texts, showImage });
+    place.firstChild.dataset.documents = documents;
+  }
+
+  /** A hidden pane loads nothing. */
+  setVisible(isVisible) {
+    this.cine.stop();
+    if (isVisible) this.go(this.index);
+    else this.#frames.forget(this);
+  }
+
   /** Show the image with this index, or the nearest one. */
   go(index) {
     if (!this.stack.length) return;
     this.index = Math.min(Math.max(index, 0), this.stack.length - 1);
-    this.#frames.want(this, this.stack, this.index);
+    if (this.element.isConnected) this.#frames.want(this, this.stack, this.index);
     this.#show();
     this.onChange("index");
+  }
+
+  /** Show the same slice of the next (1) or previous (-1) volume; without volumes, that image. */
+  goAcross(direction) {
+    const same = this.stack.flatMap(({ slice }, i) => (slice !== undefined && slice === this.frame.slice ? [i] : []));
+    this.go(same.length > 1 ? (same[same.indexOf(this.index) + direction] ?? this.index) : this.index + direction);
   }
 
   get frame() {
@@ -132,7 +182,11 @@ export class Picture {
 
   /** Whether it shows images, on which the tools work. */
   get hasImages() {
-    return this.stack.length > 0 && !this.#element.classList.contains("with-document");
+    return this.stack.length > 0 && !this.element.classList.contains("with-document");
+  }
+
+  get isPrintable() {
+    return this.hasImages || ["report", "ecg"].includes(this.series?.kind);
   }
 
   /** Choose the mode that it has at the beginning. */
@@ -146,7 +200,7 @@ export class Picture {
   }
 
   #part(name) {
-    return this.#element.querySelector(`[data-part="${name}"]`);
+    return this.element.querySelector(`[data-part="${name}"]`);
   }
 
   #show() {
@@ -154,7 +208,7 @@ export class Picture {
     const { uid } = this.frame.instance;
     if (loaded?.isVideo && !this.#videos.has(uid)) {
       this.#videos.add(uid);
-      this.setStack(this.study, this.series); // with one place for the video
+      this.setSeries(this.series); // with one place for the video
       return;
     }
     if (loaded?.isVideo) this.#showVideo();
@@ -170,29 +224,27 @@ export class Picture {
     } else if (loaded?.error || !isSame(this.#drawn?.frame.person, this.frame.person)) {
       this.#drawn = null; // never one person's image with another one's name
     }
-    this.#element.classList.toggle("waiting", !loaded);
-    this.#describe((this.#drawn?.frame ?? this.frame).person);
-    this.#paint();
-  }
-
-  #describe(person) {
-    this.#labels.describe(person, this.study, this.series);
+    this.element.classList.toggle("waiting", !loaded);
+    this.#labels.describe((this.#drawn?.frame ?? this.frame).person, this.series);
+    this.onChange("drawn");
   }
 
   /** Show a player instead of single images. */
   #showVideo() {
     const { instance } = this.frame;
     if (this.#part("document").dataset.video === instance.uid) return;
+    const player = Object.assign(document.createElement("video"), { controls: true });
+    this.#frames.source.video(instance).then((address) => (player.src = address));
     this.#part("document").dataset.video = instance.uid;
-    this.#part("document").replaceChildren(video(instance, this.#frames.source));
-    this.#element.classList.add("with-document");
+    this.#part("document").replaceChildren(player);
+    this.element.classList.add("with-document");
   }
 
   #hideVideo() {
     if (!this.#part("document").dataset.video) return;
     delete this.#part("document").dataset.video;
     this.#part("document").replaceChildren();
-    this.#element.classList.remove("with-document");
+    this.element.classList.remove("with-document");
   }
 
   // ------------------------------------------------------------ window
@@ -225,13 +277,14 @@ export class Picture {
 
   get #usedWindow() {
     const suggested = attributes.suggestedWindows(this.#drawn.loaded.document)[0];
-    return this.window ?? suggested ?? this.#fullWindow();
+    return this.window ?? this.presented?.window ?? suggested ?? this.#fullWindow();
   }
 
   /** Use a window for all images; null: what each image suggests. */
   setWindow(window) {
     this.window = typeof window === "function" ? window() : window;
-    this.#refresh();
+    this.refresh();
+    this.onChange("window");
   }
 
   /** Change width and centre of the window, as the pointer moves. */
@@ -249,13 +302,13 @@ export class Picture {
 
   invert() {
     this.inverted = !this.inverted;
-    this.#refresh();
+    this.refresh();
   }
 
   /** Enlarge the image by a factor. */
   zoomBy(factor) {
     this.zoom = Math.min(Math.max(this.zoom * factor, 0.2), 30);
-    this.#paint();
+    this.paint();
   }
 
   /** Move the image by CSS pixels. */
@@ -263,14 +316,14 @@ export class Picture {
     if (!this.#drawn) return;
     const { height } = this.#place();
     this.pan = [this.pan[0] + x / height, this.pan[1] + y / height];
-    this.#paint();
+    this.paint();
   }
 
   /** Turn what is on the screen to the right (1) or to the left (-1). */
   rotate(direction) {
     this.turns = (this.turns + direction + 4) % 4;
     this.pan = [-direction * this.pan[1], direction * this.pan[0]];
-    this.#refresh();
+    this.refresh();
   }
 
   /** Let left and right change places on the screen, or top and bottom. */
@@ -278,7 +331,7 @@ export class Picture {
     this.mirrored = !this.mirrored;
     this.turns = ((isVertical ? 6 : 4) - this.turns) % 4;
     this.pan = this.pan.map((part, axis) => (axis === Number(isVertical) ? -part : part));
-    this.#refresh();
+    this.refresh();
   }
 
   /** Choose what dragging does: "window", "scroll", "pan", "zoom", or a kind of measurement. */
@@ -288,64 +341,54 @@ export class Picture {
     this.onChange("mode");
   }
 
-  #refresh() {
+  /** Draw the image again, as its look has changed. */
+  refresh() {
     if (this.#drawn) this.#render();
-    this.#paint();
+    this.paint();
     this.onChange("look");
   }
 
   /** Show the image as at the beginning. */
   reset() {
-    this.use({ window: null, inverted: false, zoom: 1, pan: [0, 0], mirrored: false, turns: 0 });
+    this.use(PLAIN);
+    this.onChange("window");
   }
 
-  /** Show the image so. `pan` says how far it is moved, in heights of the image without zoom. */
-  use({ window, inverted, zoom, pan, mirrored, turns }) {
-    Object.assign(this, { window, inverted, zoom, pan, mirrored, turns });
-    this.#refresh();
+  /** How a user has changed the image. `pan` says how far it is moved, in its heights without zoom. */
+  get look() {
+    return Object.fromEntries(Object.keys(PLAIN).map((name) => [name, this[name]]));
   }
 
-  // ------------------------------------------------------------ annotations
-
-  /** Draw the annotations that are stored with the study, as the node describes them. */
-  setAnnotations(stored) {
-    this.#annotations.set(stored);
-    this.#refresh();
+  use(look) {
+    Object.assign(this, look);
+    this.refresh();
   }
 
-  get hasAnnotations() {
-    return !this.#annotations.isEmpty;
+  /** Apply the study's presentation states, or not. */
+  showStates(areShown) {
+    this.areStatesShown = areShown;
+    this.refresh();
   }
 
-  get areAnnotationsShown() {
-    return this.#annotations.isShown;
-  }
-
-  set areAnnotationsShown(areShown) {
-    this.#annotations.isShown = areShown;
-    this.#refresh();
+  /** How the image is mirrored and then turned: by a presentation state, and then by the user. */
+  get orientation() {
+    const { mirrored = false, turns = 0 } = this.presented ?? {};
+    return { mirrored: this.mirrored !== mirrored, turns: (this.turns + (this.mirrored ? -turns : turns)) & 3 };
   }
 
   // ------------------------------------------------------------ drawing
 
   /** Draw the frame in its own size. */
   #render() {
-    const { loaded } = this.#drawn;
+    const { frame, loaded } = this.#drawn;
     const { rows, columns, photometric } = loaded.format;
     if (!rows || !columns) return;
-    this.#image.width = columns;
-    this.#image.height = rows;
-    const context = this.#image.getContext("2d");
-    const image = context.createImageData(columns, rows);
+    this.presented = this.areStatesShown ? this.study.states.lookOf(frame, loaded.document) : null;
     const isGrey = loaded.samples === 1 && !loaded.look.palette;
-    const window = isGrey ? this.#usedWindow : null;
-    const inverted = this.inverted !== (photometric === "MONOCHROME1");
-    draw(loaded, { ...loaded.look, window, inverted }, image.data);
-    for (const overlay of loaded.overlays.filter(Boolean)) {
-      drawOverlay(overlay, overlay.bytes, image.data, columns);
-    }
-    context.putImageData(image, 0, 0);
-    this.shownWindow = window;
+    this.shownWindow = isGrey ? this.#usedWindow : null;
+    const inverted = this.inverted !== (this.presented?.inverted ?? photometric === "MONOCHROME1");
+    const shutter = this.presented?.shutter ?? loaded.look.shutter;
+    render(loaded, { window: this.shownWindow, inverted, shutter }, this.#image);
   }
 
   /** Where the image is: the matrix from column and row to CSS pixels, its height without zoom. */
@@ -355,13 +398,14 @@ export class Picture {
     const [width, height] = this.#size;
     const [top, bottom] = height >= MARGINS.from ? [MARGINS.top, MARGINS.bottom] : [0, 0];
     const { width: columns, height: rows } = this.#image;
-    const [across, down] = this.turns % 2 ? [rows, columns * ratio] : [columns * ratio, rows];
+    const { mirrored, turns } = this.orientation;
+    const [across, down] = turns % 2 ? [rows, columns * ratio] : [columns * ratio, rows];
     const fitting = Math.min(width / across, (height - top - bottom) / down);
     const [x, y] = this.pan.map((part) => part * fitting * rows);
     const matrix = new DOMMatrix()
       .translate(width / 2 + x, (height + top - bottom) / 2 + y)
-      .rotate(90 * this.turns)
-      .scale(fitting * this.zoom * (this.mirrored ? -ratio : ratio), fitting * this.zoom)
+      .rotate(90 * turns)
+      .scale(fitting * this.zoom * (mirrored ? -ratio : ratio), fitting * this.zoom)
       .translate(-columns / 2, -rows / 2);
     return { matrix, height: fitting * rows };
   }
@@ -397,7 +441,7 @@ export class Picture {
   }
 
   /** Draw the image on the page before the browser shows the next state. */
-  #paint() {
+  paint() {
     this.#painting ||= requestAnimationFrame(() => {
       this.#painting = 0;
       this.#paintNow();
@@ -406,7 +450,7 @@ export class Picture {
 
   #paintNow() {
     const pixels = devicePixelRatio || 1;
-    this.#size = [this.#element.clientWidth, this.#element.clientHeight];
+    this.#size = [this.element.clientWidth, this.element.clientHeight];
     const [width, height] = this.#size.map((side) => Math.round(side * pixels));
     if (this.#canvas.width !== width || this.#canvas.height !== height) {
       Object.assign(this.#canvas, { width, height });
@@ -416,37 +460,41 @@ export class Picture {
     context.clearRect(0, 0, width, height);
     context.scale(pixels, pixels);
     if (this.#drawn) this.drawOn(context);
-    this.#annotations.paint();
+    const states = this.areStatesShown && this.study?.states;
+    const marks = states && this.#drawn ? states.marksOn(this.#drawn.frame) : [];
+    this.element.querySelector(".annotations svg").replaceChildren(...marks.map((mark) => draw(this, mark)));
+    this.element.querySelector(".reference-lines").replaceChildren(...this.#referenceLines());
     this.measurements.paint();
-    const makers = this.#annotations.describe(this.#texts);
-    this.#labels.write(this, this.#drawn?.loaded.document, this.#drawn && this.shownWindow, makers);
-    this.onPaint();
+    const makers = makersText(marks, this.#drawn && this.presented, this.#texts);
+    this.#labels.write(this, states && !states.isComplete ? [...makers, this.#texts.annotations_missing] : makers);
+    this.#paintProgressNow();
+    this.#viewer.onPaint(this);
   }
 
-  // ------------------------------------------------------------ playing
-
-  get isPlaying() {
-    return this.#cine !== 0;
+  /** Where the images of the other panes cut this one. The active one's line stands out. */
+  #referenceLines() {
+    return this.#viewer.pictures.flatMap((other) => {
+      const isOwn = this.#drawn && other.drawnImage && isSame(other.drawnFrame.person, this.drawnFrame.person);
+      const ends = isOwn && referenceLine(this.drawnImage.document, other.drawnImage.document);
+      const name = other === this.#viewer.active ? "of-active" : "";
+      return ends ? [element("polyline", { points: ends.map((end) => this.toPicture(end)).join(" "), class: name })] : [];
+    });
   }
 
-  /** Show one image after the other, at the speed that the file suggests. */
-  play() {
-    if (this.stack.length < 2 || !this.#drawn) return;
-    const own = this.#drawn.loaded.document;
-    const time = attributes.number(own, FRAME_TIME_MS);
-    const rate = RATES.map((tag) => attributes.number(own, tag)).find((each) => each > 0);
-    const interval = Math.max(time || 1000 / (rate || 15), 10);
-    this.#cine = setInterval(() => {
-      const next = (this.index + 1) % this.stack.length;
-      this.#frames.want(this, this.stack, next);
-      if (this.#frames.get(this.stack[next])) this.go(next);
-    }, interval);
-    this.onChange("look");
+  #paintProgress() {
+    this.#progress ||= setTimeout(() => this.#paintProgressNow(), PROGRESS_MS);
   }
 
-  stop() {
-    clearInterval(this.#cine);
-    this.#cine = 0;
-    this.onChange("look");
+  #paintProgressNow() {
+    clearTimeout(this.#progress);
+    this.#progress = 0;
+    const gaps = this.series?.gaps ?? [];
+    const failed = this.stack.flatMap((frame, i) => (this.#frames.get(frame)?.error ? [i + 1] : []));
+    const missing = new Set([...failed, ...gaps.map(({ after }) => after + 1)]);
+    this.#labels.writeMissing(gaps, this.stack.length > 1 ? failed : []);
+    this.#scrollBar.paint(this, (frame, i) => {
+      if (missing.has(i + 1)) return "missing";
+      return this.study.notesOn(frame).length ? "key" : this.#frames.hasArrived(frame) ? "arrived" : "waiting";
+    });
   }
 }

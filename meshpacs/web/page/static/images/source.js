@@ -1,8 +1,8 @@
 /**
  * Where frames come from: DICOMweb.
  *
- * The rest of the viewer uses only the methods `metadata`, `frame`, `value`, `video` and `prepare`, so
- * that another source can take its place. An instance is {study, series, uid}.
+ * The rest of the viewer uses only the methods `metadata`, `frame`, `value`, `video`, `describe` and
+ * `prepare`, so that another source can take its place. An instance is {study, series, uid}.
  */
 
 const ANY_SYNTAX = "application/octet-stream; transfer-syntax=*";
@@ -74,10 +74,20 @@ export class DicomWebSource {
     return `${this.#seriesAddress(instance)}/instances/${instance.uid}`;
   }
 
-  /** Load the metadata of a whole series at once. */
+  /** A series is looked at. */
   prepare(instance) {
+    this.describe(instance);
+  }
+
+  /** The series may have more instances now. */
+  renew() {
+    this.#series.clear();
+  }
+
+  /** Load the metadata of a whole series at once. */
+  async describe(instance) {
     const address = this.#seriesAddress(instance);
-    if (this.#series.has(address)) return;
+    if (this.#series.has(address)) return this.#series.get(address);
     const load = async () => {
       const response = await this.#request(`${address}/metadata`, "application/dicom+json");
       for (const document of await response.json()) {
@@ -85,10 +95,8 @@ export class DicomWebSource {
         if (!this.#documents.has(uid)) this.#documents.set(uid, document);
       }
     };
-    this.#series.set(
-      address,
-      load().catch(() => {}),
-    ); // each image then asks for its own
+    this.#series.set(address, load().catch(() => {})); // each image then asks for its own
+    return this.#series.get(address);
   }
 
   /** The attributes of an instance as DICOM JSON. */

@@ -1,9 +1,15 @@
 /** The button of a series: its middle image, its name and the number of images. */
 
-import { suggestedWindows } from "./attributes.js";
-import { draw, fullWindow } from "./drawing.js";
+import { sideAndView, suggestedWindows } from "./attributes.js";
+import { fullWindow, render } from "./drawing.js";
 
 const SIZE = 176;
+
+/** The index of the middle frame of a stack, or of its first volume. */
+export function middleOf(frames) {
+  const first = frames.flatMap(({ names }, i) => (String(names) === String(frames[0].names) ? [i] : []));
+  return first[(first.length - 1) >> 1];
+}
 
 export class Thumbnail {
   #frames;
@@ -11,29 +17,24 @@ export class Thumbnail {
   #picture = document.createElement("canvas");
   #isDrawn = false;
 
-  /** `choose` is called when a user chooses the series. */
-  constructor(study, series, frames, texts, choose) {
+  /** `series` is an entry of `Study`. */
+  constructor(series, frames, texts) {
+    this.series = series;
     this.#frames = frames;
     this.#texts = texts;
     const isImage = series.kind === "image";
     if (!isImage) this.#picture = this.#symbol(series.kind);
+    if (series.modality === "KO") this.#picture.textContent = "★";
     const title = document.createElement("span");
-    title.textContent = [series.modality, series.title, series.clip && texts.clip].filter(Boolean).join(" · ");
+    title.textContent = [series.modality, series.title, series.part, series.clip && texts.clip].filter(Boolean).join(" · ");
     const count = document.createElement("small");
-    count.textContent = series.instances.reduce((sum, each) => sum + each.frames, 0);
+    count.textContent = `(${series.frames.length})`;
     this.button = document.createElement("button");
     this.button.type = "button";
-    this.button.append(this.#picture, title, count);
-    this.button.addEventListener("click", choose);
+    this.button.append(this.#picture, title, " ", count);
     if (!isImage) return;
-    const middle = series.instances[Math.floor((series.instances.length - 1) / 2)];
     /** The frame that it shows; none for a document. */
-    this.frame = {
-      instance: { study: study.uid, series: series.uid, uid: middle.uid },
-      number: Math.ceil(middle.frames / 2),
-      isSingle: middle.frames === 1,
-      isElsewhere: series.here === false,
-    };
+    this.frame = series.frames[middleOf(series.frames)];
     this.show();
   }
 
@@ -55,16 +56,14 @@ export class Thumbnail {
     this.#isDrawn = true;
     if (loaded.isVideo) this.#picture.replaceWith(this.#symbol("video"));
     else this.#draw(loaded);
+    const side = this.series.frames.length === 1 && sideAndView(loaded.document);
+    if (side) this.button.querySelector("span").append(` · ${side.replace(" ", "\u00a0")}`);
   }
 
   #draw(loaded) {
     const { rows, columns, photometric } = loaded.format;
-    const image = new ImageData(columns, rows);
-    const window =
-      suggestedWindows(loaded.document)[0] ?? fullWindow(loaded.pixels, loaded.look.modality);
-    draw(loaded, { ...loaded.look, window, inverted: photometric === "MONOCHROME1" }, image.data);
-    const whole = new OffscreenCanvas(columns, rows);
-    whole.getContext("2d").putImageData(image, 0, 0);
+    const window = suggestedWindows(loaded.document)[0] ?? fullWindow(loaded.pixels, loaded.look.modality);
+    const whole = render(loaded, { window, inverted: photometric === "MONOCHROME1" }, new OffscreenCanvas(1, 1));
     this.#picture.width = this.#picture.height = SIZE;
     const scale = Math.min(SIZE / columns, SIZE / rows);
     const [width, height] = [columns * scale, rows * scale];

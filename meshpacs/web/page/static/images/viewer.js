@@ -1,140 +1,260 @@
-/** Shows one or two studies: the lists of their series, their pictures and the tools. */
+/** Shows studies in one, two or four panes: which series is where, and how the panes follow each other. */
 
-import { showAttributes } from "./attribute_list.js";
 import { Frames, keyOf } from "./frames.js";
-import { titleAndDay } from "./labels.js";
-import { POINTS } from "./measurements.js";
-import { printPicture, savePicture } from "./output.js";
+import { counterpart, hang, named, projectionsOf, usualLook } from "./hanging.js";
+import { canLink, indexAt, ScrollLinks } from "./linking.js";
 import { Picture } from "./picture.js";
-import { request } from "./source.js";
-import { Thumbnail } from "./thumbnail.js";
-
-/** Whether two entries of the list are the same: a series, or one clip of it. */
-const isSame = (one, other) => ["uid", "kind", "clip"].every((key) => one[key] === other?.[key]);
-
-/** One study: its series in the list, and its picture. */
-class Study {
-  thumbnails = [];
-  contents = null;
-  #viewer;
-  #isUsed = false; // until then the main series is shown, which a later clinic may have
-
-  constructor(viewer, element, list) {
-    this.#viewer = viewer;
-    this.list = list;
-    this.element = element;
-    this.picture = new Picture(element, viewer.frames, viewer.texts);
-    for (const type of ["keydown", "pointerdown", "wheel"]) {
-      element.addEventListener(type, () => (this.#isUsed = true), { passive: true });
-    }
-  }
-
-  /** Show what the study consists of, as the node describes it, or a newer description. */
-  update(contents) {
-    const { frames, texts, hasFirstPicture } = this.#viewer;
-    this.contents = contents;
-    this.list.querySelector("h2").replaceChildren(...titleAndDay(contents));
-    const named = contents.series.find(({ uid }) => `#${uid}` === location.hash); // an attachment
-    const main = named ?? contents.series[contents.main ?? 0];
-    const mayStay = this.#isUsed || this.picture.isPlaying ? contents.series : [main];
-    const same = mayStay.find((series) => isSame(series, this.picture.series));
-    if (same?.kind === "image") this.picture.setStack(contents, same);
-    this.thumbnails = contents.series.map(
-      (series) => new Thumbnail(contents, series, frames, texts, () => this.#choose(series)),
-    );
-    this.list.querySelector("div").replaceChildren(...this.thumbnails.map(({ button }) => button));
-    if (!same) this.open(main);
-    else if (hasFirstPicture) this.prepare();
-    this.#showState();
-  }
-
-  /** Write why there is no picture. */
-  showState(text) {
-    const state = this.element.querySelector("[data-part=state]");
-    state.hidden = false;
-    state.textContent = text;
-  }
-
-  /** Load what is needed next: thumbnails, and the metadata of the shown series. */
-  prepare() {
-    for (const thumbnail of this.thumbnails) thumbnail.load();
-    const { series } = this.picture;
-    const comesWithFrames = this.picture.stack.every((each) => each.isElsewhere && each.isSingle);
-    if (series?.kind === "image" && series.instances.length > 1 && !comesWithFrames) {
-      this.#viewer.frames.source.prepare({ study: this.contents.uid, series: series.uid });
-    }
-  }
-
-  /** Show a series of the list. */
-  open(series) {
-    this.picture.open(this.contents, series);
-    this.#showState();
-    if (this.#viewer.hasFirstPicture) this.prepare();
-  }
-
-  #choose(series) {
-    this.#isUsed = true;
-    this.open(series);
-    this.#viewer.onChosen();
-    this.#viewer.activate(this.picture);
-    this.#viewer.showTools();
-  }
-
-  #showState() {
-    const { series } = this.picture;
-    this.thumbnails.forEach(({ button }, i) => {
-      button.setAttribute("aria-pressed", isSame(this.contents.series[i], series));
-    });
-  }
-}
+import { accept } from "./placing.js";
+import { Study } from "./study.js";
+import { Tools } from "./tools.js";
 
 export class Viewer {
+  /** The opened study, and then its priors. */
+  studies = [];
+  /** The pictures of the visible panes. */
+  pictures = [];
   /** The picture on which the tools work. */
   active = null;
   hasFirstPicture = false;
+  links = new ScrollLinks();
+  areWindowsLinked = false;
 
   /** Called once the first picture stands, which nothing delays. */
   onFirstPicture = () => {};
-  /** Called when a picture shows another image. */
-  onMoved = () => {};
-  /** Called when a user has chosen another series. */
-  onChosen = () => {};
-  /** Called when the state of the tools is shown. */
-  onTools = () => {};
+  /** Called with a picture after it was drawn. */
+  onPaint = () => {};
   /** Called with a study's UID and "save" or "print" first: the response to its audit entry. */
   noteExport = async () => Response.error();
+  /** Called with a study and the body of `POST …/marks`; it returns once the study shows them. */
+  saveMarks = async () => {};
+
+  #panes = []; // also the hidden ones, which keep what they show
+  #template;
+  #tools;
+  #isArranged = false; // whether a user has chosen the number of panes
+  #isFollowing = false;
+  #hanging = 0;
+  #afterFirstPicture = () => {};
 
   /** `view` comes from the template `viewer.html`; `source` has the methods of `DicomWebSource`. */
   constructor(view, source) {
     this.view = view;
     this.texts = JSON.parse(view.dataset.texts);
     this.frames = new Frames(source);
-    const lists = view.querySelectorAll(".series section");
-    this.studies = [...view.querySelectorAll(".picture")].map(
-      (element, i) => new Study(this, element, lists[i]),
-    );
-    for (const { picture } of this.studies) {
-      picture.onChange = (what) => {
-        if (what === "active") this.activate(picture);
-        if (what === "mode") for (const each of this.studies) each.picture.mode = picture.mode;
-        if (what === "index") this.onMoved(picture);
-        if (picture === this.active) this.showTools();
-      };
-    }
+    this.#template = view.querySelector(".picture").cloneNode(true);
+    this.#tools = new Tools(this);
     this.frames.onLoaded((key) => this.#showLoaded(key));
-    this.#listenToTools();
-    this.activate(this.studies[0].picture);
+    const uids = view.querySelector(".pictures").dataset.studies.split(",");
+    this.#setPanes(uids.length);
+    uids.forEach((uid, pane) => this.addStudy(uid, pane));
   }
 
-  tool(name) {
-    return this.view.querySelector(`[data-tool="${name}"]`);
+  // ------------------------------------------------------------ panes
+
+  #addPane() {
+    const index = this.#panes.length;
+    const element = index ? this.#template.cloneNode(true) : this.view.querySelector(".picture");
+    element.setAttribute("aria-label", this.texts.picture.replace("{n}", index + 1));
+    if (index) element.autofocus = false;
+    const picture = new Picture(element, this);
+    accept(element, index);
+    picture.onChange = (what) => this.#onChange(picture, what);
+    this.#panes.push(picture);
+    this.active ??= picture;
+    Object.assign(picture, { mode: this.active.mode, areStatesShown: this.active.areStatesShown });
+  }
+
+  /** Show one, two or four panes, and at least so many. */
+  #setPanes(least) {
+    const count = least > 2 ? 4 : least;
+    while (this.#panes.length < count) this.#addPane();
+    this.pictures = this.#panes.slice(0, count);
+    const grid = this.view.querySelector(".pictures");
+    grid.dataset.panes = count;
+    this.#panes.forEach((picture, i) => {
+      if (i < count === picture.element.isConnected) return;
+      if (i < count) grid.append(picture.element);
+      else picture.element.remove();
+      picture.setVisible(i < count);
+    });
+    this.activate(this.pictures.includes(this.active) ? this.active : this.pictures[0]);
+    this.#showChanges();
+  }
+
+  /** Show the number of panes that a user has chosen. New ones get the next series of the study. */
+  arrange(count) {
+    this.#isArranged = true;
+    this.#setPanes(count);
+    const all = this.studies[0].series;
+    const at = all.length && all.indexOf(this.studies[0].main);
+    for (const picture of this.pictures) {
+      picture.isUsed ||= Boolean(picture.series);
+      const isFree = (series) => series.kind !== "other" && !this.pictures.some((each) => each.series === series);
+      const series = !picture.study && [...all.slice(at), ...all.slice(0, at)].find(isFree);
+      if (series) this.#open(picture, { series }, true);
+    }
+  }
+
+  activate(picture) {
+    const isOther = this.active !== picture;
+    this.active = picture;
+    for (const each of this.#panes) each.element.classList.toggle("active", each === picture);
+    if (!isOther) return;
+    this.#tools.show();
+    for (const each of this.pictures) each.paint();
+  }
+
+  /**
+   * Show what a user has chosen: {series, index}. Without the index of a pane, it goes to the active
+   * one; but if two panes compare two studies, each keeps its side.
+   */
+  choose(wanted, pane) {
+    if (pane >= this.pictures.length) this.arrange(pane + 1);
+    const own = this.pictures.filter(({ study }) => study === wanted.series.study);
+    const compares = this.pictures.length === 2 && own.length === 1 && this.pictures.every(({ study }) => study);
+    const picture = this.pictures[pane] ?? (compares ? own[0] : this.active);
+    this.#open(picture, wanted, true);
+    this.activate(picture);
+    return picture;
+  }
+
+  /** Show an image that a document names beside that document. */
+  showBeside(document, wanted) {
+    const others = this.pictures.filter((each) => each !== document);
+    const picture = others.find(({ series }) => series === wanted.series) ?? others[0];
+    this.choose(wanted, picture ? this.pictures.indexOf(picture) : 1).element.focus();
+  }
+
+  #open(picture, { series, index, look }, isUsed) {
+    picture.isUsed = isUsed;
+    if (series !== picture.series || index === undefined) {
+      this.#quietly(() => picture.open(series, index));
+      this.links.forget(picture);
+      const leader = this.pictures.find((each) => this.links.positionIn(picture, each) !== null);
+      if (leader && index === undefined) this.#follow(leader, [picture]);
+      const [lit] = this.#linkedWindows(picture);
+      if (lit) this.#quietly(() => picture.setWindow(lit.window));
+    }
+    if (index !== undefined) picture.go(index);
+    if (look) picture.use({ ...picture.look, ...look });
+    this.#showChanges();
+  }
+
+  /** Show what depends on the series in all panes. */
+  #showChanges() {
+    const shown = this.pictures.map(({ series }) => series).filter(Boolean);
+    for (const study of this.studies) {
+      study.showChosen(shown);
+      if (this.hasFirstPicture && study.contents) study.prepare(shown);
+    }
+    for (const picture of this.pictures) picture.paint();
+    this.#tools.show();
+  }
+
+  // ------------------------------------------------------------ studies
+
+  /** Let a pane wait for a study, or show one that is there. */
+  addStudy(uid, pane) {
+    if (pane >= this.pictures.length) this.#setPanes(pane + 1);
+    let study = this.studies.find((each) => each.uid === uid);
+    if (!study) this.studies.push((study = new Study(this, uid)));
+    this.pictures[pane].wait(study);
+    this.showStudy(study);
+    return study;
+  }
+
+  /** Close a prior. Its panes become empty, and those at the end go away. */
+  removeStudy(study) {
+    this.studies = this.studies.filter((each) => each !== study);
+    study.remove();
+    for (const picture of this.#panes) if (picture.study === study) picture.wait(null);
+    this.#setPanes(Math.max(this.pictures.findLastIndex((each) => each.study) + 1, 1));
+  }
+
+  /** Show a study's newer list of series in its panes. Those that nobody has used yet choose again. */
+  showStudy(study) {
+    if (!this.studies.includes(study)) return;
+    for (const picture of this.#panes.filter((each) => each.study === study)) {
+      const { frame, series } = picture;
+      const sameImage = frame && study.find(frame.instance.uid, frame.number)?.series;
+      const same = sameImage ?? study.series.find(({ key }) => key === series?.key);
+      if (same) this.#quietly(() => picture.setSeries(same));
+      else {
+        picture.wait(study);
+        if (study.contents && study === this.studies[0] && picture !== this.#panes[0]) picture.wait(null);
+      }
+    }
+    this.#showChanges();
+    if (study.contents) this.#hang();
+    else if (study.problem) this.prepareMore();
+  }
+
+  /** Draw the pictures of a study again. */
+  refresh(study) {
+    for (const picture of this.#panes) if (picture.study === study) picture.refresh();
+  }
+
+  /** Choose for the panes that nobody has used. */
+  async #hang() {
+    const [study, ...priors] = this.studies;
+    const turn = ++this.#hanging;
+    const images = study.contents && !location.hash ? projectionsOf(study) : [];
+    const isFree = ({ isUsed }) => !isUsed;
+    const put = (picture, wanted) => isFree(picture) && this.#suggest(picture, wanted);
+    const mayHang = () => !priors.length && !this.#isArranged && this.pictures.every(isFree);
+    const own = this.pictures.find((picture) => picture.study === study);
+    const isHung = images.length > 1 && this.pictures.some(({ series }) => series?.study === study);
+    if (own && study.contents && !isHung) put(own, { series: study.main, index: images.length ? 0 : undefined });
+    const beside = (prior) => this.pictures.filter((picture) => picture.study === prior && prior.contents);
+    for (const prior of priors) {
+      const model = [this.active, own].find((picture) => picture?.series?.study === study);
+      for (const picture of beside(prior).filter(isFree)) await this.#compare(picture, model);
+    }
+    if (!this.pictures.some(({ stack }) => stack.length)) this.prepareMore(); // a report, for example
+    if (images.length < 2 || !mayHang()) return;
+    const places = hang(await named(images, this.frames.source));
+    if (turn !== this.#hanging || !places.length || !mayHang()) return;
+    // The image that is on its way comes first, and has the whole line.
+    const first = Math.max(places.findIndex((each) => each?.series === own?.series && each.index === own.index), 0);
+    const show = (pane) => places[pane] && put(this.pictures[pane], { ...places[pane], look: usualLook(places[pane]) });
+    this.#setPanes(places.length);
+    this.#afterFirstPicture = () => turn === this.#hanging && places.forEach((_, pane) => show(pane));
+    if (this.hasFirstPicture || !places[first]) return this.#afterFirstPicture();
+    places.forEach((place, pane) => (pane === first ? show(pane) : this.pictures[pane].wait(place ? study : null)));
+  }
+
+  /** Open a series in a pane that nobody has used. If it is there, only a stack that has grown moves. */
+  #suggest(picture, wanted) {
+    const isThere = picture.series === wanted.series && wanted.index === undefined;
+    if (!isThere || picture.hasChanged) this.#open(picture, wanted, false);
+  }
+
+  /** Show in a prior's pane what is most like the picture `model`: series, view, slice and window. */
+  async #compare(picture, model) {
+    const prior = picture.study;
+    let wanted = { series: counterpart(prior, model?.series) };
+    const images = model?.frame ? projectionsOf(prior) : [];
+    if (images.length > 1) {
+      const [own, ...others] = await named([{ series: model.series, index: model.index }, ...images], this.frames.source);
+      const same = own?.name && others.findLast(({ name }) => name === own.name);
+      wanted = same ? { ...same, look: usualLook(same) } : { ...images[0] };
+    }
+    if (picture.isUsed || picture.study !== prior || !prior.series.includes(wanted.series)) return;
+    const isNew = picture.series !== wanted.series;
+    // Only Hounsfield units mean the same in two studies.
+    this.areWindowsLinked ||= isNew && [wanted, model].every((each) => each?.series.modality === "CT");
+    this.#suggest(picture, wanted);
+    if (isNew && model && canLink(picture, model) && this.links.positionIn(picture, model) === null) {
+      const part = (model.index + 0.5) / model.stack.length;
+      const direction = ({ stack, series }) => series.normal.map((each) => each * (stack.at(-1).position - stack[0].position));
+      const isReversed = direction(picture).reduce((sum, each, i) => sum + each * direction(model)[i], 0) < 0;
+      if (model.isUsed) picture.go(Math.floor((isReversed ? 1 - part : part) * picture.stack.length));
+    }
   }
 
   #showLoaded(key) {
-    for (const thumbnail of this.studies.flatMap(({ thumbnails }) => thumbnails)) {
-      if (thumbnail.frame && keyOf(thumbnail.frame) === key) thumbnail.show();
-    }
-    if (this.active.frame && keyOf(this.active.frame) === key) this.showTools();
+    for (const study of this.studies) study.showLoaded(key);
+    if (this.active.frame && keyOf(this.active.frame) === key) this.#tools.show();
     this.prepareMore();
   }
 
@@ -142,123 +262,53 @@ export class Viewer {
   prepareMore() {
     if (this.hasFirstPicture) return;
     this.hasFirstPicture = true;
-    for (const study of this.studies) if (study.contents) study.prepare();
-    this.onFirstPicture();
-  }
-
-  activate(picture) {
-    const changed = this.active !== picture;
-    this.active = picture;
-    for (const { picture: each, element } of this.studies)
-      element.classList.toggle("active", each === picture);
-    if (changed) this.showTools();
-  }
-
-  showTools() {
-    const { active } = this;
-    const windows = active.windows;
-    const select = this.tool("window");
-    const names = windows.map(({ name }) => name);
-    if (select.dataset.names !== names.join("\n")) {
-      select.dataset.names = names.join("\n");
-      const first = new Option(this.texts.window, "");
-      select.replaceChildren(first, ...names.map((name, i) => new Option(name, i)));
-    }
-    const chosen = windows.findIndex(
-      ({ window }) => JSON.stringify(window) === JSON.stringify(active.window),
-    );
-    select.value = chosen < 0 ? "" : chosen;
-    select.disabled = !windows.length;
-    for (const button of this.view.querySelectorAll("[data-mode]")) {
-      button.setAttribute("aria-pressed", button.dataset.mode === active.mode);
-      button.disabled = !active.hasImages;
-    }
-    for (const tool of this.view.querySelectorAll("[data-needs]")) {
-      tool.disabled = !this.#has(tool.dataset.needs);
-    }
-    const isMeasuring = active.mode in POINTS;
-    this.tool("measure").textContent = this.texts[isMeasuring ? `mode_${active.mode}` : "measure"];
-    this.tool("measure").classList.toggle("chosen", isMeasuring);
-    this.tool("invert").setAttribute("aria-pressed", active.inverted);
-    this.tool("annotations").hidden = !this.studies.some(({ picture }) => picture.hasAnnotations);
-    this.tool("annotations").setAttribute("aria-pressed", active.areAnnotationsShown);
-    this.tool("play").disabled = !active.hasImages || active.stack.length < 2;
-    this.tool("play").setAttribute("aria-pressed", active.isPlaying);
-    this.onTools();
-  }
-
-  /** Whether the active picture shows "images", something "printable", or "anything". */
-  #has(needed) {
-    const { hasImages, series } = this.active;
-    if (needed === "printable") return hasImages || ["report", "ecg"].includes(series?.kind);
-    return needed === "images" ? hasImages : Boolean(series);
-  }
-
-  get #activeElement() {
-    return this.studies.find(({ picture }) => picture === this.active).element;
-  }
-
-  /** Save or print the active picture, once the audit log has it. */
-  async #export(use, output) {
-    const [picture, element] = [this.active, this.#activeElement];
-    const problem = this.view.querySelector("[data-part=problem]");
-    problem.hidden = true;
-    try {
-      await request(() => this.noteExport(picture.study.uid, use));
-      await output(picture, element, this.texts);
-    } catch (error) {
-      problem.textContent = `${this.texts[`${use}_failed`]} ${error.message}`;
-      problem.hidden = false;
-    }
-  }
-
-  /** Open each menu below its button, and close it after a choice. */
-  #listenToMenus() {
-    for (const button of this.view.querySelectorAll("[popovertarget]")) {
-      const menu = button.popoverTargetElement;
-      menu.addEventListener("beforetoggle", () => {
-        const { left, bottom } = button.getBoundingClientRect();
-        menu.style.top = `${bottom + 4}px`;
-        menu.style.left = `clamp(8px, ${left}px, 100vw - var(--width) - 8px)`;
-      });
-      const close = ({ target }) => target.closest("button") && menu.hidePopover();
-      menu.addEventListener("click", close, { capture: true }); // first, as it moves the focus
-    }
-  }
-
-  #listenToTools() {
-    this.#listenToMenus();
-    for (const button of this.view.querySelectorAll("[data-mode]")) {
-      button.addEventListener("click", () => {
-        this.active.setMode(button.dataset.mode);
-        if (button.dataset.mode in POINTS) this.#activeElement.focus();
-      });
-    }
-    const actions = {
-      invert: () => this.active.invert(),
-      reset: () => this.active.reset(),
-      rotate_right: () => this.active.rotate(1),
-      rotate_left: () => this.active.rotate(-1),
-      flip_horizontally: () => this.active.flip(false),
-      flip_vertically: () => this.active.flip(true),
-      clear: () => this.active.measurements.clear(),
-      attributes: () => showAttributes(this.view, this.active, this.frames.source, this.texts),
-      save: () => this.#export("save", savePicture),
-      print: () => this.#export("print", printPicture),
-    };
-    for (const [name, action] of Object.entries(actions)) {
-      this.tool(name)?.addEventListener("click", action);
-    }
-    this.tool("window").addEventListener("change", ({ target }) => {
-      this.active.setWindow(target.value ? this.active.windows[target.value].window : null);
+    setTimeout(() => {
+      this.#afterFirstPicture();
+      this.#showChanges();
+      this.#tools.prepare();
+      this.onFirstPicture();
     });
-    this.tool("annotations").addEventListener("click", () => {
-      const areShown = !this.active.areAnnotationsShown;
-      for (const { picture } of this.studies) picture.areAnnotationsShown = areShown;
-    });
-    this.tool("play").addEventListener("click", () => {
-      if (this.active.isPlaying) this.active.stop();
-      else this.active.play();
-    });
+  }
+
+  // ------------------------------------------------------------ following each other
+
+  #onChange(picture, what) {
+    if (what === "active") this.activate(picture);
+    if (what === "mode") for (const each of this.#panes) each.mode = picture.mode;
+    if (what === "index" && !this.#isFollowing) this.#follow(picture, this.pictures);
+    if (what === "window" && !this.#isFollowing) this.#shareWindow(picture);
+    if (what === "drawn") for (const each of this.pictures) each.paint(); // their reference lines
+    if (picture === this.active || what === "look") this.#tools.show();
+  }
+
+  #quietly(change) {
+    const before = this.#isFollowing;
+    this.#isFollowing = true;
+    change();
+    this.#isFollowing = before;
+  }
+
+  #follow(moved, others) {
+    for (const other of others) {
+      const position = this.links.positionIn(other, moved);
+      if (position === null) continue;
+      other.isUsed ||= moved.isUsed;
+      this.#quietly(() => other.go(indexAt(other, position)));
+    }
+  }
+
+  /** The other pictures whose window is that of this one. */
+  #linkedWindows(picture) {
+    const isAlike = (other) => other !== picture && other.hasImages && other.series.modality === picture.series?.modality;
+    return this.areWindowsLinked ? this.pictures.filter(isAlike) : [];
+  }
+
+  #shareWindow(picture) {
+    for (const other of this.#linkedWindows(picture)) this.#quietly(() => other.setWindow(picture.window));
+  }
+
+  toggleWindowLink() {
+    this.areWindowsLinked = !this.areWindowsLinked;
+    this.#shareWindow(this.active);
   }
 }

@@ -19,26 +19,27 @@ export class Annotations {
   onChange = () => {};
   /** Called when drawing begins or ends. */
   onTool = () => {};
-  #picture;
   #texts;
-  #layer = document.createElement("div");
-  #svg = element("svg", { "aria-hidden": true });
-  #buttons = document.createElement("div");
+  #layers = new Map(); // above the canvas of each picture
   #tool = "";
   #begun = null; // the annotation that is being drawn
-  #asked = null; // {annotation, input}: the annotation whose text is being typed
+  #asked = null; // {annotation, input, picture}: the annotation whose text is being typed
 
-  /** `parent` has the canvas of the picture in it. */
-  constructor(picture, parent, texts) {
-    this.#picture = picture;
+  constructor(texts) {
     this.#texts = texts;
-    this.#layer.className = "annotations";
-    this.#layer.append(this.#svg, this.#buttons);
-    parent.querySelector("canvas").after(this.#layer);
-    this.#layer.addEventListener("pointerdown", (event) => this.#begin(event));
-    this.#layer.addEventListener("pointermove", (event) => this.#drag(event));
-    this.#layer.addEventListener("pointerup", (event) => this.#end(event));
-    this.#layer.addEventListener("pointercancel", () => this.use(""));
+  }
+
+  #layerOf(picture) {
+    if (this.#layers.has(picture)) return this.#layers.get(picture);
+    const layer = Object.assign(document.createElement("div"), { className: "annotations" });
+    layer.append(element("svg", { "aria-hidden": true }), document.createElement("div"));
+    picture.element.querySelector(".annotations").after(layer);
+    layer.addEventListener("pointerdown", (event) => this.#begin(picture, event));
+    layer.addEventListener("pointermove", (event) => this.#drag(picture, event));
+    layer.addEventListener("pointerup", () => this.#end(picture));
+    layer.addEventListener("pointercancel", () => this.use(""));
+    this.#layers.set(picture, layer);
+    return layer;
   }
 
   /** The shape that is drawn next; empty if none. */
@@ -50,32 +51,32 @@ export class Annotations {
   use(shape) {
     this.#tool = shape;
     this.#begun = null;
-    this.#layer.classList.toggle("drawing", Boolean(shape));
     this.paint();
     this.onTool();
   }
 
-  /** Draw all annotations of the image that is on the page. */
-  paint() {
-    const frame = this.#picture.drawnFrame;
-    if (this.#begun && !isOn(frame, this.#begun)) this.#begun = null; // another image is shown
-    if (this.#asked && !isOn(frame, this.#asked.annotation)) this.#asked.input.blur();
+  /** Draw all annotations of the image in a picture, or in all. */
+  paint(picture) {
+    if (!picture) return this.#layers.forEach((_, each) => this.paint(each));
+    const [frame, layer] = [picture.drawnFrame, this.#layerOf(picture)];
+    layer.classList.toggle("drawing", Boolean(this.#tool));
+    if (this.#asked?.picture === picture && !isOn(frame, this.#asked.annotation)) this.#asked.input.blur();
     const here = this.all.filter((annotation) => isOn(frame, annotation));
-    const drawn = this.#begun ? [...here, this.#begun] : here;
-    const shapes = drawn.map((annotation) => draw(this.#picture, annotation));
+    const drawn = this.#begun && isOn(frame, this.#begun) ? [...here, this.#begun] : here;
+    const shapes = drawn.map((annotation) => draw(picture, annotation));
     if (this.pointing?.pointer && isOn(frame, this.pointing)) {
-      const [cx, cy] = this.#picture.toPicture(this.pointing.pointer);
+      const [cx, cy] = picture.toPicture(this.pointing.pointer);
       shapes.push(element("circle", { cx, cy, r: 7, class: "pointer" }));
     }
-    this.#svg.replaceChildren(...shapes);
-    this.#buttons.replaceChildren(
-      ...(this.canRemove ? here : []).map((annotation) => this.#button(annotation)),
+    layer.children[0].replaceChildren(...shapes);
+    layer.children[1].replaceChildren(
+      ...(this.canRemove ? here : []).map((annotation) => this.#button(picture, annotation)),
     );
   }
 
-  #button(annotation) {
+  #button(picture, annotation) {
     const button = document.createElement("button");
-    const [x, y] = this.#picture.toPicture(annotation.points[0]);
+    const [x, y] = picture.toPicture(annotation.points[0]);
     const title = this.#texts.remove_annotation;
     Object.assign(button, { type: "button", textContent: "×", title });
     button.setAttribute("aria-label", title);
@@ -94,36 +95,37 @@ export class Annotations {
 
   // ------------------------------------------------------------ drawing
 
-  #pointOf({ clientX, clientY }) {
-    const { left, top } = this.#layer.getBoundingClientRect();
-    return this.#picture.toImage([clientX - left, clientY - top]);
+  #pointOf(picture, { clientX, clientY }) {
+    const { left, top } = this.#layerOf(picture).getBoundingClientRect();
+    return picture.toImage([clientX - left, clientY - top]);
   }
 
-  #begin(event) {
-    const frame = this.#picture.drawnFrame;
-    if (!this.#tool || !frame || event.target !== this.#layer) return;
+  #begin(picture, event) {
+    const frame = picture.drawnFrame;
+    if (!this.#tool || !frame || event.target !== this.#layerOf(picture)) return;
     event.preventDefault();
-    this.#layer.setPointerCapture(event.pointerId);
-    const point = this.#pointOf(event);
+    picture.onChange("active");
+    this.#layerOf(picture).setPointerCapture(event.pointerId);
+    const point = this.#pointOf(picture, event);
     const points = this.#tool === "text" ? [point] : [point, point];
     const { instance, number } = frame;
     this.#begun = { image: instance.uid, frame: number, shape: this.#tool, points, text: "" };
   }
 
-  #drag(event) {
-    if (!this.#begun || this.#begun.shape === "text") return;
-    this.#begun.points[1] = this.#pointOf(event);
+  #drag(picture, event) {
+    if (!this.#begun || this.#begun.shape === "text" || !isOn(picture.drawnFrame, this.#begun)) return;
+    this.#begun.points[1] = this.#pointOf(picture, event);
     this.paint();
   }
 
-  #end() {
+  #end(picture) {
     const annotation = this.#begun;
-    if (!annotation) return;
+    if (!annotation || !isOn(picture.drawnFrame, annotation)) return void (this.#begun = null); // another image is shown
     if (annotation.shape === "text") {
-      this.#ask(annotation);
+      this.#ask(picture, annotation);
       return;
     }
-    const [[x1, y1], [x2, y2]] = annotation.points.map((point) => this.#picture.toPicture(point));
+    const [[x1, y1], [x2, y2]] = annotation.points.map((point) => picture.toPicture(point));
     if (Math.hypot(x2 - x1, y2 - y1) >= LEAST_PIXELS) this.#add(annotation);
     else this.#begun = null;
   }
@@ -134,10 +136,10 @@ export class Annotations {
   }
 
   /** Let the user type the text of an annotation at its place. */
-  #ask(annotation) {
+  #ask(picture, annotation) {
     this.use("");
     const input = document.createElement("input");
-    const [x, y] = this.#picture.toPicture(annotation.points[0]);
+    const [x, y] = picture.toPicture(annotation.points[0]);
     input.maxLength = 64;
     input.setAttribute("aria-label", this.#texts.annotation_text);
     const end = () => {
@@ -152,10 +154,10 @@ export class Annotations {
       if (key === "Escape") input.value = "";
       if (key === "Escape" || key === "Enter") end();
     });
-    this.#layer.append(input);
-    const most = this.#layer.clientWidth - input.offsetWidth; // else the picture moves aside
+    this.#layerOf(picture).append(input);
+    const most = this.#layerOf(picture).clientWidth - input.offsetWidth; // else the picture moves aside
     input.style.translate = `${Math.max(0, Math.min(x, most))}px ${y}px`;
-    this.#asked = { annotation, input };
+    this.#asked = { annotation, input, picture };
     input.focus();
   }
 }

@@ -1,6 +1,6 @@
 /** The page that a link opens: says who shares a study, opens it, and shows it. */
 
-import { saveFile } from "../images/output.js";
+import { watch } from "../images/late_images.js";
 import { ImageLoader, request } from "../images/source.js";
 import { Viewer } from "../images/viewer.js";
 import { Channel } from "./channel.js";
@@ -83,30 +83,45 @@ async function show(channel, node) {
   view.hidden = false;
   viewer = new Viewer(view, source);
   const [study] = viewer.studies;
-  try {
-    const contents = await (await request(send, "/contents", "application/json")).json();
+  const get = async (path) => (await request(send, path, "application/json")).json();
+  const showContents = async () => {
+    const contents = await get("/contents");
     const from = { here: false, clinics: [clinic] };
+    source.renew();
     study.update({ ...contents, series: contents.series.map((each) => ({ ...each, ...from })) });
+    return contents;
+  };
+  const showStates = async () => study.setStates(await get("/marks").catch(() => ({ complete: false })));
+  const onProgress = (share) => {
+    loaded = share;
+    showProgress();
+  };
+  let loading = Promise.resolve();
+  const loadAll = () => {
+    const images = study.series.filter(({ kind }) => kind === "image").map(({ uid }) => uid);
+    loading = loading.then(() => source.loadAhead(images, onProgress));
+    return showStates();
+  };
+  try {
+    viewer.onFirstPicture = () => {
+      if (!study.contents) return;
+      loadAll();
+      // Clinics with a release before 0.4.0 do not count.
+      if (study.contents.count) watch(study, async () => (await get("/count")).count, () => showContents().then(loadAll));
+    };
+    const contents = await showContents();
     part("actions").hidden = !contents.download;
     part("download").addEventListener("click", () => download(send));
+    view.querySelector("[data-tool=keep]").hidden = !contents.marks;
     viewer.noteExport = (_, use) => send(`/picture/${use}`, { method: "POST" });
-    const images = contents.series.filter(({ kind }) => kind === "image").map(({ uid }) => uid);
-    const onProgress = (share) => {
-      loaded = share;
-      showProgress();
-    };
-    viewer.onFirstPicture = () => {
-      showStoredAnnotations(study.picture, send);
-      source.loadAhead(images, onProgress);
-    };
-    if (!viewer.active.stack.length) viewer.prepareMore(); // a report, for example
     const sendEvent = (event) => channel.sendEvent(event);
     const keep = (marks) => {
       const body = JSON.stringify(marks);
       const post = (path, options) => send(path, { ...options, method: "POST", body });
       return request(post, "/marks", "application/json");
     };
-    together = new Together(part("together"), study, texts, sendEvent, contents.marks && keep);
+    viewer.saveMarks = (_, { marks }) => keep({ marks, name: part("name").value }).then(showStates);
+    together = new Together(part("together"), viewer, texts, sendEvent, contents.marks && keep);
     peers = new Peers(leaves, sendEvent);
     channel.onEvent = (event) => {
       peers.receive(event);
@@ -114,9 +129,9 @@ async function show(channel, node) {
     };
     join(channel);
   } catch (error) {
-    study.showState(error.message);
+    study.fail(error.message);
   }
-  study.element.focus();
+  viewer.active.element.focus();
 }
 
 /** Save the study as a zip file. It comes through the link's channel, not as a browser's download. */
@@ -136,17 +151,13 @@ async function download(send) {
   try {
     const { body, headers } = await request(send, "/download", "application/zip");
     const [, name] = /filename="(.+)"/.exec(headers.get("Content-Disposition"));
+    const { saveFile } = await import("../images/output.js");
     saveFile(await new Response(body.pipeThrough(counted), { headers }).blob(), name);
   } catch (error) {
     problem.textContent = `${texts.download_failed} ${error.message}`;
     problem.hidden = false;
   }
   [button.disabled, progress.hidden] = [false, true];
-}
-
-async function showStoredAnnotations(picture, send) {
-  const load = async () => (await request(send, "/marks", "application/json")).json();
-  picture.setAnnotations(await load().catch(() => ({ states: [], complete: false })));
 }
 
 /** Meet the others who have opened the link. */

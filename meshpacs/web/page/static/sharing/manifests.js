@@ -123,6 +123,11 @@ export class Manifests {
     return manifests.sort((one, other) => other.signer.isOwn - one.signer.isOwn);
   }
 
+  /** Let the manifests be loaded again, for late images. */
+  renew() {
+    this.#loading = null;
+  }
+
   /** Fail if no clinic has signed an image as it is stored. */
   async check({ uid }, storing) {
     this.#loading ??= this.#load().catch((error) => {

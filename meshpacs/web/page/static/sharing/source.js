@@ -34,6 +34,11 @@ class Descriptions {
     return this.#series.get(series)?.found ?? [];
   }
 
+  /** Let the series be loaded again. */
+  renew() {
+    this.#series.clear();
+  }
+
   /** Load those of a whole series, once. */
   loadSeries(series) {
     if (!this.#series.has(series)) {
@@ -99,6 +104,15 @@ export class SharedSource {
     this.#order = [series, ...this.#order.filter((each) => each !== series)];
     this.#metadata.loadSeries(series);
     this.#stored.loadSeries(series);
+  }
+
+  describe({ series }) {
+    return this.#metadata.loadSeries(series);
+  }
+
+  /** The series may have more instances now. */
+  renew() {
+    for (const each of [this.#metadata, this.#stored, this.#manifests]) each.renew();
   }
 
   /** Load all images of these series. `onProgress` is called with the part that is here. */

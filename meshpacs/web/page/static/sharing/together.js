@@ -13,8 +13,7 @@ function lookOf({ window, inverted, zoom, pan, mirrored = false, turns = 0 }) {
 
 export class Together {
   #bar;
-  #study;
-  #picture;
+  #viewer;
   #texts;
   #send;
   #annotations;
@@ -33,19 +32,20 @@ export class Together {
    * `bar` comes from `shared.html`. `send` sends an event, if there is a connection. `keep` stores
    * annotations in the clinic's archive; null if the link does not allow it.
    */
-  constructor(bar, study, texts, send, keep) {
+  constructor(bar, viewer, texts, send, keep) {
     this.#bar = bar;
-    this.#study = study;
-    this.#picture = study.picture;
+    this.#viewer = viewer;
     this.#texts = texts;
     this.#keep = keep;
     this.#send = (fields) => send({ event: "together", ...fields });
-    this.#annotations = new Annotations(study.picture, study.element, texts);
+    this.#annotations = new Annotations(texts);
     this.#annotations.onChange = (marks) => this.#lead({ marks });
     this.#annotations.onTool = () => this.#show();
-    this.#picture.onPaint = () => this.#onPaint();
-    study.element.addEventListener("pointermove", (event) => this.#point(event));
-    study.element.addEventListener("pointerleave", () => this.#point(null));
+    viewer.onPaint = (picture) => this.#onPaint(picture);
+    for (const picture of viewer.pictures) this.#annotations.paint(picture);
+    const panes = viewer.view.querySelector(".pictures");
+    panes.addEventListener("pointermove", (event) => this.#point(event));
+    panes.addEventListener("pointerleave", () => this.#point(null));
     this.#part("name").addEventListener("change", () =>
       this.#send({ name: this.#part("name").value }),
     );
@@ -89,6 +89,11 @@ export class Together {
 
   #part(name) {
     return this.#bar.querySelector(`[data-part="${name}"]`);
+  }
+
+  /** The picture that a leader shows to the others. */
+  get #picture() {
+    return this.#viewer.active;
   }
 
   get #shapes() {
@@ -165,7 +170,7 @@ export class Together {
     const { frame, series, window, inverted, zoom, pan, mirrored, turns } = this.#picture;
     const { center, width, shape } = window ?? {};
     return {
-      image: frame?.instance.uid ?? series.instances[0].uid,
+      image: frame?.instance.uid ?? (series ?? this.#viewer.studies[0].main).instances[0].uid,
       frame: frame?.number ?? 1,
       window: width ? { center, width, shape } : null, // a table is too long
       inverted,
@@ -176,8 +181,9 @@ export class Together {
     };
   }
 
-  #onPaint() {
-    this.#annotations.paint();
+  #onPaint(picture) {
+    this.#annotations.paint(picture);
+    if (picture !== this.#picture || !picture.series) return;
     if (this.#isLeading) this.#sendSoon();
     else if (
       this.#isFollowing &&
@@ -193,14 +199,16 @@ export class Together {
   #follow() {
     const { view } = this.#known;
     if (!view || this.#isLeading || !this.#isFollowing) return;
+    const { studies, pictures } = this.#viewer;
+    const wanted = studies[0].find(view.image, view.frame);
+    if (wanted) {
+      const same = [this.#picture, ...pictures].filter(({ series }) => series === wanted.series);
+      const there = same.find(({ index }) => index === wanted.index);
+      if (there) this.#viewer.activate(there);
+      else this.#viewer.choose(wanted, pictures.indexOf(same[0] ?? this.#picture));
+      for (const each of pictures) each.isUsed = Boolean(each.series);
+    }
     const picture = this.#picture;
-    const series = this.#study.contents.series.find(({ instances }) =>
-      instances.some(({ uid }) => uid === view.image),
-    );
-    if (series && series !== picture.series) this.#study.open(series);
-    const isShown = ({ instance, number }) => instance.uid === view.image && number === view.frame;
-    const index = picture.stack.findIndex(isShown);
-    if (index >= 0 && index !== picture.index) picture.go(index);
     if (JSON.stringify(lookOf(this.#view)) !== JSON.stringify(lookOf(view))) picture.use(lookOf(view));
     this.#followed = JSON.stringify(this.#view);
   }
@@ -221,8 +229,8 @@ export class Together {
 
   #point(event) {
     this.#pointer = null;
-    if (event && this.#picture.drawnFrame) {
-      const { left, top } = this.#study.element.getBoundingClientRect();
+    if (event && this.#picture.drawnFrame && this.#picture.element.contains(event.target)) {
+      const { left, top } = this.#picture.element.getBoundingClientRect();
       this.#pointer = this.#picture.toImage([event.clientX - left, event.clientY - top]);
     }
     if (this.#isLeading) this.#sendSoon();

@@ -1,4 +1,4 @@
-"""Writes annotations on images as Grayscale Softcopy Presentation States (PS3.3 A.33.1).
+"""Writes annotations as Grayscale or Color Softcopy Presentation States (PS3.3 A.33.1, A.33.2).
 
 Other programs then show the annotations on the images. A presentation state also says how the
 images look, in the place of what they say themselves, so it repeats that.
@@ -13,12 +13,17 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 from pydicom.dataset import Dataset, FileMetaDataset
-from pydicom.uid import UID, ExplicitVRLittleEndian, GrayscaleSoftcopyPresentationStateStorage
+from pydicom.uid import (
+    UID,
+    ColorSoftcopyPresentationStateStorage,
+    ExplicitVRLittleEndian,
+    GrayscaleSoftcopyPresentationStateStorage,
+)
 from pydicom.valuerep import DSfloat
 
-from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.uids import IMPLEMENTATION_CLASS
+from meshpacs.web.page.srgb_profile import srgb_profile
 
 MOST_ANNOTATIONS = 100
 """Maximum annotations of one study. All of them fit into one message."""
@@ -32,7 +37,7 @@ Point = tuple[Coordinate, Coordinate]
 
 
 class Annotation(Frozen):
-    """Something drawn on one image."""
+    """Something that a visitor draws on one image, and that the other visitors see."""
 
     image: Uid
     """SOP Instance UID."""
@@ -42,6 +47,36 @@ class Annotation(Frozen):
     """Both ends (an arrow's tip last); a circle's centre and a point on it; or a text's place."""
     text: Annotated[str, Meta(max_length=64)] = ""
 
+
+class Window(Frozen):
+    center: Annotated[float, Meta(ge=-1e12, le=1e12)]
+    width: Annotated[float, Meta(gt=0, le=1e12)]
+    shape: Literal["LINEAR", "LINEAR_EXACT", "SIGMOID"] = "LINEAR"
+
+
+class Mark(Frozen):
+    """An `Annotation` or a part of a measurement, as it is stored."""
+
+    image: Uid
+    frame: Frame
+    shape: Literal["line", "arrow", "circle", "text", "point", "ellipse"]
+    points: Annotated[tuple[Point, ...], Meta(min_length=1, max_length=2)]
+    """An ellipse has two opposite corners of the box around it."""
+    text: Annotated[str, Meta(max_length=256)] = ""
+    window: Window | None = None
+    """The window that the user had chosen; None: that of the image."""
+
+
+class Author(Frozen):
+    """Who stores annotations, and what the UIDs of their presentation states derive from."""
+
+    name: str
+    series: str
+    """All states with the same text here are in one series."""
+    request: str
+
+
+GRAPHIC_TYPES = {"circle": "CIRCLE", "ellipse": "ELLIPSE", "point": "POINT"}
 
 LAYER = "MARKS"
 
@@ -63,39 +98,26 @@ def series_of_link(link: str) -> str:
 
 
 def presentation_states(
-    images: Iterable[Dataset],
-    annotations: Sequence[Annotation],
-    creator: str,
-    now: datetime,
-    link: str,
-    request: str,
+    images: Iterable[Dataset], annotations: Sequence[Mark], author: Author, now: datetime
 ) -> list[Dataset]:
     """Presentation states of one series. Images with other grey values need one of their own.
 
-    `images` are the attributes of the annotated images, `creator` the name of the annotations'
-    author. The same `request` by the same `link` gives the same UIDs.
-
-    Raises:
-        LocalFault: an image has colours.
+    `images` are the attributes of the annotated images.
     """
-    of_image: dict[str, list[Annotation]] = {}
+    of_image: dict[str, list[Mark]] = {}
     for annotation in annotations:
         of_image.setdefault(annotation.image, []).append(annotation)
-    groups: dict[str, tuple[Dataset, dict[str, tuple[Dataset, list[Annotation]]]]] = {}
+    groups: dict[str, tuple[Dataset, dict[str, tuple[Dataset, list[Mark]]]]] = {}
     for image in images:
-        if not str(image.get("PhotometricInterpretation", "")).startswith("MONOCHROME"):
-            raise LocalFault(
-                "Annotations on colour images cannot be saved.", "Remove them, and keep the others."
-            )
         drawn = of_image[image.SOPInstanceUID]
         common = _common(image, drawn[0].frame)
         _, annotated = groups.setdefault(common.to_json(), (common, {}))
         annotated[image.SOPInstanceUID] = image, drawn
     states = []
     for number, (common, annotated) in enumerate(groups.values(), 1):
-        state = _presentation_state(common, annotated, number, creator, now)
-        state.SeriesInstanceUID = series_of_link(link)
-        state.SOPInstanceUID = _uid_from(f"{link}/{request}/{number}")
+        state = _presentation_state(common, annotated, number, author.name, now)
+        state.SeriesInstanceUID = _uid_from(author.series)
+        state.SOPInstanceUID = _uid_from(f"{author.series}/{author.request}/{number}")
         states.append(state)
     return states
 
@@ -122,7 +144,7 @@ def _find(image: Dataset, frame: int, keyword: str) -> Any:
     """A value of an image, or of one frame in its functional groups; None if it has none."""
     groups = [*image.get("SharedFunctionalGroupsSequence", ())]
     groups += [*image.get("PerFrameFunctionalGroupsSequence", ())][frame - 1 : frame]
-    macros = [macro for group in groups for each in group for macro in each.value or ()]
+    macros = [m for group in groups for each in group if each.VR == "SQ" for m in each.value]
     for place in (image, *macros):
         if keyword in place and place[keyword].value not in (None, ""):
             return place[keyword].value
@@ -133,12 +155,21 @@ def _decimal(value: Any) -> DSfloat:
     return DSfloat(float(value), auto_format=True)
 
 
+def _is_grey(image: Dataset) -> bool:
+    return str(image.get("PhotometricInterpretation", "")).startswith("MONOCHROME")
+
+
 def _common(image: Dataset, frame: int) -> Dataset:
     """Attributes that a presentation state has once for all of its images."""
     common = Dataset()
     for keyword in (*REQUIRED, *OPTIONAL):
         if keyword in image or keyword in REQUIRED:
             setattr(common, keyword, image.get(keyword) or "")
+    if not _is_grey(image):
+        common.SOPClassUID = ColorSoftcopyPresentationStateStorage
+        common.ICCProfile = image.get("ICCProfile") or srgb_profile()
+        return common
+    common.SOPClassUID = GrayscaleSoftcopyPresentationStateStorage
     if "ModalityLUTSequence" in image:
         common.ModalityLUTSequence = image.ModalityLUTSequence
     elif (slope := _find(image, frame, "RescaleSlope")) is not None:
@@ -153,7 +184,7 @@ def _common(image: Dataset, frame: int) -> Dataset:
 
 def _presentation_state(
     common: Dataset,
-    annotated: Mapping[str, tuple[Dataset, list[Annotation]]],
+    annotated: Mapping[str, tuple[Dataset, list[Mark]]],
     number: int,
     creator: str,
     now: datetime,
@@ -161,7 +192,6 @@ def _presentation_state(
     data = Dataset()
     data.update(common)
     data.SpecificCharacterSet = "ISO_IR 192"
-    data.SOPClassUID = GrayscaleSoftcopyPresentationStateStorage
     data.Modality, data.SeriesNumber = "PR", None
     data.Laterality = None  # type 2C; the series can have annotations on images of both sides
     data.SeriesDescription, data.Manufacturer = "Marks", "meshpacs"
@@ -177,9 +207,16 @@ def _presentation_state(
         _item(SeriesInstanceUID=uid, ReferencedImageSequence=references)
         for uid, references in of_series.items()
     ]
-    shown = [(image, annotations[0].frame) for image, annotations in annotated.values()]
-    data.DisplayedAreaSelectionSequence = [_displayed_area(*each) for each in shown]
-    if windows := [window for each in shown if (window := _window(*each)) is not None]:
+    data.DisplayedAreaSelectionSequence = [
+        _displayed_area(image, marks[0].frame) for image, marks in annotated.values()
+    ]
+    windows = [
+        _window(image, mark)
+        for image, marks in annotated.values()
+        for mark in {each.frame: each for each in marks}.values()
+        if _is_grey(image)
+    ]
+    if windows := [each for each in windows if each is not None]:
         data.SoftcopyVOILUTSequence = windows
     data.GraphicAnnotationSequence = [
         _graphic_annotation(image, annotation)
@@ -221,27 +258,28 @@ def _displayed_area(image: Dataset, frame: int) -> Dataset:
     )
 
 
-def _window(image: Dataset, frame: int) -> Dataset | None:
-    """The first window that an image suggests."""
-    center, width = (_find(image, frame, f"Window{name}") for name in ("Center", "Width"))
+def _window(image: Dataset, mark: Mark) -> Dataset | None:
+    """The window in which a mark was drawn: the user's, or the first one of its frame."""
+    item = _item(ReferencedImageSequence=[_reference(image, mark.frame)])
+    center, width, function = (
+        _find(image, mark.frame, each) for each in ("WindowCenter", "WindowWidth", "VOILUTFunction")
+    )
+    if mark.window:
+        center, width, function = mark.window.center, mark.window.width, mark.window.shape
     if center is None or width is None:
-        if not image.get("VOILUTSequence"):
-            return None
-        return _item(
-            ReferencedImageSequence=[_reference(image)], VOILUTSequence=image.VOILUTSequence[:1]
-        )
+        item.VOILUTSequence = image.get("VOILUTSequence", [])[:1]
+        return item if item.VOILUTSequence else None
     first = (_decimal(each if isinstance(each, float) else each[0]) for each in (center, width))
-    window = _item(ReferencedImageSequence=[_reference(image)])
-    window.WindowCenter, window.WindowWidth = first
-    if function := _find(image, frame, "VOILUTFunction"):
-        window.VOILUTFunction = function
-    return window
+    item.WindowCenter, item.WindowWidth = first
+    if function:
+        item.VOILUTFunction = function
+    return item
 
 
 # ------------------------------------------------------------ annotations
 
 
-def _graphic_annotation(image: Dataset, annotation: Annotation) -> Dataset:
+def _graphic_annotation(image: Dataset, annotation: Mark) -> Dataset:
     item = _item(ReferencedImageSequence=[_reference(image, annotation.frame)], GraphicLayer=LAYER)
     if annotation.shape == "text":
         text = _item(
@@ -255,17 +293,29 @@ def _graphic_annotation(image: Dataset, annotation: Annotation) -> Dataset:
     points = [annotation.points[0], annotation.points[-1]]
     if annotation.shape == "arrow":
         points += _head(*points)
+    elif annotation.shape == "ellipse":
+        points = _axes(*points)
+    elif annotation.shape == "point":
+        del points[1:]
     graphic = _item(
         GraphicAnnotationUnits="PIXEL",
         GraphicDimensions=2,
         NumberOfGraphicPoints=len(points),
         GraphicData=[part for point in points for part in point],
-        GraphicType="CIRCLE" if annotation.shape == "circle" else "POLYLINE",
+        GraphicType=GRAPHIC_TYPES.get(annotation.shape, "POLYLINE"),
     )
-    if annotation.shape == "circle":
+    if annotation.shape in ("circle", "ellipse"):
         graphic.GraphicFilled = "N"
     item.GraphicObjectSequence = [graphic]
     return item
+
+
+def _axes(corner: Point, opposite: Point) -> list[Point]:
+    """The ends of the major and of the minor axis of the ellipse in a box."""
+    (left, top), (right, bottom) = corner, opposite
+    x, y = (left + right) / 2, (top + bottom) / 2
+    across, down = [(left, y), (right, y)], [(x, top), (x, bottom)]
+    return across + down if abs(right - left) >= abs(bottom - top) else down + across
 
 
 def _head(tail: Point, tip: Point) -> list[Point]:

@@ -9,8 +9,7 @@ import pydicom
 import pytest
 from pydicom.data import get_testdata_file
 
-from meshpacs.common.errors import LocalFault
-from meshpacs.web.sharing.presentation_states import Annotation, as_file, presentation_states
+from meshpacs.web.page.presentation_states import Author, Mark, Window, as_file, presentation_states
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
@@ -28,12 +27,12 @@ def image(name="CT_small.dcm", uid="1.2.3", **changes):
 
 def states(images, *marks):
     """What other programs read."""
-    files = map(as_file, presentation_states(images, marks, "Dr. ^Meier=", NOW, "x", "y"))
+    files = map(as_file, presentation_states(images, marks, Author("Dr. ^Meier=", "x", "y"), NOW))
     return [pydicom.dcmread(BytesIO(file)) for file in files]
 
 
 def mark(shape="line", uid="1.2.3", frame=1, text=""):
-    return Annotation(uid, frame, shape, ENDS[:1] if shape == "text" else ENDS, text)
+    return Mark(uid, frame, shape, ENDS[:1] if shape == "text" else ENDS, text)
 
 
 def test_every_shape_is_kept_in_pixels_of_its_image():
@@ -95,9 +94,47 @@ def test_an_annotation_on_one_frame_names_it():
     assert annotation.ReferencedImageSequence[0].ReferencedFrameNumber == 3
 
 
-def test_annotations_on_coloured_images_are_refused():
-    with pytest.raises(LocalFault, match="colour images"):
-        states([image("SC_rgb.dcm")], mark())
+def test_an_ellipse_has_its_major_axis_first():
+    marks = [Mark("1.2.3", 1, "ellipse", ((10, 20), corner)) for corner in ((50, 30), (20, 60))]
+    (state,) = states([image()], *marks)
+    wide, tall = (each.GraphicObjectSequence[0] for each in state.GraphicAnnotationSequence)
+    assert wide.GraphicData == [10, 25, 50, 25, 30, 20, 30, 30]
+    assert tall.GraphicData == [15, 20, 15, 60, 10, 40, 20, 40]
+
+
+def test_each_marked_frame_has_the_window_that_the_user_had_chosen():
+    marks = [
+        Mark("1.2.3", frame, "line", ENDS, window=Window(1.0 * frame, 9.0)) for frame in (2, 5)
+    ]
+    (state,) = states([image("emri_small.dcm")], *marks)
+    assert [
+        (each.ReferencedImageSequence[0].ReferencedFrameNumber, each.WindowCenter)
+        for each in state.SoftcopyVOILUTSequence
+    ] == [(2, 2), (5, 5)]
+
+
+def test_a_colour_image_gets_a_colour_state_in_srgb():
+    cms, pillow = pytest.importorskip("PIL.ImageCms"), pytest.importorskip("PIL.Image")
+    (state,) = states([image("SC_rgb.dcm", WindowCenter=1, WindowWidth=2)], mark())
+    assert state.SOPClassUID.name == "Color Softcopy Presentation State Storage"
+    assert not {"SoftcopyVOILUTSequence", "PresentationLUTShape"} & {*state.dir()}
+    colours = pillow.frombytes("RGB", (2, 1), bytes([200, 30, 90, 15, 128, 250]))
+    shown = cms.profileToProfile(colours, BytesIO(state.ICCProfile), cms.createProfile("sRGB"))
+    assert [*shown.tobytes()] == pytest.approx([*colours.tobytes()], abs=1)
+
+
+@pytest.mark.parametrize("name", ["CT_small.dcm", "emri_small.dcm", "SC_rgb.dcm"])
+def test_dciodvfy_finds_no_error(name, tmp_path):
+    program = shutil.which("dciodvfy")
+    if program is None:
+        pytest.skip("dicom3tools is not installed; scripts/setup --peers installs it")
+    marks = [mark(shape) for shape in ("line", "ellipse", "point")]
+    marks += [Mark("1.2.3", 1, "text", ENDS[:1], "3.1 mm²", Window(0.5, 0.25, "LINEAR_EXACT"))]
+    (state,) = states([image(name, PatientName="Muster^Eva")], *marks)
+    (file := tmp_path / "state.dcm").write_bytes(as_file(state))
+    checked = subprocess.run([program, file], capture_output=True, text=True, check=False)
+    assert "SoftcopyPresentationState" in checked.stderr
+    assert "Error" not in checked.stderr, checked.stderr
 
 
 @pytest.mark.parametrize(
@@ -107,9 +144,9 @@ def test_dcmtk_finds_no_error(name, tmp_path):
     program = shutil.which("dcmpschk")
     if program is None:
         pytest.skip("DCMTK is not installed; scripts/setup --peers installs it")
-    marks = [mark(shape) for shape in ("line", "arrow", "circle")]
+    marks = [mark(shape) for shape in ("line", "arrow", "circle", "ellipse", "point")]
     named = image(name, PatientName="Muster^Eva")
-    (state,) = presentation_states([named], [*marks, mark("text", text="hier")], "", NOW, "x", "y")
+    (state,) = states([named], *marks, mark("text", text="hier"))
     (file := tmp_path / "state.dcm").write_bytes(as_file(state))
     checked = subprocess.run([program, file], capture_output=True, text=True, check=False)
     assert "Test passed" in checked.stderr, checked.stderr

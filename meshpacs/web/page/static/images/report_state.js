@@ -1,0 +1,55 @@
+/** Says whether a report is preliminary, partial, verified or replaced, and who has signed it (PS3.3 C.17.2). */
+
+import { items, text } from "./attributes.js";
+import { isolate } from "./labels.js";
+
+const ADDENDED = "121361"; // Purpose of Reference (PS3.16 CID 7009)
+
+/** A DICOM date with its time of day, as the page writes it. */
+function moment(written, texts) {
+  const [, year, month, day, hour, minute] = /^(\d{4})(\d\d)(\d\d)(?:(\d\d)(\d\d))?/.exec(written) ?? [];
+  const date = texts.date.replace(/\{(\w+)\}/g, (_, name) => ({ year, month, day })[name]);
+  return year ? [date, hour && `${hour}:${minute}`].filter(Boolean).join(" ") : "";
+}
+
+/** A person's name in the order in which it is signed. */
+function signature(written) {
+  const [family, given, middle, prefix, suffix] = written.split("^");
+  return [prefix, given, middle, family, suffix].filter(Boolean).join(" ");
+}
+
+/** The lines about the other reports of the patient's study that name this one as their predecessor. */
+async function successors({ instance, person }, { study, source, texts }) {
+  const others = study.series
+    .filter(({ kind, modality }) => kind === "report" && modality !== "KO")
+    .flatMap(({ frames }) => frames)
+    .filter((other) => other.instance.uid !== instance.uid && other.person === person);
+  const lines = [];
+  for (const other of others) {
+    const document = await source.metadata(other.instance).catch(() => null);
+    const reference = items(document, "0040A360")
+      .flatMap((each) => items(each, "00081115"))
+      .flatMap((each) => items(each, "00081199"))
+      .find((each) => text(each, "00081155") === instance.uid);
+    const isAddendum = text(items(reference, "0040A170")[0], "00080100") === ADDENDED;
+    const when = moment(text(document, "00080023") + text(document, "00080033"), texts);
+    if (reference) lines.push([isAddendum ? texts.report_addended : texts.report_replaced, when].filter(Boolean).join(": "));
+    if (!document) lines.push(texts.report_unchecked);
+  }
+  return [...new Set(lines)];
+}
+
+/** {lines, isFinal}; no lines if the document has no state, as a key object note. */
+export async function reportState(frame, document, context) {
+  const { texts } = context;
+  const [preliminary, completion, verification] = ["0040A496", "0040A491", "0040A493"].map((tag) => text(document, tag).toUpperCase());
+  const flags = [preliminary, completion === "PARTIAL" && completion, verification].filter(Boolean);
+  const state = flags.map((flag) => texts[`report_${flag.toLowerCase()}`] ?? flag).join(" · ");
+  const signers = items(document, "0040A073").map((observer) => {
+    const parts = [signature(text(observer, "0040A075")), text(observer, "0040A027")].map(isolate);
+    return `${texts.report_signed} ${[...parts, moment(text(observer, "0040A030"), texts)].filter(Boolean).join(", ")}`;
+  });
+  const later = text(document, "00080060") === "KO" ? [] : await successors(frame, context);
+  const isFinal = verification === "VERIFIED" && preliminary !== "PRELIMINARY" && completion !== "PARTIAL" && !later.length;
+  return { lines: [...later, state, ...(verification === "VERIFIED" ? signers : [])].filter(Boolean), isFinal };
+}

@@ -1,0 +1,75 @@
+"""Saved measurements join their study, and never show a patient whom a clinic keeps back."""
+
+import json
+
+import pytest
+
+from meshpacs.node.patients.person import patient_id_in
+from meshpacs.web.users import UserRole
+from tests.node.readers.practices import practices
+from tests.node.whole_nodes import local_mesh
+from tests.web.page.test_patients import browser
+from tests.web.sharing.clinic import IMAGE, STUDY, file_of
+
+pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
+
+ELLIPSE = {"image": IMAGE, "frame": 1, "shape": "ellipse", "points": [[1, 2], [9, 6]]}
+
+
+async def save(person, mark=ELLIPSE):
+    headers = {"sec-fetch-site": "same-origin", "accept": "application/json"}
+    body = json.dumps({"marks": [mark], "name": "somebody else"}).encode()
+    return await person._ask("POST", f"/images/{STUDY}/marks", body, headers)
+
+
+async def count(person):
+    return (await person.get(f"/images/{STUDY}/count")).json["count"]
+
+
+@pytest.fixture
+async def clinics(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder(issuer="NORTH")
+        south = await mesh.member("South", north, issuer="SOUTH")
+        await north.take_in(tmp_path / "files", {"ct": file_of("CT_small.dcm")})
+        yield north, south
+
+
+async def test_a_measurement_on_another_clinics_image_is_stored_once_for_its_patient(
+    clinics, tmp_path
+):
+    north, south = clinics
+    person = await browser(south.service, tmp_path / "s")
+    assert [(await save(person)).status for _ in range(2)] == [200, 200]
+    (match,) = (await south.find(local_only=True)).matches
+    assert patient_id_in(match.record).issuer == "NORTH"
+    other = await browser(north.service, tmp_path / "n", UserRole.VIEWER)
+    assert await count(other) == 2
+    (state,) = (await other.get(f"/images/{STUDY}/contents")).lines[-1]["states"]
+    assert (state["creator"], state["marks"][0]["shape"]) == ("eva", "ellipse")
+    assert (await save(other)).status == 403
+
+
+@pytest.mark.parametrize("change", [{"image": "1.2.3"}, {"shape": "star"}, {"points": []}])
+async def test_what_is_on_no_image_of_the_study_is_refused(clinics, tmp_path, change):
+    person = await browser(clinics[0].service, tmp_path / "n")
+    assert (await save(person, ELLIPSE | change)).status in (400, 503)
+    assert await count(person) == 1
+
+
+async def test_only_the_owner_measures_in_a_restricted_study_and_shows_nobody(clinics, tmp_path):
+    north, south = clinics
+    await north.service.restrictions.restrict("1CT1")
+    owner, other = [await browser(e.service, tmp_path / str(i)) for i, e in enumerate(clinics)]
+    assert (await save(owner)).status == 200
+    assert (await save(other)).status >= 400
+    assert (await count(owner), await count(other)) == (2, 0)
+    assert not (await south.find()).matches
+
+
+async def test_a_practice_cannot_count_or_measure_for_a_patient_that_it_has_not_named(tmp_path):
+    async with practices(tmp_path) as three:
+        await three.west.take_in(tmp_path / "more", {"ct": file_of("CT_small.dcm")})
+        person = await browser(three.nord.service, tmp_path / "web")
+        assert await count(person) == 0
+        assert (await save(person)).status >= 400
