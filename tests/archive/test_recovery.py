@@ -161,6 +161,17 @@ def test_a_start_lists_lost_instances_until_they_are_stored_again(
         assert archive.study_entries(STUDY) == tuple(sorted((lost, kept)))
 
 
+def test_an_image_of_another_study_with_the_same_uid_ends_no_loss(tmp_path: Path) -> None:
+    with Archive.open(tmp_path) as archive:
+        path, _, _ = stored_file(archive, take(archive, instance("1.2.0")).entry.root)
+    path.unlink()
+    with Archive.open(tmp_path) as archive:
+        take(archive, instance("1.2.0", study="1.9", series="1.9.1"))
+        assert [loss.study_uid for loss in archive.losses()] == [STUDY]
+        take(archive, instance("1.2.0"))
+        assert archive.losses() == ()
+
+
 @pytest.mark.parametrize("what", ["flipped", "gone", "short"])
 def test_damaged_leaves_are_never_returned(tmp_path: Path, what: str) -> None:
     with Archive.open(tmp_path) as archive:

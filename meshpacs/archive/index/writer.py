@@ -184,7 +184,11 @@ def add_row(
             own = tx.con.execute(query, (header.sop_uid, content)).fetchone() is not None
         _insert(tx, header, content, own=own)
         if lost:
-            tx.con.execute("DELETE FROM losses WHERE sop_uid = ?", (header.sop_uid,))
+            # A device may have used the UID in another study, whose image is still lost.
+            tx.con.execute(
+                "DELETE FROM losses WHERE sop_uid = ? AND study_uid = ?",
+                (header.sop_uid, header.study_uid),
+            )
             # It may have been inactive while the lost one was visible.
             tx.con.execute(
                 "DELETE FROM conflicts WHERE sop_uid = ? AND content = ?", (header.sop_uid, content)
