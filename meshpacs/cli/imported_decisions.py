@@ -2,10 +2,12 @@
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from meshpacs.cli.client import Client, NodeNotRunning
 from meshpacs.cli.output import Json, Lines, tally_lines
+from meshpacs.common import decision_rows
 from meshpacs.common.decision_rows import Decision, Kind, find_tables, read_decisions
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.tally import NotDone, Tally
@@ -25,7 +27,19 @@ class ImportedDecisions:
         self._named = [each.resolve() for each in named]
         files = dict.fromkeys((*self._named, *find_tables(self.other_paths)))
         self._tables = {file: read_decisions(file) for file in files}
+        for file, rows in self._tables.items():
+            decision_rows.check_patients(file, rows)
+            if file not in self._named:
+                decision_rows.check_count(file, len(rows))
         self._done, self._not_done = Counter[Kind](), list[NotDone]()
+
+    def note_skipped(self, name: str) -> None:
+        """Report a table that the import has met deeper in a folder than it was looked for."""
+        file = Path(name)
+        if file.name == decision_rows.FILE and file.resolve() not in self._tables:
+            with suppress(LocalFault):  # another program's table, or one in a zip file
+                reason = f"{file} was found only after the images. Import it by its name."
+                self._not_done.append(NotDone("", reason, len(read_decisions(file))))
 
     def check(self) -> None:
         """Raise `LocalFault` if images would join another person's, or if the node is stopped."""
@@ -70,7 +84,7 @@ class ImportedDecisions:
 
     def lines(self) -> Lines:
         """Yield the closing count, and what was taken over."""
-        if any(self._tables.values()):
+        if self.tally()["expected"]:
             yield from tally_lines(self.tally(), "taken over")
         if self._done:
             yield f"Taken over: {', '.join(f'{kind} ({n})' for kind, n in self._done.items())}."

@@ -1,10 +1,11 @@
 """`decisions.csv`: the owner's decisions, which an export writes and `meshpacs import` reads."""
 
 import re
-from collections.abc import Iterable
+import zipfile
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from enum import StrEnum
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
@@ -14,6 +15,8 @@ FILE = "decisions.csv"
 
 DEPTH = 4
 """Folders above an imported path in which its export may begin: PART0001/DICOM/S…/SE…."""
+
+README_BYTES = 4096
 
 _APOSTROPHES = re.compile(r"^'|(?<=[,;\t\r\n])'(?=[=+\-@])")
 """The apostrophes that keep a spreadsheet from interpreting a cell."""
@@ -79,24 +82,82 @@ def find_tables(paths: Iterable[Path]) -> list[Path]:
     """The tables of the exports that these paths are in, or have directly below them.
 
     Raises:
-        LocalFault: an export lacks the table that its README.txt names.
+        LocalFault: an export lacks the table that its README.txt names, or is in a zip file.
     """
     folders: dict[Path, None] = {}
     for path in map(Path.resolve, paths):
+        if path.suffix.lower() == ".zip" and _has_decisions(path):
+            raise LocalFault(
+                f"{path} has an export with decisions, such as restrictions and opt-outs.",
+                "Unpack it, and import the folder.",
+            )
         folders |= dict.fromkeys((path, *path.parents[: DEPTH + 1]))
         with suppress(OSError):
             folders |= dict.fromkeys(each.parent for each in path.glob("*/README.txt"))
-    found = []
-    for folder in folders:
-        with suppress(OSError), (folder / "README.txt").open("rb") as file:
-            if FILE.encode() in (text := file.read(4096)) and b"meshpacs" in text:
-                found.append(folder / FILE)
+    found = [folder / FILE for folder in folders if _rows_written(_readme(folder)) is not None]
     for table in (each for each in found if not each.exists()):
         raise LocalFault(
             f"{table} is missing. It has the patients' restrictions and opt-outs.",
             "Finish the export, or copy that file. To import without it, remove README.txt there.",
         )
     return found
+
+
+def _readme(folder: Path) -> bytes:
+    with suppress(OSError), (folder / "README.txt").open("rb") as file:
+        return file.read(README_BYTES)
+    return b""
+
+
+def _rows_written(readme: bytes) -> int | None:
+    """The rows of the table by an export's README.txt; 0 if it does not say. None: no export."""
+    if FILE.encode() not in readme or b"meshpacs" not in readme:
+        return None
+    found = re.search(rb"^decisions\.csv .* Rows: (\d{1,9})", readme, re.MULTILINE)
+    return int(found[1]) if found else 0
+
+
+def _has_decisions(zip_file: Path) -> bool:
+    # The import names the cause if the zip file cannot be read.
+    with suppress(Exception), zipfile.ZipFile(zip_file) as packed:
+        for name in map(PurePosixPath, packed.namelist()):
+            if name.name == FILE:
+                with packed.open(str(name.with_name("README.txt"))) as file:
+                    if _rows_written(file.read(README_BYTES)):
+                        return True
+    return False
+
+
+def check_count(file: Path, rows: int) -> None:
+    """Raise `LocalFault` if the table of an export has fewer rows than the export has written."""
+    if rows < (written := _rows_written(_readme(file.parent)) or 0):
+        raise LocalFault(
+            f"The export has written {written} decisions into {file}, and {rows} are left.",
+            "Copy it again. If rows were removed on purpose, name the table beside the folder.",
+        )
+
+
+def check_patients(file: Path, rows: Mapping[int, Decision]) -> None:
+    """Compare Patient IDs with the export's contents.csv: spreadsheets turn `007` into `7`.
+
+    Raises:
+        LocalFault: a row names a study, and another Patient ID than the study has.
+    """
+    exported: dict[str, set[str]] = {}
+    with suppress(LocalFault):  # a table of one's own has no such list beside it
+        contents = read_table(file.with_name("contents.csv"), ["study_uid"], errors="replace")
+        study, patient = contents.column("study_uid"), contents.column("patient_id")
+        for each in contents.rows:
+            number = _APOSTROPHES.sub("", each.cells[patient])
+            exported.setdefault(each.cells[study], set()).add(number)
+    for line, row in rows.items():
+        if row.decision in OF_PAIRS:  # they name the patients as these were at the decision
+            continue
+        numbers = exported.get(row.study_uid, {row.patient_id})
+        if row.patient_id and row.patient_id not in numbers:
+            what = f"The Patient ID is {row.patient_id}, but {min(numbers)} in contents.csv."
+            mend = "A spreadsheet may have changed one. Correct it, or empty the cell study_uid."
+            raise at_line(file, line, LocalFault(what, mend))
 
 
 def read_decisions(file: Path) -> dict[int, Decision]:

@@ -135,6 +135,8 @@ class Import:
                     if isinstance(found, UnreadableSource):
                         yield self._count([refused_file(found.name, found.fault)])
                         continue
+                    while pending and _is_reused(found[0]):
+                        yield self._count(pending.pop().result())
                     pending.add(pool.submit(self._store, found, [*map(self._handling, found)]))
                     # Queue just enough to keep the threads busy, so that a stop is quick.
                     while len(pending) >= 2 * self._workers:
@@ -208,6 +210,11 @@ class Import:
             ]
 
 
+def _is_reused(file: MediaFile) -> bool:
+    """Whether it is in an export's `REUSED`. It waits, so that the same version stays active."""
+    return "REUSED/DICOM/" in file.name.replace("\\", "/")
+
+
 def _group(
     found: Iterable[MediaFile | UnreadableSource],
 ) -> Iterator[Sequence[MediaFile] | UnreadableSource]:
@@ -219,7 +226,9 @@ def _group(
             yield one
             continue
         full = len(group) >= GROUP_FILES or size + one.size_bytes > GROUP_BYTES
-        if group and (full or one.zip_file != group[-1].zip_file):
+        if group and (
+            full or one.zip_file != group[-1].zip_file or _is_reused(one) != _is_reused(group[-1])
+        ):
             yield group
             group, size = [], 0
         group.append(one)

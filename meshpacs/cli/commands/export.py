@@ -151,6 +151,8 @@ def _archive_lines(done: Json) -> Lines:
             f"decisions.csv has {plural(done['decisions'], 'decision')}, such as restrictions and "
             "opt-outs. Carry them over; `meshpacs import` does that."
         )
+    if edited := done.get("edited_table"):
+        yield warning(f"decisions.csv was edited, and is kept as {edited}. Import it by that name.")
     yield from tally_lines(done["tally"], "exported")
     if not done["complete"]:
         yield warning(f"The export is not complete. {folder / 'left-out.csv'} lists what it lacks.")

@@ -1,7 +1,7 @@
 """`meshpacs import`: imports files through the running node, or in this process if none runs."""
 
 import json
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -66,7 +66,9 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     decisions.send(holds=False)
     summary, not_stored = dict.fromkeys(COUNTS, 0) | {"finished": True}, list[Json]()
     if decisions.other_paths:
-        summary, not_stored = import_paths(home, decisions.other_paths, issuer)
+        summary, not_stored = import_paths(
+            home, decisions.other_paths, issuer, decisions.note_skipped
+        )
     decisions.send(holds=True)
     tally = decisions.tally()
     is_empty = not (summary["stored"] or summary["unchanged"] or not_stored or tally["expected"])
@@ -118,7 +120,12 @@ def _restore(home: Home, folder: Path) -> Output:
     yield from image_lines(done, "")
 
 
-def import_paths(home: Home, paths: tuple[Path, ...], issuer: str = "") -> tuple[Json, list[Json]]:
+def import_paths(
+    home: Home,
+    paths: tuple[Path, ...],
+    issuer: str = "",
+    on_skipped: Callable[[str], None] = lambda _: None,
+) -> tuple[Json, list[Json]]:
     """Import, and return the summary and the files that were refused or are in conflict."""
     not_stored: list[Json] = []
     count = size_bytes = 0
@@ -134,6 +141,8 @@ def import_paths(home: Home, paths: tuple[Path, ...], issuer: str = "") -> tuple
             show_progress(f"{count} files, {size(size_bytes)}")
             if event["taken"] in ("refused", "conflict"):
                 not_stored.append({key: event[key] for key in ("name", "taken", "reason")})
+            elif event["taken"] == "skipped":
+                on_skipped(event["name"])
     del event["event"]
     return event, not_stored
 

@@ -63,6 +63,8 @@ KEPT = "The files of an earlier run stay unchanged: the archive cannot give all 
 
 NOT_FOUND = "The index lists the study, but a search does not find it. Repeat the export."
 
+UNCOUNTED = "The whole study counts as one image."
+
 FAULTS_SHOWN = 20
 
 FREE_S = 5.0
@@ -190,10 +192,10 @@ class ArchiveExport:
             await trio.to_thread.run_sync(folder.finish_part, part)
         patients = await trio.to_thread.run_sync(folder.patients)
         decisions = await self._node.exported_decisions.rows(patients, every=not self._query.keys)
-        await trio.to_thread.run_sync(
+        view = self._view
+        view.edited_table = await trio.to_thread.run_sync(
             folder.finish, self._node.context.config.config.name, decisions
         )
-        view = self._view
         view.parts = len(await trio.to_thread.run_sync(folder.parts))
         view.decisions = len(decisions)
         view.tally = Tally.of(self._expected, self._done, self._not_done)
@@ -456,10 +458,11 @@ class ArchiveExport:
         await trio.to_thread.run_sync(folder.set_omissions, uid, omissions)
         view = self._view
         for each in (each for each in omissions if each.kind is not OmissionKind.FAILED):
-            count = each.instances or 1  # at least
+            count = each.instances or 1
+            reason = each.reason if each.instances else f"{each.reason} {UNCOUNTED}"
             self._expected += count
             self._not_done.append(
-                NotDone(each.study_uid, each.reason, count, is_fault=each.kind.is_fault)
+                NotDone(each.study_uid, reason, count, is_fault=each.kind.is_fault)
             )
         for kind in dict.fromkeys(each.kind for each in omissions):
             view.left_out[kind] = view.left_out.get(kind, 0) + 1

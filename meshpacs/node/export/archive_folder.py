@@ -29,6 +29,7 @@ from meshpacs.common import decision_rows, disk
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.limits import MAX_PART_INSTANCES
 from meshpacs.common.structs import Frozen
+from meshpacs.common.table_files import set_aside
 from meshpacs.node.audit.browsing import csv_text
 from meshpacs.node.export.dicomdir import Record, write_dicomdir
 from meshpacs.node.export.views import Omission, OmissionKind
@@ -52,6 +53,7 @@ CREATE TABLE IF NOT EXISTS omissions (
     study_uid TEXT NOT NULL, kind TEXT NOT NULL, instances INTEGER NOT NULL, reason TEXT NOT NULL
 );
 CREATE INDEX IF NOT EXISTS omissions_study ON omissions (study_uid);
+CREATE TABLE IF NOT EXISTS decision_tables (sha256 BLOB PRIMARY KEY); -- each decisions.csv written
 """
 
 COLUMNS = (
@@ -335,9 +337,12 @@ class ArchiveFolder:
         with self._con:
             self._con.execute("DELETE FROM studies WHERE part = ? AND written IS NULL", (part,))
 
-    def finish(self, clinic: str, decisions: Sequence[decision_rows.Decision]) -> None:
-        """Write the tables and the README, after `finish_part` of all parts."""
-        self._write_table(decision_rows.FILE, decision_rows.COLUMNS, map(astuple, decisions))
+    def finish(self, clinic: str, decisions: Sequence[decision_rows.Decision]) -> str:
+        """Write the tables and the README, after `finish_part` of all parts.
+
+        Returns the new name of decisions.csv if a user has edited it, or else nothing.
+        """
+        edited = self._write_decisions(decisions)
         studies = self._con.execute("SELECT part, number, instances, bytes, rows FROM studies")
         self._write_table(
             "contents.csv",
@@ -369,6 +374,20 @@ class ArchiveFolder:
         if lacking := len({uid for uid, kind in listed if OmissionKind(kind).is_fault}):
             text = INCOMPLETE.format(lacking) + text
         disk.write_durably(self.path / "README.txt", text.encode())
+        return edited
+
+    def _write_decisions(self, decisions: Sequence[decision_rows.Decision]) -> str:
+        file, edited = self.path / decision_rows.FILE, ""
+        rows = decision_rows.COLUMNS, *map(astuple, decisions)
+        content = csv_text(rows, ",").encode("utf-8-sig")
+        with self._con:
+            digest = hashlib.sha256(content).digest()
+            self._con.execute("REPLACE INTO decision_tables VALUES (?)", (digest,))
+        written = {each for (each,) in self._con.execute("SELECT sha256 FROM decision_tables")}
+        if file.exists() and _digest_on_disk(file) not in written:
+            edited = set_aside(file)
+        disk.write_durably(file, content)
+        return edited
 
     def _write_table(self, name: str, titles: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
         # With the byte order mark, spreadsheets read UTF-8.

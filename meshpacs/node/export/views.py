@@ -97,5 +97,7 @@ class ArchiveExportView(Mutable):
     """Exported instances whose SOP Instance UID another one has, too."""
     decisions: int = 0
     """Rows of decisions.csv."""
+    edited_table: str = ""
+    """The new name of an earlier decisions.csv that a user has edited."""
     tally: Tally = Tally()
     """The closing count; empty while the export runs."""

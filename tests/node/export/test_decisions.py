@@ -1,13 +1,16 @@
 """An export lists the owner's decisions, and an import at another clinic obeys them."""
 
+import shutil
+
 import pytest
 
+from meshpacs.cli.imported_decisions import ImportedDecisions
 from meshpacs.common.decision_rows import Decision, Kind, find_tables, read_decisions
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.patient_id import PatientId
 from meshpacs.node.outgoing.gate import CollectionReader, LinkVisitor
 from meshpacs.node.restrictions.unreleased import Wait
-from tests.node.export.test_archive_export import export, image, take_in
+from tests.node.export.test_archive_export import export, image, reusing, take_in
 from tests.node.whole_nodes import local_mesh
 
 
@@ -167,3 +170,54 @@ async def test_the_table_is_found_from_a_part_and_from_above_and_must_exist(mesh
     (out / "decisions.csv").unlink()
     with pytest.raises(LocalFault, match="is missing"):
         find_tables([out])
+
+
+async def restricted_export(mesh, out):
+    nord = await mesh.founder()
+    await take_in(nord, image(1), reusing(2, "007"))
+    await nord.service.restrictions.restrict("007")
+    await export(nord, out)
+    return nord, out / "decisions.csv"
+
+
+async def test_a_table_that_has_lost_a_row_or_leading_zeros_stops_the_import(mesh, tmp_path):
+    nord, file = await restricted_export(mesh, out := tmp_path / "out")
+    written = file.read_bytes()
+    assert ImportedDecisions(nord.home, [out], "").tally()["expected"] == 1
+    file.write_bytes(written.replace(b"'007", b"7"))
+    with pytest.raises(LocalFault, match="line 2: The Patient ID is 7, but 007"):
+        ImportedDecisions(nord.home, [out], "")
+    file.write_bytes(written.splitlines()[0])
+    with pytest.raises(LocalFault, match="0 are left"):
+        ImportedDecisions(nord.home, [out], "")
+    assert ImportedDecisions(nord.home, [out, file], "").tally()["complete"]
+
+
+async def test_decisions_in_a_zip_file_or_a_deep_folder_are_not_dropped(mesh, tmp_path):
+    (deep := tmp_path / "a" / "b").mkdir(parents=True)
+    nord, file = await restricted_export(mesh, deep / "out")
+    shutil.make_archive(str(tmp_path / "packed"), "zip", deep)
+    with pytest.raises(LocalFault, match="Unpack it"):
+        find_tables([tmp_path / "packed.zip"])
+    for path, reasons in ((tmp_path / "a", 1), (deep, 0)):
+        decisions = ImportedDecisions(nord.home, [path], "")
+        decisions.note_skipped(str(file))
+        assert str(decisions.tally()).count("Import it by its name") == reasons
+
+
+async def test_a_repeated_export_keeps_an_edited_table(mesh, tmp_path):
+    nord, file = await restricted_export(mesh, out := tmp_path / "out")
+    await nord.service.restrictions.restrict("P1")
+    assert not (await export(nord, out)).edited_table
+    file.write_bytes(edited := file.read_bytes() + b"opt-out,P9\r\n")
+    assert (out / (await export(nord, out)).edited_table).read_bytes() == edited
+    assert len(read_decisions(file)) == 2
+
+
+async def test_of_a_reused_uid_the_same_image_is_active_after_an_import(mesh, tmp_path):
+    nord, out = await mesh.founder(), tmp_path / "out"
+    await take_in(nord, *(image(3, n) for n in range(1, 15)), image(1), reusing(2, "B"))
+    await export(nord, out)
+    other = await mesh.member("Sued", nord)
+    await import_export(other, out)
+    assert [each.study_uid for each, _ in other.context.archive.reused_uids()] == ["1.2.3.2"]
