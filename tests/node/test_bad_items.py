@@ -498,3 +498,25 @@ async def test_a_backup_whose_disk_is_removed_ends_the_restore(site):
         await trio.to_thread.run_sync(
             restore, folder, site.mesh.new_node("New").home, lambda *_: shutil.rmtree(folder)
         )
+
+
+@pytest.mark.parametrize("place", ["disk damaged"])
+async def test_an_image_that_cannot_be_written_again_does_not_end_the_repair(site):
+    node = await site.start()
+    await site.save()
+    site.spoil()
+    (blocked := file_of(node.home.archive, BAD[0])).unlink()
+    blocked.mkdir()
+    await site.readable()
+    await node.service.image_repair.repair()
+    assert await site.named_by_health() == BAD[:1]
+
+
+@pytest.mark.parametrize("place", ["disk damaged"])
+async def test_a_backup_says_that_a_damaged_image_is_an_erased_one(site):
+    node = await site.start()
+    site.spoil()
+    await node.service.erasures.erase(BAD[0], "other", confirmed=True)
+    rows = (await site.save()).tally.not_done
+    assert [row.study_uid for row in rows] == ["", *BAD[1:]]
+    assert "It is erased or restricted" in rows[0].reason

@@ -177,7 +177,7 @@ def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
     if done.recoverable:
         yield f"It keeps {plural(done.recoverable, 'deleted image')} for up to 30 days."
     yield from tally_lines(to_json(done.tally), "in the backup")
-    if not done.tally.complete:
+    if any(row.is_fault and row.study_uid for row in done.tally.not_done):
         yield warning("  The node tries to repair them; see `meshpacs health`. Then back up again.")
     if done.missing:
         yield warning(

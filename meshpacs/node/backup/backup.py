@@ -70,6 +70,8 @@ BACKUP_OLD_US = 8 * DAY_US
 
 LOCK = "backup.lock"
 
+OF_HIDDEN = "It is erased or restricted, so it is not repaired, and counts until its deletion."
+
 Show = Callable[[int, int], None]
 """A progress callback, which gets the number of finished images and the total."""
 
@@ -478,7 +480,12 @@ class _Backup(Component):
         hidden: Collection[BlobName],
     ) -> Tally:
         """Compare the index with the files that the backup has now."""
-        rows = [not_done(index, object_id(name), str(fault)) for name, fault in unreadable.items()]
+        rows = [
+            NotDone("", f"{OF_HIDDEN} {fault}")
+            if name in hidden
+            else not_done(index, object_id(name), str(fault))
+            for name, fault in unreadable.items()
+        ]
         lost = losses(index)
         (listed,) = index.execute("SELECT count(*) FROM contents").fetchone()
         done, left_out = listed, 0

@@ -14,7 +14,7 @@ from meshpacs.archive.files.folder_id import REPLACED_FILE
 from meshpacs.archive.index.reader import Loss
 from meshpacs.archive.unreadable import ContentKey, FileUnreadable, is_store_down
 from meshpacs.archive.writers.restoring import ImageSource
-from meshpacs.common.disk import ObjectInColdStorage, ObjectUnavailable
+from meshpacs.common.disk import DiskFull, ObjectInColdStorage, ObjectUnavailable
 from meshpacs.common.errors import MeshError
 from meshpacs.common.limits import MAX_UNREADABLE_IMAGES
 from meshpacs.common.logger import log
@@ -119,7 +119,13 @@ class ImageRepair:
         self._store(content, [self._archive.s3.open_lost, *backups])
 
     def _store(self, content: ContentKey, sources: Sequence[ImageSource]) -> bool:
-        is_stored = any(map(partial(self._archive.replace_image, content), sources))
+        try:
+            is_stored = any(map(partial(self._archive.replace_image, content), sources))
+        except MeshError as fault:
+            if is_store_down(fault) or isinstance(fault, DiskFull):
+                raise
+            log.warning("image_not_replaced", cause=fault.what)  # only its own place may fail
+            return False
         if is_stored:
             log.info("image_replaced")
         return is_stored
