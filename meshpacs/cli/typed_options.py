@@ -12,7 +12,7 @@ import click
 
 from meshpacs.cli.output import print_lines, warning
 from meshpacs.common.errors import LocalFault
-from meshpacs.typed import days, lists, modalities, times
+from meshpacs.typed import days, lists, modalities, numbers, times
 
 Clean = str | tuple[str, ...]
 
@@ -73,6 +73,16 @@ def _key(word: str, *, for_ae: bool = False) -> str:
     from meshpacs.query.parser import clean_key
 
     return clean_key(word, today(), for_ae=for_ae)
+
+
+def amount(_ctx: click.Context, _option: click.Parameter, text: str | None) -> float | None:
+    """The `callback` of an option that takes a number from 0 on, with or without decimals."""
+    try:
+        return None if text is None else click.FloatRange(0)(numbers.read_number(text))
+    except LocalFault as fault:
+        raise click.BadParameter(str(fault)) from None
+    except ValueError:
+        raise click.BadParameter(f"{text!r} is no number.") from None
 
 
 def read_query(text: str) -> str:

@@ -80,5 +80,13 @@ def tls_failure(error: BaseException | None, server: str) -> MeshError | None:
     return None
 
 
+def unanswered_http(server: str) -> MeshError:
+    """The fault if a server drops a request to `http://`, as those do that expect TLS."""
+    return Unavailable(
+        "{server} ends the connection without an answer.",
+        "If it speaks TLS on this port, begin the address with https://. Otherwise check its log.",
+    ).format(server=server)
+
+
 def _is_of_urllib3(error: BaseException | None) -> bool:
     return type(error).__name__ == "CertificateError"

@@ -9,6 +9,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
 from meshpacs.typed.days import plain
 from meshpacs.typed.lists import read_list
+from meshpacs.typed.numbers import has_group, read_number
 from meshpacs.typed.times import DAY_MINUTES
 from meshpacs.typed.weekly_hours import EVERY_DAY, Hours, read_hours
 
@@ -34,7 +35,7 @@ class SpeedLimit(Frozen):
 
     def __str__(self) -> str:
         number = f"{self.bytes_s / 125_000:f}".rstrip("0").rstrip(".")
-        number += "0" * _has_group(number)
+        number += "0" * has_group(number)
         speed = "unlimited" if self.bytes_s == math.inf else f"{number} Mbit/s"
         return f"{self.hours} {speed}".removeprefix("daily ")
 
@@ -92,25 +93,13 @@ def _read(text: str, *, strict: bool = False) -> Iterator[SpeedLimit]:
         yield from (SpeedLimit(each, bytes_s) for each in read_hours(part, strict=strict))
 
 
-def _has_group(number: str) -> bool:
-    """Whether a comma or point may separate thousands."""
-    return re.fullmatch(r"[1-9]\d{0,2}[.,]\d{3}", number) is not None
-
-
 def _bytes_s(text: str, speed: re.Match[str], *, strict: bool) -> float:
     if (number := speed["number"]) is None:
         return math.inf
     power = 1 + "kmg".index(speed["factor"].lower())
-    decimal, whole = number.replace(",", "."), re.sub("[.,]", "", number)
-    if _has_group(number) and number.endswith(",000"):
-        decimal = whole
-    elif _has_group(number) and strict:
-        raise LocalFault(
-            "In {text!r}, the number can mean {whole} or {decimal}.",
-            "Write it without a separator of thousands, or with fewer decimals.",
-        ).format(text=speed[0], whole=whole, decimal=f"{float(decimal):g}")
+    amount = read_number(number, speed[0], strict=strict)
     is_bytes = speed["unit"] == "B" or speed["unit"].lower().startswith("by")
-    bit_s = float(decimal) * (1024 if speed["binary"] else 1000) ** power * (8 if is_bytes else 1)
+    bit_s = amount * (1024 if speed["binary"] else 1000) ** power * (8 if is_bytes else 1)
     if bit_s < LEAST_BIT_S:
         raise LocalFault(
             "{text!r} is too slow for anything to arrive.", "Use at least 0.1 Mbit/s."

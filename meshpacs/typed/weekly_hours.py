@@ -92,8 +92,23 @@ def read_hours(text: str, *, strict: bool = False) -> tuple[Hours, ...]:
         raise _ambiguous(text)
     found = [Hours()]
     for days, span in zip(before, spans, strict=True):
-        found.append(replace(found[-1], days=days or found[-1].days, span=span_of(span)))
+        hours = replace(found[-1], days=days or found[-1].days, span=span_of(span))
+        if strict and not days and _may_be_afternoon(span, found[-1]):
+            raise _before_noon(span)
+        found.append(hours)
     return (*found[1:], *[Hours(after)] * bool(after)) or (Hours(),)
+
+
+def _may_be_afternoon(span: str, earlier: Hours) -> bool:
+    """Whether hours are such as the second ones of `8-12, 1-5`."""
+    is_open = re.fullmatch(r"[1-9](?:[:.]\d\d)? ?-[1-9](?:[:.]\d\d)? ?", span)
+    return bool(is_open and earlier.span and span_of(span)[0] < earlier.span[0])
+
+
+def _before_noon(span: str) -> LocalFault:
+    return LocalFault(
+        "{text} can be before or after noon.", "Write hours after noon as 17:00 or 5pm."
+    ).format(text=span)
 
 
 def _is_two_groups(text: str) -> bool:

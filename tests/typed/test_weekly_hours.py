@@ -62,3 +62,10 @@ def test_days_after_hours_are_whole_days_if_the_hours_have_their_own(typed, clea
 def test_hours_that_can_belong_to_different_days_are_refused(text: str) -> None:
     with pytest.raises(LocalFault, match="which hours belong to which days"):
         clean_hours(text)
+
+
+def test_hours_after_a_lunch_break_are_not_read_as_those_of_the_night():
+    with pytest.raises(LocalFault, match="before or after noon"):
+        clean_hours("mon-fri 8-12, 1-5")
+    assert clean_hours("8-12, 01:00-05:00") == ("daily 08:00-12:00", "daily 01:00-05:00")
+    assert clean_hours("1-3, 4-6") == ("daily 01:00-03:00", "daily 04:00-06:00")

@@ -17,7 +17,6 @@ from itertools import chain
 from math import inf
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 from meshpacs.archive.s3 import faults
 from meshpacs.archive.s3.location import Location
@@ -123,7 +122,7 @@ class S3Client:
         except ClientError as error:
             raise faults.refusal(error.response) from error
         except (BotoCoreError, HTTPError, OSError, ResponseParserError, KeyError) as error:
-            fault = faults.no_answer(error, urlsplit(self._s3.meta.endpoint_url).netloc)
+            fault = faults.no_answer(error, self._s3.meta.endpoint_url)
             if not isinstance(fault, faults.Unexplained):
                 self._pause(fault)
             raise fault from error

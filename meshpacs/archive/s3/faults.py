@@ -4,8 +4,9 @@ import time
 from collections.abc import Mapping
 from email.utils import mktime_tz, parsedate_tz
 from typing import Any
+from urllib.parse import urlsplit
 
-from meshpacs.common.authorities import tls_failure
+from meshpacs.common.authorities import tls_failure, unanswered_http
 from meshpacs.common.disk import (
     BucketUnavailable,
     ObjectInColdStorage,
@@ -93,14 +94,21 @@ def _refusal(code: str, status: int, message: str, skew_s: float) -> BucketUnava
     return Unexplained(fault.what, fault.mend) if is_unexplained else fault
 
 
-def no_answer(error: Exception, server: str) -> BucketUnavailable:
+def no_answer(error: Exception, endpoint: str) -> BucketUnavailable:
     """The fault for a request that got no complete answer."""
     from botocore import exceptions
+    from urllib3.exceptions import ProtocolError
 
-    if failure := tls_failure(error, server):
+    address = urlsplit(endpoint)
+    if failure := tls_failure(error, address.netloc):
         return BucketUnavailable(failure.what, failure.mend)
     if isinstance(error, exceptions.NoCredentialsError):
         return BucketUnavailable("The node has no credentials for S3.", NEW_CREDENTIALS)
+    if address.scheme == "http" and isinstance(
+        error, ProtocolError | exceptions.ConnectionClosedError
+    ):
+        dropped = unanswered_http(address.netloc)
+        return Unexplained(dropped.what, dropped.mend)
     fault = BucketUnavailable(
         "The S3 store cannot be reached ({name}).",
         "Check the internet connection, archive.s3, and the store's state.",

@@ -252,8 +252,8 @@ def sentences(view: "MigrationView", tally: Json | None) -> Lines:
         yield f"`meshpacs migrate {quoting.quote(view.source)}` copies what is missing."
     for remark, count in view.remarks.items():
         yield from _studies(labels("migration")[remark], count, view.remarked[remark])
-    if "patient_corrected" in view.remarks:
-        yield "`meshpacs conflicts` shows the values; `meshpacs correct UID --undo` undoes them."
+        if remark == "patient_corrected":
+            yield "`meshpacs conflicts` shows the values; `meshpacs correct UID --undo` undoes it."
     yield from _verification_sentences(view)
     if view.undecided:
         title = "Not released before somebody has checked the patient"

@@ -17,6 +17,7 @@ from meshpacs.cli.output import (
     tally_lines,
     warning,
 )
+from meshpacs.cli.typed_options import amount
 from meshpacs.cli.wording import plural, size
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.typed_keys import visible
@@ -45,7 +46,9 @@ def status(home: Home) -> Output:
 @click.argument("url", required=False)
 @click.option("--back", is_flag=True, help="Move all images to the local disk, out of the bucket.")
 @click.option("--region", help="The bucket's region.")
-@click.option("--cache-gib", type=click.FloatRange(0), help="The size of the cache. Default: 100.")
+@click.option(
+    "--cache-gib", callback=amount, metavar="GIB", help="The size of the cache. Default: 100."
+)
 @click.option("--access-key", help='The access key ID; "" for the credentials of an AWS role.')
 @click.option("--new", is_flag=True, help="Go on with an empty bucket, as the former one is lost.")
 @click.option(

@@ -16,6 +16,7 @@ from meshpacs.node.core.config import DEFAULTS, SETTINGS, Config, Value, see_exa
 from meshpacs.node.core.config_checks import naming_key
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.typed.lists import read_list, read_words
+from meshpacs.typed.numbers import read_number
 from meshpacs.typed.speed_limits import clean_limits
 from meshpacs.typed.times import read_time
 from meshpacs.typed.weekly_hours import read_weekdays
@@ -81,10 +82,13 @@ def typed_value(key: str, text: str, members: Iterable[str] = ()) -> Value:
             return read_words(text)
         if isinstance(default, str):
             return read_time(text) if kind == "time" else text
+        if isinstance(default, float):
+            with suppress(ValueError):
+                return read_number(text)
     try:
         if isinstance(default, bool):
             return {"true": True, "false": False}[text.lower()]
-        return int(text) if isinstance(default, int) else float(text)
+        return int(text)
     except (KeyError, ValueError):
         raise LocalFault("{key} cannot be {text!r}.", see_example(key)).format(
             key=key, text=text

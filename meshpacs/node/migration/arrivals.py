@@ -31,6 +31,10 @@ ERASED = phrase(
 )
 EXPIRED = phrase("Erased here, because its retention period has ended (retention.years).")
 DELETED = phrase("Deleted here. `meshpacs dicom get` copies it again.")
+REUSED = phrase(
+    "A device has also used its SOP Instance UID for another study or patient, so it is kept "
+    "inactive. See `meshpacs conflicts`."
+)
 
 
 class Local(Frozen):
@@ -167,6 +171,11 @@ class Arrivals(Component):
         with suppress(RuntimeError):  # another thread has changed it
             if len(self._refused) > MAX_MIGRATION_REFUSALS:
                 self._refused.pop(next(iter(self._refused)), None)
+
+    async def inactive(self, study_uid: str) -> str:
+        """Why instances of this study have arrived and are not shown; empty if there are none."""
+        reused = await self._context.executor.read(self._context.archive.reused_uids)
+        return REUSED if any(header.study_uid == study_uid for header, _ in reused) else ""
 
     def refusal(self, classes: Mapping[str, str], since_us: Micros) -> str:
         """Why this node has not taken these instances from an AE; empty if it knows no reason.

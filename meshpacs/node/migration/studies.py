@@ -122,6 +122,7 @@ class StudyCopier(Component):
                     await self._note_left_out(study.uid, local, erased)
                     return local.result(State.COPIED)
             if not (is_clear and size):
+                reason = reason or await self._arrivals.inactive(study.uid)
                 return self._failure(local, contents, reason, began_us)
             futile = 0
             for part in _parts(study.uid, contents, missing, size):

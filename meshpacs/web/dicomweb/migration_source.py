@@ -10,14 +10,14 @@ import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from functools import partial
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from http.client import BadStatusLine, HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 import trio
 
-from meshpacs.common.authorities import client_context, tls_failure
+from meshpacs.common.authorities import client_context, tls_failure, unanswered_http
 from meshpacs.common.errors import LocalFault, PeerFault, Unavailable
 from meshpacs.common.limits import MAX_MIGRATION_MATCHES, MAX_MIGRATION_PAGE_BYTES, MIB
 from meshpacs.common.phrases import phrase
@@ -101,6 +101,9 @@ class _Session:
             self.close()
             if failure := tls_failure(error, self._address.netloc):
                 raise failure from error
+            is_dropped = isinstance(error, ConnectionResetError | BadStatusLine)
+            if is_dropped and self._address.scheme == "http":
+                raise unanswered_http(self._address.netloc) from error
             cause = getattr(error, "strerror", "")
             raise Unavailable(
                 "The connection to {netloc} has failed: {cause}.",

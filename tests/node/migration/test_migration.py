@@ -494,3 +494,11 @@ async def test_a_deleted_study_stays_deleted_without_replication_too(tmp_path, p
         pacs.add("1.1", first=2)
         await verified(migration)
         assert ((await migrate(migration)).left_out, len(pacs.sent)) == (1, 1)
+
+
+async def test_an_image_whose_uid_another_study_has_is_not_blamed_on_the_source(nord, pacs):
+    pacs.add("1.1", 2)
+    pacs.add("1.2", 2, patient="0815")
+    pacs.rows[-1][SOP_INSTANCE_UID] = "1.1.1.1"
+    (failure,) = (await migrate(nord.service.migration)).failures
+    assert "meshpacs conflicts" in failure.reason
