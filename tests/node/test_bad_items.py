@@ -520,3 +520,15 @@ async def test_a_backup_says_that_a_damaged_image_is_an_erased_one(site):
     rows = (await site.save()).tally.not_done
     assert [row.study_uid for row in rows] == ["", *BAD[1:]]
     assert "It is erased or restricted" in rows[0].reason
+
+
+@pytest.mark.parametrize("place", ["disk gone"])
+async def test_a_portable_disk_has_a_study_that_has_just_arrived_or_says_so(site):
+    node, folder = await site.start(with_images=False, **COPYING), site.folder / "disk"
+    other = await site.mesh.member("Sued", node, **COPYING)
+    await until(lambda: node.context.roster.members()[other.context.node].hours)
+    await other.stop()
+    folder.mkdir()
+    await node.take_in(site.folder / "in", {"1": image(GOOD[0])})
+    view = await node.service.copies.export_to_disk(folder, "Sued", ignore)
+    assert view.studies or view.arriving

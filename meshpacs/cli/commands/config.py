@@ -107,6 +107,8 @@ def _values(settings: tuple[str, ...], home: Home) -> dict[str, "Value"]:
         before, value = values.get(key), typed_value(key, text, members)
         if value and (isinstance(value, tuple) or kind == "time"):
             say_reading(key, text, value if isinstance(value, tuple) else str(value))
+        elif isinstance(value, float) and "," in text:
+            say_reading(key, text, f"{value:g}")
         if isinstance(before, tuple) and isinstance(value, tuple):
             value = (*before, *value)
         values[key] = value

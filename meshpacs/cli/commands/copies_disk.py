@@ -95,9 +95,11 @@ def export_lines(done: Json) -> Lines:
         yield from tally_lines(done["tally"], "on the disk")
     if done["no_space"]:
         yield f"Raise copies.space_gib in config.toml at {name}, and repeat."
+    if arriving := done.get("arriving"):
+        yield warning("Studies that have just arrived are not included. Repeat this in a minute.")
     if done["studies"] or done["present"]:
         yield f"At {name} type: meshpacs copies import FOLDER"
-    elif not (done["tally"]["expected"] or done["removed"]):
+    elif not (done["tally"]["expected"] or done["removed"] or arriving):
         yield Line(f"{name} lacks no study that needs a copy.", "green")
 
 

@@ -380,7 +380,8 @@ class CopyService:
         )
         export.check_receiver()
         async with self._use_disk(lambda: export.progress, on_progress):
-            return await export.run(every=every)
+            arriving = await self._catch_up(parts)
+            return replace(await export.run(every=every), arriving=arriving)
 
     async def import_from_disk(
         self, disk: Path, on_progress: OnProgress, *, from_former: bool = False

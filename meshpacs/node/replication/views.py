@@ -166,6 +166,8 @@ class DiskExportView(Frozen):
     unreadable: int
     """Studies that this archive's disk could not deliver."""
     tally: Tally
+    arriving: bool = False
+    """Studies have just arrived. They have no planned copies yet, and are not counted."""
 
 
 class DiskImportView(Frozen):
