@@ -10,6 +10,7 @@ import secrets
 import sys
 import time
 from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from meshpacs.cli.output import console, text
@@ -76,14 +77,16 @@ def short_names(names: Iterable[str]) -> str:
 
 def start(nodes: list[NodeProcess], folder: Path) -> None:
     """Found the mesh, and give each clinic its studies."""
-    found_and_join(nodes, "Demo")
-    for node in nodes:
-        node.configure("space_gib", 1)
-        node.configure("least", 2)
-    up_all(nodes)
-    for node in nodes:
-        write_studies(node.name, files := folder / "files" / node.home.name)
-        node.import_files(files)
+    files = {node.name: folder / "files" / node.home.name for node in nodes}
+    with ThreadPoolExecutor(1) as thread:  # the phantom is computed while the nodes start
+        written = thread.map(write_studies, files, files.values())
+        found_and_join(nodes, "Demo")
+        for node in nodes:
+            node.configure("space_gib", 1)
+            node.configure("least", 2)
+        up_all(nodes)
+        for node, _ in zip(nodes, written, strict=True):
+            node.import_files(files[node.name])
     for hour, (modality, study) in enumerate(SCHEDULED.items(), 14):
         nodes[0].run(
             "schedule", "add", "--name", study.name, "--patient-id", study.patient_id,
@@ -144,6 +147,9 @@ def show_popular(nodes: list[NodeProcess], owner: NodeProcess) -> None:
 def show_lost(first: NodeProcess, lost: NodeProcess) -> None:
     own = {study.uid for study in STUDIES if study.clinic == lost.name}
 
+    def events() -> list[str]:
+        return [each["name"] for each in first.client().get("/v1/peers/history")["events"]]
+
     say(f"\n3. {lost.name} loses its disk", "bold")
     lost.kill()
     remove_folder(lost.archive)
@@ -152,6 +158,7 @@ def show_lost(first: NodeProcess, lost: NodeProcess) -> None:
     if uids(found) != VISIBLE or silent != [lost.name]:
         raise Broken(f"Expected the same studies, and that only {lost.name} does not answer.")
     say(f"  A search says that it is off, and still finds all {len(VISIBLE)} studies.", "green")
+    expect("it is among the events", lambda: "member_silent" in events())
     lost.archive.mkdir()
     (lost.archive / "accept").touch()
     lost.up()
@@ -167,7 +174,7 @@ def demo(folder: Path, *, stay: bool) -> None:
     with ending(nodes):
         with screen.status("Starting five clinics…"):
             start(nodes, folder)
-        say("Five clinics, each with its own archive: real images, invented patients.", "bold")
+        say("Five clinics, each with its own archive: sample images, invented patients.", "bold")
         if stay:
             home, password = Home(first.home), secrets.token_urlsafe(9)
             add_user(home.users_file, "demo", UserRole.ADMINISTRATOR, password)
@@ -177,7 +184,7 @@ def demo(folder: Path, *, stay: bool) -> None:
         show_popular(nodes, owner)
         show_lost(first, owner)
         if stay:
-            say("\nOn the page, open today's head CT of Jonas Müller, and then its prior.")
+            say("\nOn the page, open today's head CT of Jonas Müller, then its prior, and scroll.")
             say(
                 f"Commands: {Path(sys.executable).with_name('meshpacs')} --home {first.home} --help"
             )

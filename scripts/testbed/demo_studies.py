@@ -1,4 +1,4 @@
-"""The studies of the demo: public sample images of pydicom, with invented patients."""
+"""The studies of the demo: a generated head CT, and pydicom's samples, with invented patients."""
 
 import warnings
 from dataclasses import dataclass
@@ -9,14 +9,14 @@ import data_store
 import pydicom
 from pydicom.uid import generate_uid
 
+from testbed.head_phantom import head_ct
+
 CLINICS = HARBOUR, HILLSIDE, LAKESIDE, OLD_TOWN, RIVERSIDE = (
     "Harbour Radiology", "Hillside Practice", "Lakeside Hospital", "Old Town Clinic",
     "Riverside Imaging",
 )  # fmt: skip
 
 SAMPLES = {
-    "Head without contrast": "693_UNCR",
-    "Head, skull base": "J2K_pixelrep_mismatch",
     "Abdomen, portal venous": "explicit_VR-UN",
     "Liver": "MR-SIEMENS-DICOM-WithOverlays",
     "Shoulder": "MR2_J2KR",
@@ -28,6 +28,8 @@ SAMPLES = {
     "Resting ECG": "waveform_ecg",
 }
 """By Study Description."""
+
+NOW = datetime.now(UTC).astimezone()
 
 REFERRERS = "Brandt^Eva", "Osei^Daniel", "Novak^Petra"
 
@@ -54,8 +56,10 @@ class DemoStudy:
         return generate_uid(entropy_srcs=[repr(self), what])
 
 
-CURRENT = DemoStudy(HARBOUR, 0, "Müller^Jonas", "19490312", "M", "Head without contrast")
-PRIOR = DemoStudy(LAKESIDE, 212, "Mueller^Jonas", "19490312", "M", "Head, skull base")
+CURRENT = DemoStudy(HARBOUR, 0, "Müller^Jonas", "19490312", "M", "Head (generated)")
+PRIOR = DemoStudy(LAKESIDE, 212, "Mueller^Jonas", "19490312", "M", "Head (generated)")
+
+TUMOUR_MM = {CURRENT: 30, PRIOR: 17}
 
 STUDIES = (
     CURRENT,
@@ -86,17 +90,24 @@ def write_studies(clinic: str, folder: Path) -> None:
     roots = Path(pydicom.__file__).parent / "data", Path(data_store.__file__).parent
     files = {path.stem: path for root in roots for path in root.rglob("*.dcm")}
     for number, study in enumerate(STUDIES):
-        if study.clinic == clinic:
+        if study.clinic == clinic and study in TUMOUR_MM:
+            for data in head_ct(TUMOUR_MM[study], seed=number):
+                _describe(data, study, number, f"instance {data.InstanceNumber}")
+                data.SeriesDescription = "Generated phantom"
+                data.FrameOfReferenceUID = CURRENT.uid_of("frame")  # so both scroll together
+                file = folder / f"{number}-{data.InstanceNumber}.dcm"
+                data.save_as(file, enforce_file_format=True)
+        elif study.clinic == clinic:
             with warnings.catch_warnings(action="ignore"):  # some samples are unusual
                 data = pydicom.dcmread(files[SAMPLES[study.description]])
-                _describe(data, study, number)
+                _describe(data, study, number, "instance")
                 data.save_as(folder / f"{number}.dcm")
 
 
-def _describe(data: pydicom.Dataset, study: DemoStudy, number: int) -> None:
+def _describe(data: pydicom.Dataset, study: DemoStudy, number: int, instance: str) -> None:
     data.remove_private_tags()
     del data[0x0010_0000:0x0010_FFFF]
-    when = datetime.now(UTC).astimezone() - timedelta(study.days_ago, minutes=5 + 7 * number)
+    when = NOW - timedelta(study.days_ago, minutes=5 + 7 * number)
     if study.days_ago:
         when = when.replace(hour=8 + 5 * number % 9)
     for prefix in ("Study", "Series", "Acquisition", "Content"):
@@ -115,7 +126,7 @@ def _describe(data: pydicom.Dataset, study: DemoStudy, number: int) -> None:
             "SeriesDescription": study.description,
             "StudyInstanceUID": study.uid,
             "SeriesInstanceUID": study.uid_of("series"),
-            "SOPInstanceUID": study.uid_of("instance"),
+            "SOPInstanceUID": study.uid_of(instance),
         }
     )
     data.file_meta.MediaStorageSOPInstanceUID = data.SOPInstanceUID
