@@ -218,7 +218,7 @@ class HomeLayout:
     )  # fmt: skip
     restoring = HomeFile("restoring*.json", "an unfinished restore", NO, UNREAD)
     restored = HomeFile("restored.json", "mark: restored, and no member heard yet", NO, UNREAD)
-    logs = HomeFile("logs/", "the log of the Windows service", NO, UNREAD)
+    logs = HomeFile("logs/", "the log of the Windows service, and of `setup`", NO, UNREAD)
     running_file = HomeFile("running.json", "process and addresses of the node", NO, ANEW)
     lock_path = HomeFile("lock", "locked by the process that uses the home", NO, UNREAD)
 

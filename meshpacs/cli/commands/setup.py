@@ -26,16 +26,18 @@ def setup(home: Home) -> int:
 
     Prints an address with a one-time key. There you name the clinic, found a mesh or paste an
     invite, create the first user and connect the first modality. Then the command goes on as
-    `meshpacs up` does. If it is interrupted, repeat it: it continues.
+    `meshpacs up` does, but shows only warnings: the log goes to logs/meshpacs.log in the home. If
+    it is interrupted, repeat it: it continues.
     """
     import_node()
     from urllib.parse import urlsplit
 
     import trio
 
+    from meshpacs.cli.supervisor import RotatingLog
     from meshpacs.daemon import Process, serve
     from meshpacs.node.core.config_file import ConfigFile, load_config
-    from meshpacs.node.core.logs import log_warnings_without_text, set_up_logs
+    from meshpacs.node.core.logs import log_warnings_without_text, only_warnings_shown, set_up_logs
     from meshpacs.web.page.setup import Step, next_step
     from meshpacs.web.setup_server import serve_setup
 
@@ -57,6 +59,8 @@ def setup(home: Home) -> int:
         process.web = {web: f"{web.rpartition(':')[0]}:{port}"}
     config = ConfigFile(home.config)
     print_lines(f"The node is set up, and starts. Next time, use `{home.start_command}`.")
+    print_lines(f"Only warnings are shown here. The whole log is in {home.service_log}.")
     set_up_logs(config.config.log_level, config.config.log_format)
-    trio.run(partial(serve, home, config, process=process))
+    with only_warnings_shown(RotatingLog(home.service_log).write):
+        trio.run(partial(serve, home, config, process=process))
     return 0

@@ -3,12 +3,13 @@
 Code does not log patient data. As a safeguard, `blank_patients` replaces it in each event.
 """
 
+import json
 import logging
 import re
 import sys
 import warnings
-from collections.abc import Iterable, Mapping, MutableMapping
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
+from contextlib import contextmanager, suppress
 from typing import Any, TextIO, cast
 
 import structlog
@@ -117,6 +118,30 @@ def _typable_hints(_logger: object, _method: str, event: Event) -> Event:
     return event
 
 
+_files: list[Callable[[bytes], None]] = []
+
+
+@contextmanager
+def only_warnings_shown(write: Callable[[bytes], None]) -> Iterator[None]:
+    """Pass every event to `write` as a line of JSON, and show only warnings and errors."""
+    _files.append(write)
+    try:
+        yield
+    finally:
+        _files.remove(write)
+
+
+def _to_files(logger: Any, method: str, event: Event) -> Event:
+    for write in _files:
+        fields = _as_text(
+            logger, method, structlog.processors.format_exc_info(logger, method, {**event})
+        )
+        write(f"{json.dumps(fields, ensure_ascii=False)}\n".encode(errors="replace"))
+    if _files and event["level"] in ("debug", "info"):
+        raise structlog.DropEvent
+    return event
+
+
 def set_up_logs(level: LogLevel, form: LogFormat, stream: TextIO | None = None) -> None:
     """Send the events of structlog and of libraries to standard error.
 
@@ -132,6 +157,7 @@ def set_up_logs(level: LogLevel, form: LogFormat, stream: TextIO | None = None) 
         blank_patients,
         _typable_hints,
         keep_recent,
+        _to_files,
     ]
     # Tracebacks without values of variables, which may be patient data.
     rendering: list[structlog.typing.Processor] = (

@@ -10,7 +10,13 @@ from dataclasses import dataclass
 import pytest
 import structlog
 
-from meshpacs.node.core.logs import BLANK, blank_patients, log_warnings_without_text, set_up_logs
+from meshpacs.node.core.logs import (
+    BLANK,
+    blank_patients,
+    log_warnings_without_text,
+    only_warnings_shown,
+    set_up_logs,
+)
 
 SECRET = "Yamada"
 
@@ -162,3 +168,19 @@ def test_a_log_that_cannot_be_written_loses_lines_without_an_error(form):
     structlog.get_logger().info("kept")
     assert "kept" in out.getvalue()
     assert "lost" not in out.getvalue()
+
+
+def test_a_file_gets_all_events_while_only_warnings_are_shown():
+    stream, lines, log = io.StringIO(), [], structlog.get_logger()
+    with only_warnings_shown(lines.append):
+        set_up_logs("info", "console", stream)  # as after a change of the settings
+        log.info("link_up", peer=b"\1", patient=SECRET)
+        log.warning("disk_full")
+    log.info("stopped")
+    assert [json.loads(line)["event"] for line in lines] == ["link_up", "disk_full"]
+    assert SECRET.encode() not in lines[0]
+    assert [each in stream.getvalue() for each in ("link_up", "disk_full", "stopped")] == [
+        False,
+        True,
+        True,
+    ]

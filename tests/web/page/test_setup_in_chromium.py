@@ -13,6 +13,7 @@ from playwright.sync_api import expect
 from pydicom.data import get_testdata_file
 from pydicom.uid import generate_uid
 
+from meshpacs.node.core.home import Home
 from tests.web.page.browser import PASSWORD
 
 DCMSEND = shutil.which("dcmsend")
@@ -102,7 +103,9 @@ def clinic(name, folder, context):
         finally:
             process.terminate()
     assert process.returncode == 0
-    assert address.partition("key=")[2] not in (folder / "log").read_text()
+    shown, kept = (folder / "log").read_text(), Home(folder / "home").service_log.read_text("utf-8")
+    assert address.partition("key=")[2] not in shown + kept
+    assert ('"info"' in shown, '"node_up"' in kept) == (False, True)
 
 
 def test_an_encrypted_backup_is_restored_in_the_browser_with_the_paper_alone(chromium, tmp_path):
