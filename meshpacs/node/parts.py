@@ -56,6 +56,7 @@ from meshpacs.node.health.disks import databases_on_share
 from meshpacs.node.health.health_checks import HealthReporter
 from meshpacs.node.health.history import MeshHistory
 from meshpacs.node.health.member_monitor import MemberMonitor
+from meshpacs.node.health.only_copies import only_copies
 from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_report import StatusReporter
 from meshpacs.node.incoming.recent_callers import RecentCallers
@@ -433,7 +434,9 @@ class NodeParts:
         add(Report.HEALTH, *of_context(unsent_entries, databases_on_share), in_thread=True)
         # These take long in a large archive, and their alerts must not be left out.
         add(Report.HEALTH, self.emergencies.problems, self.handovers.problems, limit_s=inf)
-        add(Report.HEALTH, self.consents.problems, limit_s=inf)
+        without_backup = partial(only_copies, context, self.ownership, self.recipients)
+        add(Report.HEALTH, self.consents.problems, without_backup, limit_s=inf)
+        add(Report.RISKS, without_backup)
         add(Report.HEALTH, self.opt_outs.problems, self.collections.sent.problems)
 
     def _workers(self) -> Iterator[Worker]:

@@ -30,7 +30,7 @@ def status(home: Home) -> Output:
     """Show whether this node works, and what to do if not.
 
     Exits with 0 if all is fine, 1 if something needs attention, 2 if the node is broken or not
-    running.
+    running. A missing backup is shown, but only `meshpacs health` exits with 1 for it.
     """
     view = Client(home).get("/v1/status")
     yield Answer(view, code=EXIT_CODES[view["level"]])
@@ -48,12 +48,14 @@ def status_lines(view: Json) -> Lines:
 
 def problem_lines(view: Json) -> Lines:
     """Yield the level, then each problem with what to do about it."""
-    level = view["level"]
+    level, risks = view["level"], view.get("risks", ())
     state = f"is {level}"
-    if level == "fine" and view.get("uncopied"):
+    if level == "fine" and risks:
+        level, state = "degraded", "works, but its studies are at risk"
+    elif level == "fine" and view.get("uncopied"):
         state = "works, but not all studies have their copies yet"
     yield Line(f"{view['name']} {state}", f"bold {LEVEL_COLOURS[level]}")
-    for problem in view["troubles"]:
+    for problem in (*view["troubles"], *risks):
         yield Line(f"  {problem['what']}", LEVEL_COLOURS[problem["level"]])
         if problem["mend"]:
             yield f"    {problem['mend']}"

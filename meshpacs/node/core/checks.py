@@ -24,6 +24,8 @@ class Report(Flag):
     STATUS = auto()
     HEALTH = auto()
     BOTH = STATUS | HEALTH
+    RISKS = auto()
+    """`status` shows them first, but its exit code only says whether the node works."""
 
 
 class _Entry(NamedTuple):

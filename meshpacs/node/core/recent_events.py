@@ -18,7 +18,7 @@ SHOWN = frozenset(
         "archive_repaired", "delivery_carried_out", "dicom_caller_refused", "dicom_machine_failed",
         "dicomweb_store", "disk_taken", "fetch_done", "fetch_failed", "import_ended",
         "member_admitted", "member_retired", "member_revoked", "ready", "study_corrected",
-        "study_erased", "member_missed", "member_back",
+        "study_erased", "member_silent", "member_missed", "member_back",
     }
 )  # fmt: skip
 """Names of events in the log. The page has a text for each."""

@@ -64,6 +64,8 @@ class MeshHistory:
         self._has_new_events = False
         self._counted_s = -inf
         self._missed = Counter[NodeId]()
+        self._absent: set[str | int] = set()
+        """The short ids of the members whose absence is among the events."""
         self._traffic: deque[tuple[float, dict[NodeId, tuple[int, int]]]] = deque(maxlen=2)
         """The last two readings of all members' bytes in and out."""
         self._file = JsonFile(context.home.history, _History)
@@ -124,12 +126,22 @@ class MeshHistory:
         for peer, is_online in online.items():
             is_missed = peer.expected and peer.verdict in (Verdict.SILENT, Verdict.STOPPED)
             _count(day, peer.node, "online" if is_online else ("closed", "missed")[is_missed])
-            if is_online and self._missed.pop(peer.node, 0) >= OUTAGE_MINUTES:
-                log.info("member_back", peer=short(peer.node))
-            elif is_missed:
+            if is_missed and not is_online:
                 self._missed[peer.node] += 1
                 if self._missed[peer.node] == OUTAGE_MINUTES:
                     log.info("member_missed", peer=short(peer.node))
+        self._note_returns(peers)
+
+    def _note_returns(self, peers: Sequence[PeerView]) -> None:
+        """End each absence that is an event with another one."""
+        self._take_events()
+        for peer in peers:
+            if peer.state is not PeerState.UNREACHABLE and peer.verdict is not Verdict.UNKNOWN:
+                self._missed.pop(peer.node, 0)
+                if (name := short(peer.node)) in self._absent:
+                    self._absent.remove(name)
+                    log.info("member_back", peer=name)
+        self._take_events()
 
     async def _count_storage(self, older_s: float) -> None:
         if trio.current_time() - self._counted_s >= older_s:
@@ -151,6 +163,8 @@ class MeshHistory:
             # By name, as the roster may forget a member that has left.
             names = {short(node): name for node, name in self._context.names().items()}
             fields = dict(event.fields)
+            if event.name in ("member_silent", "member_missed"):
+                self._absent.add(fields["peer"])
             if "peer" in fields:
                 fields["peer"] = names.get(str(fields["peer"]), fields["peer"])
             events.append(history_views.EventView(event.at_us, event.name, fields, event.user))
@@ -175,8 +189,8 @@ class MeshHistory:
     async def view(self) -> history_views.HistoryView:
         """The last 30 days, and the present transfer rates."""
         await self._count_storage(MINUTE_S)
-        self._take_events()
         context, history, peers = self._context, self._history, await self._status.peers()
+        self._note_returns(peers)
         today, rates = self._today(), self._rates(peers)
         days = tuple((today - timedelta(ago)).isoformat() for ago in reversed(range(DAYS)))
 

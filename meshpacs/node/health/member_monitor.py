@@ -13,8 +13,9 @@ from math import inf
 import trio
 
 from meshpacs.archive.disk_monitor import DiskMonitor, DiskState
-from meshpacs.common.ids import MILLISECOND, SECOND, Micros, NodeId
+from meshpacs.common.ids import MILLISECOND, SECOND, Micros, NodeId, short
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S, MAX_MONITORED_MEMBERS
+from meshpacs.common.logger import log
 from meshpacs.common.members import Member, version_number
 from meshpacs.common.structs import Component, Mutable, field
 from meshpacs.common.workers import Worker
@@ -142,6 +143,8 @@ class MemberMonitor(Component):
         self._take_measurements(member.node, engine, now)
         condition, since_us = self._condition(member.node, engine, now)
         if condition is not record.condition:
+            if condition is Condition.SILENT and record.condition not in (None, *ABSENT):
+                log.info("member_silent", peer=short(member.node))
             if record.condition in ABSENT and condition not in ABSENT:
                 record.stopped_us, record.is_overdue = None, False
                 if record.fault or _is_wrong(record.offset_us):  # a restart may have fixed it

@@ -228,6 +228,7 @@ class StatusReporter(Component):
             members=tuple(
                 VerdictView(p.node, p.name, p.verdict, p.since_us, p.finding) for p in peers
             ),
+            risks=() if for_health else tuple(await context.checks.run(Report.RISKS)),
         )
 
     def _server_addresses(self, purpose: str) -> tuple[str, ...]:

@@ -240,3 +240,5 @@ class StatusView(Frozen):
     """How many clinics shall hold each study; 0: replication is off."""
     reached: ReachView = field(default_factory=ReachView)
     members: tuple[VerdictView, ...] = ()
+    risks: tuple[Problem, ...] = ()
+    """Problems of `health` that could cost studies. They do not count for `level`."""

@@ -216,10 +216,12 @@ async def check_health(world: World, *, counts_absence: bool) -> None:
     A file that is damaged counts until its clinic has noticed that.
     """
     model = world.model
-    levels = {each: (await each.api("/v1/health"))["level"] for each in world.running}
+    troubles = {each: (await each.api("/v1/health"))["troubles"] for each in world.running}
+    # A missing backup excuses no missing copy.
+    unwell = {e for e in troubles if any("no backup" not in t["what"] for t in troubles[e])}
     for owner in set(world.running) - world.retired:
         connected = world.connected(owner)
-        if any(levels[each] != "fine" for each in connected):
+        if unwell.intersection(connected):
             continue
         counted = connected if counts_absence else world.members.values()
         for image in (each.image for each in model.in_force(owner) if each.is_remembered):

@@ -6,6 +6,7 @@ import trio
 from meshpacs.cli.mesh_watch import report
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.structs import replace
+from meshpacs.mesh.protocol.messages import Condition
 from meshpacs.node.core import recent_events
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.health import history as module
@@ -133,3 +134,16 @@ async def test_a_transfer_rate_is_that_between_two_readings(nord, monkeypatch):
     more = replace(nord.peer, bytes_in=nord.peer.bytes_in + 50_000)
     assert history._rates([nord.peer]) == {}
     assert history._rates([more]) == history._rates([more]) == {more.node: (5_000, 0)}
+
+
+@pytest.mark.parametrize("condition", [Condition.SILENT, Condition.STOPPED])
+async def test_a_short_absence_is_an_event_only_without_a_stop_in_order(
+    nord, monkeypatch, condition
+):
+    monkeypatch.setattr("meshpacs.node.health.member_monitor.log", module.log)
+    await nord.service.status.peers()
+    with monkeypatch.context() as absent:
+        absent.setattr(type(nord.service.monitor), "_condition", lambda *_: (condition, None))
+        await nord.service.history.view()
+    events = [each.name for each in (await nord.service.history.view()).events]
+    assert events == (["member_back", "member_silent"] if condition is Condition.SILENT else [])

@@ -1,0 +1,46 @@
+"""Finds studies that one failed disk would destroy, because they get neither copy nor backup."""
+
+from collections.abc import Iterator
+
+from meshpacs.common.clock import wall_us
+from meshpacs.common.problems import Health, Problem
+from meshpacs.node.backup.backup import backups_made
+from meshpacs.node.backup.schedule import scheduled
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.ownership.owners import Ownership
+from meshpacs.node.restrictions.recipients import No, Recipients
+
+REMEDY = "Make a backup on another disk with `meshpacs backup FOLDER`, or schedule it in [backup]."
+
+
+async def only_copies(
+    context: NodeContext, ownership: Ownership, recipients: Recipients
+) -> list[Problem]:
+    """Report such studies. Other checks judge a backup that was made or is scheduled, and S3."""
+    config, archive = context.config.config, context.archive
+    is_scheduled = config.backup_folder and scheduled(config, wall_us(), ahead=True)
+    if is_scheduled or archive.s3.is_on or backups_made(context.home):
+        return []
+    is_alone = not context.other_archives()
+
+    def find() -> Iterator[Problem]:
+        is_replicated = config.copies_least > 1 and not is_alone
+        # An unreleased study is still in the PACS from which it was migrated.
+        uids = recipients.studies(No.RESTRICTED, No.NO_CONSENT) if is_replicated else None
+        if not any(map(ownership.owns, archive.study_uids() if uids is None else uids)):
+            return
+        if is_replicated:
+            yield Problem(
+                Health.DEGRADED,
+                "Studies that other clinics may not keep exist only here, and there is no backup.",
+                REMEDY,
+            )
+        else:
+            yield Problem(
+                Health.DEGRADED,
+                "One failed disk can destroy this clinic's studies: no other clinic gets copies, "
+                "and there is no backup.",
+                REMEDY,
+            )
+
+    return await context.executor.read(lambda: [*find()])
