@@ -97,6 +97,10 @@ def read_birth_day(text: str, today: date) -> date:
         LocalFault: there is no such day until today, or it is not clear which one is meant.
     """
     if not (days := birth_days(text, today)):
+        if possible_days(text):
+            raise LocalFault("The birth date {text!r} is in the future.", "Check its year.").format(
+                text=text
+            )
         raise LocalFault("{text!r} is no birth date.", "Write it like 1964-02-29.").format(
             text=text
         )

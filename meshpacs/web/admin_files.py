@@ -12,6 +12,7 @@ from starlette.types import Message
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.dicom.association_driver import SILENCE_S
+from meshpacs.dicom.scp.worklist_day import as_study, find_scheduled
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.export.packing import Write, add_file, tar_stream
@@ -128,11 +129,20 @@ async def _attachment(_node: NodeService, request: Request) -> AsyncIterator[byt
 
 @ROUTES.add("POST /v1/attach", last_event="attached", upload=_attachment)
 async def _attach(
-    node: NodeService, upload: bytes, *, study: str = "", patient: str = "", title: str = ""
+    node: NodeService,
+    upload: bytes,
+    *,
+    study: str = "",
+    patient: str = "",
+    scheduled: str = "",
+    title: str = "",
 ) -> object:
-    """The body is a PDF, JPEG or PNG file. Give `study`, or else `patient`."""
-    if bool(study) == bool(patient):
+    """The body is a PDF, JPEG or PNG file. `scheduled` is an accession number of the worklist."""
+    if sum(map(bool, (study, patient, scheduled))) != 1:
         raise LocalFault("It is not clear where the file belongs.", "Name a study or a patient.")
+    if scheduled:
+        step = await find_scheduled(node, scheduled)
+        return await node.attachments.attach(as_study(step, node), upload, title)
     target = study or await node.attachments.study_of(patient)
     return await node.attachments.attach(target, upload, title, as_new_study=not study)
 

@@ -53,7 +53,7 @@ def test_a_birth_date_has_the_usual_forms(typed: str) -> None:
     ("typed", "problem"),
     [
         ("1965-02-29", "no birth date"),
-        ("2027-01-01", "no birth date"),
+        ("2027-01-01", "in the future"),
         ("yesterday", "no birth date"),
         ("3/4/1964", "several days"),
         ("3.4.20", "several days"),

@@ -25,9 +25,21 @@ COMMANDS = {"Studies": {"attach": "Add a PDF document or a photo to a study or a
 @click.option(
     "--patient", default="", metavar="PATIENT_ID", help="Add them as a new study of this patient."
 )
+@click.option(
+    "--scheduled",
+    default="",
+    metavar="ACCESSION_NUMBER",
+    help="Add them as a new study for this examination of the worklist.",
+)
 @click.option("--title", help="What the files are called. Default: their names.")
 def attach(
-    files: tuple[Path, ...], *, study: str, patient: str, title: str | None, home: Home
+    files: tuple[Path, ...],
+    *,
+    study: str,
+    patient: str,
+    scheduled: str,
+    title: str | None,
+    home: Home,
 ) -> Output:
     """Add PDF, JPEG or PNG FILES to a study or a patient, also of another clinic.
 
@@ -36,10 +48,10 @@ def attach(
     Each file becomes a DICOM series. Photos are turned upright, and lose their metadata, such as
     the place where they were taken. Exits with 1 if only some of the files were attached.
     """
-    if bool(study) == bool(patient):
-        raise click.UsageError("Use either --study or --patient.")
+    given = {"study": study, "patient": patient, "scheduled": scheduled}
+    if len(target := {name: value for name, value in given.items() if value}) != 1:
+        raise click.UsageError("Use either --study, --patient or --scheduled.")
     client = Client(home)
-    target = {"study": study} if study else {"patient": patient}
     attached: list[Json] = []
     refused: list[Json] = []
     for file in files:

@@ -3,12 +3,13 @@
 from collections import Counter
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from hashlib import sha256
 from itertools import zip_longest
 from pathlib import Path
 
 import trio
 
-from meshpacs.common.errors import Unavailable
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.structs import Frozen, asdict, replace
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, first_text, stripped_text, tag_of
 from meshpacs.dataset.dates import parse_da
@@ -16,7 +17,7 @@ from meshpacs.dicom.scp import worklist_files
 from meshpacs.dicom.scp.modality_worklist import STEP_STATUS, Worklist, with_timeout
 from meshpacs.dicom.scp.worklist_entries import Entry, entry_of, json_entry
 from meshpacs.node.patients.person import PERSON_TAGS, study_uid_of
-from meshpacs.node.patients.timeline import Timeline, find_timelines
+from meshpacs.node.patients.timeline import Timeline, find_timelines, has_only_attachments
 from meshpacs.node.patients.views import Relation
 from meshpacs.node.prefetch.appointments import DESCRIBING, Appointment
 from meshpacs.node.prefetch.views import PriorsView
@@ -47,20 +48,22 @@ class Examination(Frozen):
         uids = (scheduled.order.study_uid, *performed, *other_uids)
         return node.prefetch.priors_of(uids, scheduled.patient.number)
 
-    def own_and_priors(self, node: NodeService, timeline: Timeline) -> tuple[str, list[Match]]:
-        """The UID of this examination's study, once it has images, and the certain priors."""
+    def studies(
+        self, node: NodeService, timeline: Timeline
+    ) -> tuple[str, list[Match], list[Match]]:
+        """The UID of its study once that has images, its attachments, and the certain priors."""
         performed = (each.orders[0].study_uid for each in self.progress.steps)
         uids = {first_text(self.step.record, worklist_files.STUDY_UID), *performed}
-
-        def is_own(match: Match) -> bool:
-            """Some modalities keep only the accession number."""
+        entry, own, attached, priors = entry_of(self.step), "", list[Match](), list[Match]()
+        for match in timeline.of(Relation.SAME):
+            # Some modalities keep only the accession number.
             accession = stripped_text(match.record, worklist_files.ACCESSION_NUMBER)
-            is_same = node.node in match.holders and entry_of(self.step).accession == accession
-            return study_uid_of(match) in uids or (is_same and accession != "")
-
-        same = timeline.of(Relation.SAME)
-        own = next((study_uid_of(match) for match in same if is_own(match)), "")
-        return own, [match for match in same if not is_own(match)]
+            is_ordered = node.node in match.holders and entry.accession == accession != ""
+            if study_uid_of(match) in uids or (is_ordered and not has_only_attachments(match)):
+                own = own or study_uid_of(match)
+            else:
+                (attached if is_ordered else priors).append(match)
+        return own, attached, priors
 
 
 class Day(Frozen):
@@ -91,10 +94,43 @@ async def read_day(worklist: Worklist, performed: PerformedSteps, day: str) -> D
     return await trio.to_thread.run_sync(work)
 
 
+def key_of(step: worklist_files.Step) -> str:
+    """Identifies a step in addresses until its patient or order changes, and names no patient."""
+    return sha256(repr((step.scheduled.patient, step.scheduled.order)).encode()).hexdigest()[:32]
+
+
+async def find_scheduled(node: NodeService, name: str) -> worklist_files.Step:
+    """The step with this key or accession number.
+
+    Raises:
+        LocalFault: there is none, or several patients have it.
+        Unavailable: the worklist's folder cannot be read.
+    """
+    listing = await with_timeout(
+        Worklist.of(node.context.home, node.context.config.config).everything
+    )
+    steps = [
+        each
+        for each in listing.steps
+        if name.strip().casefold() in {key_of(each), entry_of(each).accession.casefold()} - {""}
+    ]
+    if not steps:
+        raise LocalFault(
+            "The worklist has no such examination.",
+            "It may have been changed or cancelled. Look it up again.",
+        )
+    if len({each.scheduled.patient for each in steps}) > 1:
+        raise LocalFault(
+            "Several patients are scheduled with this accession number.",
+            "Choose the examination on the page, under Scheduled.",
+        )
+    return steps[0]
+
+
 def as_study(step: worklist_files.Step, node: NodeService) -> Match:
     """The study that a step will become."""
     tags = (*PERSON_TAGS, worklist_files.STUDY_UID, worklist_files.ACCESSION_NUMBER, *DESCRIBING)
-    record = {tag: step.record.get(tag, ()) for tag in tags}
+    record = {tag: step.record.get(tag, ()) for tag in (*tags, tag_of("PatientSex"))}
     record[tag_of("StudyDescription")] = (entry_of(step).description,)
     if not stripped_text(record, ISSUER_OF_PATIENT_ID):
         record[ISSUER_OF_PATIENT_ID] = (node.patients.own_issuer,)
@@ -149,13 +185,14 @@ async def day_json(worklist: Worklist, node: NodeService, typed: str) -> dict[st
 
 
 async def _row(each: Examination, timeline: Timeline | None, node: NodeService) -> object:
-    own, certain = each.own_and_priors(node, timeline) if timeline else ("", [])
+    own, attached, certain = each.studies(node, timeline) if timeline else ("", [], [])
     shown = {*map(study_uid_of, certain)}
     return asdict(entry_of(each.step)) | {
         "study_uid": each.step.scheduled.order.study_uid,
         "state": each.progress.state,
         "has_entry": each.has_entry,
         "performed": [await node.performed_steps.view(step) for step in each.progress.steps],
+        "attachments": [*map(study_uid_of, attached)],
         "priors": each.priors(node, own),
         "timeline": timeline
         and {

@@ -2,10 +2,14 @@
 
 This clinic owns the attachment like any instance that it has received, also in another clinic's
 study. The study itself is not fetched.
+
+The attachment of a scheduled examination is a new study with its accession number. It does not get
+the entry's Study Instance UID: a study has the patient and date of its first instance, and an entry
+can still be changed, cancelled or given to another patient.
 """
 
 import unicodedata
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from datetime import UTC, datetime
 
 from meshpacs.common.acting_user import acting_user
@@ -15,7 +19,7 @@ from meshpacs.common.structs import Component, Frozen
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dataset.dicom_json import dicom_json
 from meshpacs.json_xml.json_reader import Json
-from meshpacs.json_xml.keywords import tag_of, text_in
+from meshpacs.json_xml.keywords import attributes, tag_of, text_in
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.attachments import instances
 from meshpacs.node.audit.audit_log import AuditLog
@@ -25,7 +29,9 @@ from meshpacs.node.outgoing.gate import Gate, LinkVisitor
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.patients.identity import Patients, parse_patient_id
+from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.finder import Finder
+from meshpacs.query.merge import Match
 from meshpacs.query.query import Query
 from meshpacs.transcoding.jobs import Photo
 from meshpacs.transcoding.worker_pool import Transcoder
@@ -111,9 +117,11 @@ class Attachments(Component):
         return {tag: study[tag] for tag in COPIED if study.get(tag, {}).get("Value")}
 
     async def attach(
-        self, study_uid: str, content: bytes, title: str, *, as_new_study: bool = False
+        self, to: str | Match, content: bytes, title: str, *, as_new_study: bool = False
     ) -> AttachedView:
         """Store a PDF, JPEG or PNG file. It is durable when this returns.
+
+        `to` is a study's UID, or the study that a scheduled examination will become.
 
         Raises:
             MeshError: nothing was stored.
@@ -122,18 +130,15 @@ class Attachments(Component):
         kind = "document" if is_pdf else "photo"
         title, now = _plain(title) or kind.capitalize(), datetime.now(UTC).astimezone()
         photo = b"" if is_pdf else await self._transcoder.photo(content, Photo(is_jpeg))
-        study = await self.check(study_uid)
-        if as_new_study and study_uid in self._unreleased:
-            raise LocalFault(
-                "The patient's migrated study is not released, and a new study would show the "
-                "patient to all clinics.",
-                "Attach the file to that study.",
-            )
-        if not as_new_study:
-            await self.learn_owners(study_uid)
-        attachment = instances.Attachment(
-            title, instances.new_study(study, title, now) if as_new_study else study, now
-        )
+        if isinstance(to, Match):
+            study = await self._for_scheduled(to, title, now)
+        elif as_new_study:
+            study = instances.new_study(await self.check(to), title, now)
+            self._check_released([to])
+        else:
+            study = await self.check(to)
+            await self.learn_owners(to)
+        attachment = instances.Attachment(title, study, now)
         if is_pdf:
             pieces = instances.pdf_file(attachment, content)
         else:
@@ -148,6 +153,26 @@ class Attachments(Component):
         return AttachedView(
             stored.study_uid, stored.series_uid, stored.sop_uid, kind, title, name, number
         )
+
+    async def _for_scheduled(self, scheduled: Match, title: str, now: datetime) -> Json:
+        """The attributes of a new study. No other clinic is asked: consent may be missing."""
+        person = self._patients.person(scheduled)
+        query = person.narrowed(Query(Level.STUDY, returns=(STUDY_INSTANCE_UID,)))
+        if query is None or not person.patient.number:
+            raise LocalFault("The entry has no Patient ID.", "Add one to the entry first.")
+        found = await self._finder.find_quickly(query, local_only=True)
+        self._check_released(map(study_uid_of, filter(person.has, found.matches)))
+        entry = dicom_json(scheduled.record)
+        accession = attributes(AccessionNumber=text_in(entry, "AccessionNumber"))
+        return {**instances.new_study(entry, title, now), **accession}
+
+    def _check_released(self, study_uids: Iterable[str]) -> None:
+        if any(uid in self._unreleased for uid in study_uids):
+            raise LocalFault(
+                "The patient's migrated study is not released, and a new study would show the "
+                "patient to all clinics.",
+                "Attach the file to that study.",
+            )
 
     async def learn_owners(self, study_uid: str) -> None:
         """Keep the manifests of a study that is not here, so that its owners' corrections apply."""

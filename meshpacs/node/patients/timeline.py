@@ -56,6 +56,12 @@ class Timeline(Frozen):
             )
 
 
+def has_only_attachments(study: Match) -> bool:
+    """Whether a study of a timeline consists of documents and photos."""
+    modalities = {*map(str, study.record.get(tag_of("ModalitiesInStudy"), ()))}
+    return bool(modalities) and modalities <= {"DOC", "XC"}
+
+
 async def find_timeline(patients: Patients, study_uid: str) -> Timeline:
     """The timeline of a study's patient, with that study.
 

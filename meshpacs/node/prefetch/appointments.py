@@ -11,7 +11,7 @@ from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, s
 from meshpacs.mesh.replication.priors import Prior, choose_priors, regions_in
 from meshpacs.node.patients.identity import Patients
 from meshpacs.node.patients.person import PERSON_TAGS, Person, study_uid_of
-from meshpacs.node.patients.timeline import find_timelines
+from meshpacs.node.patients.timeline import find_timelines, has_only_attachments
 from meshpacs.node.patients.views import Relation
 from meshpacs.query.merge import Match
 from meshpacs.query.order import ACCESSION, STUDY_DATE, moment_of
@@ -35,11 +35,11 @@ class Appointment(Frozen):
         return study_uid_of(self.study), stripped_text(self.study.record, PATIENT_ID)
 
     def is_own(self, other: Match) -> bool:
-        """Whether a study is this examination. Some modalities make their own UID."""
+        """Whether a study is this examination or its attachment. Some modalities make a new UID."""
         accession = stripped_text(self.study.record, ACCESSION)
         return study_uid_of(other) == self.key[0] or (
             stripped_text(other.record, ACCESSION) == accession != ""
-            and moment_of(other.record)[:8] == self.start[:8]
+            and (moment_of(other.record)[:8] == self.start[:8] or has_only_attachments(other))
         )
 
 

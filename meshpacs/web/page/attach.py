@@ -1,4 +1,4 @@
-"""The view "Attach": adds PDF documents and photos to a study or to its patient."""
+"""The view "Attach": adds PDF documents and photos to a study, a patient or an examination."""
 
 from urllib.parse import unquote
 
@@ -6,7 +6,11 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
+from meshpacs.dataset.dicom_json import dicom_json
 from meshpacs.dataset.person_names import readable_names
+from meshpacs.dicom.scp.worklist_day import as_study, find_scheduled
+from meshpacs.dicom.scp.worklist_entries import entry_of
+from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.attachments.attachments import too_large
 from meshpacs.web.page.view_base import HEADERS, Views, get, post, read_upload
@@ -18,25 +22,37 @@ class AttachViews(Views):
 
     @get("/attach/{study}", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
-        """The form, with the patient and study that an attachment gets."""
-        study = await self._node.attachments.check(request.path_params["study"])
+        """The form, with the patient and study that an attachment gets.
+
+        With `to=scheduled`, `study` is the key of a scheduled examination.
+        """
+        name, to, entry = request.path_params["study"], request.query_params.get("to"), None
+        study: Json
+        if to == "scheduled":
+            step = await find_scheduled(self._node, name)
+            study, entry = dicom_json(as_study(step, self._node).record), entry_of(step)
+        else:
+            study = await self._node.attachments.check(name)
         return self._writer.page(
             request,
             "attach.html",
-            study=request.path_params["study"],
+            study=name,
+            entry=entry,
             names=readable_names(text_in(study, "PatientName")),
             value=lambda keyword: text_in(study, keyword),
-            to_patient=request.query_params.get("to") == "patient",
+            to_patient=to == "patient",
         )
 
     @post("/attach/{study}", UserRole.STAFF)
     async def attach(self, request: Request) -> Response:
         """Store the file that is the body. Its title is a header, which proxies do not log."""
-        attached = await self._node.attachments.attach(
-            request.path_params["study"],
-            await read_attachment(request),
+        node, content = self._node, await read_attachment(request)
+        name, to = request.path_params["study"], request.query_params.get("to")
+        attached = await node.attachments.attach(
+            as_study(await find_scheduled(node, name), node) if to == "scheduled" else name,
+            content,
             unquote(request.headers.get("x-title", "")),
-            as_new_study=request.query_params.get("to") == "patient",
+            as_new_study=to == "patient",
         )
         document = {"study": attached.study_uid, "series": attached.series_uid}
         return JSONResponse(document, headers=HEADERS)

@@ -16,7 +16,7 @@ from meshpacs.dataset.attributes import stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.dicom.ae_registry import read_ae_registry
 from meshpacs.dicom.scp.modality_worklist import Worklist
-from meshpacs.dicom.scp.worklist_day import PAGE_ROWS, Examination, read_day, timelines_of
+from meshpacs.dicom.scp.worklist_day import PAGE_ROWS, Examination, key_of, read_day, timelines_of
 from meshpacs.dicom.scp.worklist_entries import (
     Entry,
     cancel_entry,
@@ -56,6 +56,9 @@ class _Row(Frozen):
     """Identifies it in addresses; empty if it is from a file of the worklist's folder."""
     study_uid: str
     """Its study, once that has images."""
+    key: str
+    """Identifies it when a file is attached."""
+    attached: list[StudyRow]
     certain: list[StudyRow]
     possible: list[StudyRow]
     further: int
@@ -105,7 +108,7 @@ class ScheduledViews(Views):
     async def _row(self, examination: Examination, timeline: Timeline) -> _Row:
         step, progress = examination.step, examination.progress
         entry, names = entry_of(step), self._node.names()
-        own, certain = examination.own_and_priors(self._node, timeline)
+        own, attached, certain = examination.studies(self._node, timeline)
         possible = timeline.of(Relation.POSSIBLE)
         prefetched = examination.priors(self._node, own)
         selected = prefetched.studies if prefetched else ()
@@ -117,6 +120,8 @@ class ScheduledViews(Views):
             person_name(entry.referrer),
             step.file.stem if step.file.parent == self._worklist.entries_folder else "",
             own,
+            key_of(step),
+            [study_row(self._node, match, names) for match in attached],
             [study_row(self._node, match, names) for match in certain[:shown]],
             [study_row(self._node, match, names) for match in possible[:PRIORS_SHOWN]],
             len(certain[shown:]) + len(possible[PRIORS_SHOWN:]),

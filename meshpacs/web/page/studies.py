@@ -1,6 +1,7 @@
 """The view "Studies": searches all clinics, and lists the studies as they arrive."""
 
 from collections.abc import Mapping
+from functools import cached_property
 from typing import Any
 
 import msgspec
@@ -49,6 +50,11 @@ REFRESH_S = 10
 
 
 class Studies(Views):
+    @cached_property
+    def _listed_modalities(self) -> set[str]:
+        """The modalities of DICOM that lists have had since the start, also at other clinics."""
+        return set()
+
     @post("/studies")
     async def search(self, request: Request) -> Response:
         """Remember the search, and show the studies."""
@@ -101,7 +107,7 @@ class Studies(Views):
         found, fault = FoundStudies(()), search.fault
         if fault is None:
             found = await search_own_archive(node.finder, search.read(), search.order)
-        usual = sorted(await node.finder.modalities())
+        usual = sorted(await node.finder.modalities() | self._listed_modalities)
         others = {*MODALITIES, search.filters.modality} - {*usual, X_RAY, ""}
         return self._writer.page(
             request,
@@ -163,10 +169,12 @@ class Studies(Views):
     ) -> dict[str, Any]:
         names = self._node.names()
         limits = found.limits or ReaderLimits((), (), is_named=False)
+        rows = [study_row(self._node, match, names) for match in found.matches]
+        self._listed_modalities.update({m for row in rows for m in row.modalities} & {*MODALITIES})
         return {
             "named_only": sorted(names.get(node) or short(node) for node in limits.named_only),
             "blocked_by": sorted(names.get(node) or short(node) for node in limits.blocked_by),
-            "rows": [study_row(self._node, match, names) for match in found.matches],
+            "rows": rows,
             "found": found,
             "over": over,
             "search": search,

@@ -5,13 +5,16 @@ import re
 
 import pytest
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import first_text
+from meshpacs.dicom.scp.worklist_day import find_scheduled
 from meshpacs.dicom.scp.worklist_entries import read_entries
 from meshpacs.dicom.scp.worklist_files import STUDY_UID
 from meshpacs.web.users import UserRole
 from tests.dicom.running_server import run_dcmtk, running_server
 from tests.dicom.scp.test_c_find import printed_values
-from tests.node.whole_nodes import local_mesh
+from tests.node.attachments.test_attachments import PDF
+from tests.node.whole_nodes import local_mesh, uids
 from tests.web.page.test_patients import ANNA, browser, file
 
 FORM = {
@@ -95,3 +98,72 @@ async def test_the_patient_id_of_somebody_else_is_scheduled_only_after_a_warning
     assert not read_entries(nord.home)
     assert (await person.post("/scheduled/new", other | {"anyway": "on"})).status == 303
     assert (await person.post("/scheduled/new", other | {"patient_id": "K-8"})).status == 303
+
+
+NEW = FORM | {"family": "Neu", "given": "Ida", "patient_id": "9", "birth_date": "1980-02-02"}
+
+
+async def referral_address(person):
+    await person.post("/scheduled/new", NEW)
+    return re.search(r'href="(/attach/[^"]+)"', await text_of(person, DAY))[1]
+
+
+async def attach(person, address):
+    headers = {"sec-fetch-site": "same-origin", "accept": "application/json", "x-title": "Letter"}
+    return await person._ask("POST", address, PDF, headers)
+
+
+async def test_a_referral_is_no_image_and_opens_beside_the_images(nord, tmp_path):
+    person = await browser(nord.service, tmp_path)
+    address = await referral_address(person)
+    assert "Neu, Ida" in await text_of(person, address)
+    letter = (await attach(person, address)).json["study"]
+    page = await text_of(person, DAY)
+    assert f'class="attached" href="/images/{letter}"' in page
+    assert "Images received" not in page
+    assert "1 of 1 here" not in page, "it is no prior"
+    (step,) = read_entries(nord.home)
+    assert (await find_scheduled(nord.service, step.scheduled.order.accession)).file == step.file
+    uid = first_text(step.record, STUDY_UID)
+    await nord.take_in(
+        tmp_path / "new",
+        {"3": file(uid, "9", {"PatientName": "Neu^Ida", "PatientBirthDate": "19800202"})},
+    )
+    assert f'class="attached" href="/images/{uid}?with={letter}"' in await text_of(person, DAY)
+    await person.post(f"/scheduled/{step.file.stem}/cancel")
+    assert letter in uids(await nord.find())
+    with pytest.raises(LocalFault, match="no such examination"):
+        await find_scheduled(nord.service, step.scheduled.order.accession)
+
+
+@pytest.mark.parametrize(
+    ("change", "is_possible"),
+    [({"patient_id": "10"}, True), ({"family": "Alt", "birth_date": "1950-03-03"}, True),
+     ({"patient_id": "10", "family": "Alt", "birth_date": "1950-03-03"}, False)],
+)  # fmt: skip
+async def test_a_referral_never_follows_an_entry_to_another_patient(
+    nord, tmp_path, change, is_possible
+):
+    person = await browser(nord.service, tmp_path)
+    address = await referral_address(person)
+    letter = (await attach(person, address)).json["study"]
+    (step,) = read_entries(nord.home)
+    await person.post(f"/scheduled/{step.file.stem}", NEW | change | {"anyway": "on"})
+    page = await text_of(person, DAY)
+    assert 'class="attached" href' not in page
+    assert (letter in page, "Possibly:" in page) == (is_possible, is_possible)
+    assert (await attach(person, address)).status == 400, "a form that was opened before"
+
+
+@pytest.mark.parametrize("reason", ["restricted", "no consent"])
+async def test_a_referral_stays_inside_like_the_patients_images(tmp_path, reason):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        if reason == "restricted":
+            await nord.service.restrictions.restrict("9")
+        else:
+            await nord.service.change_settings({"readers.consent": "opt-in"})
+        person = await browser(nord.service, tmp_path)
+        letter = (await attach(person, await referral_address(person))).json["study"]
+        assert (uids(await nord.find()), uids(await sued.find())) == ([letter], [])

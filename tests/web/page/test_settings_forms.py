@@ -10,9 +10,11 @@ from meshpacs.dicom.access_control import AccessControl
 from meshpacs.dicom.ae_registry import AeRegistry, read_ae_registry
 from meshpacs.dicom.protocol.pdu import APPLICATION_CONTEXT
 from meshpacs.dicom.tls_key_store import read_credentials
+from meshpacs.node.core.config import SETTINGS
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.health import alerts
 from meshpacs.web.page import settings_forms
+from meshpacs.web.page.texts import texts_in
 from meshpacs.web.users import UserRole, change_user
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
@@ -73,7 +75,7 @@ async def test_a_setting_is_saved_with_the_comments_and_a_restart_is_offered(bro
     assert browser.home.config.read_text().endswith("# Ask Eva.\n")
     page = (await browser.get("/settings/clinic")).body.decode()
     assert HTML not in page
-    assert re.search(r"(?s)/settings/restart.*dicom\.issuer", page)
+    assert re.search(r"(?s)/settings/restart.*the Issuer of Patient ID\.", page)
     waiting = (await browser.post("/settings/restart", {"form": "clinic"})).body.decode()
     assert browser.node.restarting
     assert (await browser.get(re.search(r'data-ready="([^"]+)', waiting)[1])).status == 202
@@ -240,3 +242,8 @@ async def test_prefetch_is_turned_on_and_off(browser):
         config = load_config(browser.home.config)
         assert (config.prefetch_enabled, config.prefetch_priors) == (bool(tick), 5)
     assert (await save(browser, "replication", {"prefetch.priors": "0"})).status == 400
+
+
+def test_each_setting_that_needs_a_restart_is_named_in_words():
+    keys = {each.key for each in SETTINGS.values() if each.restart}
+    assert {*texts_in("en").section("restart")} == keys

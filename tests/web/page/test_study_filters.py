@@ -9,6 +9,8 @@ from click.testing import CliRunner
 
 from meshpacs.cli.commands.user import user
 from meshpacs.common.disk import write_secret
+from meshpacs.typed.modalities import MODALITIES
+from meshpacs.web.page.texts import languages, texts_in
 from meshpacs.web.users import UserRole, add_user
 from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh
@@ -136,3 +138,21 @@ async def test_all_text_searches_every_attribute_and_shows_why_a_study_matches(b
     browser.node.context.archive.text.is_on = False
     page = await send(browser, "/studies", text="berg", all_text="on")
     assert "Nord has switched its text index off." in page
+
+
+async def test_the_filter_begins_with_the_modalities_that_the_mesh_has(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        await sued.take_in(tmp_path / "in", {"1": instance("1.1.1.1", study="1.1", Modality="US")})
+        browser = Browser(nord.service, tmp_path, UserRole.VIEWER)
+        await browser.sign_in()
+        page = (await browser.get("/studies")).body.decode()
+        await browser.get(html.unescape(re.search('data-more="([^"]+)"', page)[1]))
+        page = (await browser.get("/studies", accept_language="de")).body.decode()
+    assert ">US · Ultraschall<" in page.partition("</optgroup>")[0]
+
+
+@pytest.mark.parametrize("language", languages())
+def test_each_modality_has_a_name(language):
+    assert (*texts_in(language).section("modality_names"),) == MODALITIES

@@ -22,8 +22,20 @@ function showRows(html) {
   rows.innerHTML = html;
   for (const each of rows.querySelectorAll(".pick input")) each.checked = picked.includes(each.value);
   showSelection();
+  offerListedModalities();
   const after = box && document.getElementById(box.id)?.closest("tr").getBoundingClientRect().top;
   if (after) scrollBy({ top: after - before, behavior: "instant" });
+}
+
+/** Move the modalities of other clinics' studies to the top of the filter. */
+function offerListedModalities() {
+  const [used, others] = search.modality.querySelectorAll("optgroup");
+  const listed = new Set([...rows.querySelectorAll(".modality")].map((each) => each.textContent));
+  const chosen = search.modality.value;
+  for (const option of [...others.children].filter(({ value }) => listed.has(value))) {
+    used.insertBefore(option, [...used.children].slice(1).find(({ value }) => value > option.value) ?? null);
+  }
+  search.modality.value = chosen;
 }
 
 function pickedStudies() {
