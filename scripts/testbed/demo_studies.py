@@ -56,8 +56,8 @@ class DemoStudy:
         return generate_uid(entropy_srcs=[repr(self), what])
 
 
-CURRENT = DemoStudy(HARBOUR, 0, "Müller^Jonas", "19490312", "M", "Head (generated)")
-PRIOR = DemoStudy(LAKESIDE, 212, "Mueller^Jonas", "19490312", "M", "Head (generated)")
+CURRENT = DemoStudy(HARBOUR, 0, "Müller^Jonas", "19490312", "M", "Generated head")
+PRIOR = DemoStudy(LAKESIDE, 212, "Mueller^Jonas", "19490312", "M", "Generated head")
 
 TUMOUR_MM = {CURRENT: 30, PRIOR: 17}
 
@@ -93,7 +93,7 @@ def write_studies(clinic: str, folder: Path) -> None:
         if study.clinic == clinic and study in TUMOUR_MM:
             for data in head_ct(TUMOUR_MM[study], seed=number):
                 _describe(data, study, number, f"instance {data.InstanceNumber}")
-                data.SeriesDescription = "Generated phantom"
+                data.SeriesDescription = "Phantom, axial"
                 data.FrameOfReferenceUID = CURRENT.uid_of("frame")  # so both scroll together
                 file = folder / f"{number}-{data.InstanceNumber}.dcm"
                 data.save_as(file, enforce_file_format=True)
