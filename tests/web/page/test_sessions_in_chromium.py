@@ -70,7 +70,7 @@ def test_an_administrator_demands_a_second_factor_sets_it_up_and_resets_it(clini
     def set_up():
         page.get_by_label("Name", exact=True).and_(page.locator(".sign-in *")).fill("administrator")
         page.locator(".sign-in [name=password]").press_sequentially(PASSWORD + "\n")
-        key = page.inner_text(".sign-in code").replace(" ", "")
+        key = page.inner_text(".sign-in > code").replace(" ", "")
         page.locator("[name=code]").press_sequentially(pyotp.TOTP(key).now() + "\n")
         page.get_by_role("link", name="Users").click()
         return key
