@@ -132,14 +132,10 @@ class Images(Views):
         return EventStream(work)
 
     async def _begin_viewing(self, study: str, contents: Json) -> None:
-        """Tell the node the order of the images, and with which one `picture.js` will begin."""
+        """Tell the node the order of the images, and with which one the viewer will begin."""
         order = [each["uid"] for series in contents["series"] for each in series["instances"]]
-        main, first = contents["series"][contents["main"]], None
-        if main["kind"] == Kind.IMAGE and all(each["frames"] == 1 for each in main["instances"]):
-            middle = main["instances"][(len(main["instances"]) - 1) // 2]
-            first = main["uid"], middle["uid"]
         with suppress(MeshError):  # the request for the image reports the error
-            await self._node.retrievals.begin_viewing(study, order, first)
+            await self._node.retrievals.begin_viewing(study, order, contents["first"])
 
     async def find(self, study: str, options: Mapping[str, Any]) -> QueryResult:
         """All instances of a study; `options` are those of `Finder.find_pages`."""
@@ -209,12 +205,13 @@ class Images(Views):
                     "instances": entries,
                 }
             )
-        record = result.matches[0].record
+        record, main = result.matches[0].record, main_stack(stacks)
         return {
             "title": text(record, "StudyDescription"),
             "day": texts.day_time(text(record, "StudyDate"), text(record, "StudyTime")),
             "count": len(result.matches),
-            "main": main_stack(stacks),
+            "main": main,
+            "first": _first_image(stacks[main]),
             "people": people,
             "series": series,
         }
@@ -299,6 +296,14 @@ def _uid(match: Match) -> str:
 def _is_state(match: Match) -> bool:
     """Whether a match is a presentation state whose annotations are drawn."""
     return text(match.record, "SOPClassUID") in STATE_CLASSES
+
+
+def _first_image(stack: Stack) -> tuple[str, str] | None:
+    """The UIDs of a series and of its middle image, if each instance is one image."""
+    if stack.kind is not Kind.IMAGE or any(each.frames > 1 for each in stack.entries):
+        return None
+    middle = stack.entries[(len(stack.entries) - 1) // 2]
+    return stack.uid, first_text(middle.record, attributes.SOP_INSTANCE_UID)
 
 
 def _holders(by_uid: Mapping[str, Match], record: Record) -> tuple[NodeId, ...]:

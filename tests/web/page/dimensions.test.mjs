@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 const folder = new URL("../../../meshpacs/web/page/static/images/", import.meta.url);
-const { gapsIn, split } = await import(new URL("dimensions.js", folder));
-const { referenceLine } = await import(new URL("planes.js", folder));
+const { split } = await import(new URL("dimensions.js", folder));
+const { gapsIn, referenceLine } = await import(new URL("planes.js", folder));
 const { bValue } = await import(new URL("attributes.js", folder));
 
 const [POSITION, AXES, ECHO, B, TIME, TRIGGER] = ["00200032", "00200037", "00180081", "00189087", "00200100", "00181060"];

@@ -11,6 +11,7 @@ from playwright.sync_api import expect
 from pydicom.data import get_testdata_file
 
 from testbed.nodes import free_ports, mesh
+from tests.web.page.viewer_studies import Study, pixels
 
 pytestmark = [
     pytest.mark.slow,
@@ -107,6 +108,27 @@ def share(clinic, **options):
 
 def open_images(page):
     page.get_by_role("button", name="Open the images").click()
+
+
+def test_a_visitor_has_panes_gets_late_images_and_saves_a_measurement(clinic, open_link, tmp_path):
+    study = Study(tmp_path)
+    for view in ("LL", "PA"):
+        study.add("DX", ViewPosition=view, **pixels(90))
+    clinic.import_files(tmp_path)
+    page = open_link(share(clinic, study_uid=study.uid, marks=True)["link"])
+    open_images(page)
+    sides = page.locator("[data-part=side]")
+    expect(sides).to_have_text(["PA", "LL"], timeout=WAIT_MS)
+    for key in ("e", "Enter", "ArrowDown", "ArrowRight", "Enter"):
+        page.get_by_label("Picture 2").press(key)
+    page.get_by_role("button", name="Ellipse").first.click()
+    page.get_by_role("button", name="Save measurements").click()
+    page.get_by_label("Picture 2").locator(".annotations tspan").get_by_text("Mean 90").wait_for()
+    study.add("DX", 2, ViewPosition="AP", **pixels(90))
+    clinic.import_files(tmp_path)
+    page.get_by_role("button", name="AP (1)").press("1")
+    expect(sides).to_have_text(["AP", "LL"], timeout=WAIT_MS)
+    page.get_by_text("All images are loaded").wait_for()
 
 
 def test_a_doctor_sees_the_images_also_while_the_clinic_is_away(clinic, open_link):

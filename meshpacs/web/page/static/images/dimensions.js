@@ -139,21 +139,3 @@ export function split(frames) {
     return parts.map((part) => ({ ...part, normal, names: [...stack, ...part.names] }));
   });
 }
-
-const median = (list) => [...list].sort((one, other) => one - other)[(list.length - 1) >> 1];
-
-/**
- * The gaps in a stack, where both the positions and the Instance Numbers skip: [{after, count}].
- * `after` is the index of the frame before it.
- */
-export function gapsIn(frames) {
-  const steps = frames.slice(1).map((frame, i) => ({
-    mm: frame.position - frames[i].position,
-    numbers: Math.abs(frame.instanceNumber - frames[i].instanceNumber),
-  }));
-  const [mm, usual] = [median(steps.map((step) => step.mm)), median(steps.map((step) => step.numbers))];
-  if (!mm || !usual) return [];
-  return steps
-    .map((step, after) => ({ after, count: Math.min(Math.round(step.mm / mm), Math.round(step.numbers / usual)) - 1 }))
-    .filter(({ count }) => count > 0);
-}

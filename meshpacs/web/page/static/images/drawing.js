@@ -46,23 +46,15 @@ function grey(level) {
   return (OPAQUE | (whole << 16) | (whole << 8) | whole) >>> 0;
 }
 
-/** The colour of each stored value up to 16 bits, by its lowest 16 bits. */
-function colourTable(pixels, { modality, palette, supplement, window, inverted }) {
-  const colours = new Uint32Array(pixels.BYTES_PER_ELEMENT === 1 ? 256 : 65536);
-  const signed = pixels instanceof Int8Array || pixels instanceof Int16Array;
-  const half = colours.length / 2;
-  for (let index = 0; index < colours.length; index++) {
-    const stored = signed && index >= half ? index - colours.length : index;
-    const tables = palette ?? (stored >= supplement?.[0].first && supplement);
-    if (tables) {
-      const [red, green, blue] = tables.map((table) => Math.round(lookUp(table, stored)));
-      colours[index] = (OPAQUE | (blue << 16) | (green << 8) | red) >>> 0;
-    } else {
-      const level = brightness(window, modalityValue(modality, stored));
-      colours[index] = grey(inverted ? 255 - level : level);
-    }
+/** The colour of a stored value. It is never 0, as it is opaque. */
+function colourOf(stored, { modality, palette, supplement, window, inverted }) {
+  const tables = palette ?? (stored >= supplement?.[0].first && supplement);
+  if (tables) {
+    const [red, green, blue] = tables.map((table) => Math.round(lookUp(table, stored)));
+    return (OPAQUE | (blue << 16) | (green << 8) | red) >>> 0;
   }
-  return colours;
+  const level = brightness(window, modalityValue(modality, stored));
+  return grey(inverted ? 255 - level : level);
 }
 
 /**
@@ -80,14 +72,10 @@ export function draw({ pixels, samples }, look, rgba) {
       target[i] = (OPAQUE | (colour ^ flip)) >>> 0;
     }
   } else if (pixels.BYTES_PER_ELEMENT <= 2) {
-    const colours = colourTable(pixels, look);
-    const mask = colours.length - 1;
-    for (let i = 0; i < count; i++) target[i] = colours[pixels[i] & mask];
+    const colours = new Uint32Array(65536); // of the values that occur, by their lowest 16 bits
+    for (let i = 0; i < count; i++) target[i] = colours[pixels[i] & 0xffff] ||= colourOf(pixels[i], look);
   } else {
-    for (let i = 0; i < count; i++) {
-      const level = brightness(look.window, modalityValue(look.modality, pixels[i]));
-      target[i] = grey(look.inverted ? 255 - level : level);
-    }
+    for (let i = 0; i < count; i++) target[i] = colourOf(pixels[i], look);
   }
 }
 

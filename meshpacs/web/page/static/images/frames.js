@@ -1,6 +1,7 @@
 /** Loads and decodes frames: those that are shown first, then the ones around them. */
 
 import * as attributes from "./attributes.js";
+import { decoder } from "./decoder.js";
 
 const MEMORY_BYTES = 300e6;
 const AHEAD_BYTES = 0.8 * MEMORY_BYTES; // the rest is for what is being decoded
@@ -10,47 +11,11 @@ const NEIGHBOURS = 4; // frames around the shown one that come before thumbnails
 const VIDEO = /^1\.2\.840\.10008\.1\.2\.4\.10[0-8](\.1)?$/;
 const PALETTE = ["00281201", "00281202", "00281203", "00281221", "00281222", "00281223"];
 
-class Decoder {
-  #workers;
-  #waiting = new Map();
-  #next = 0;
-
-  constructor() {
-    const count = Math.min(Math.max((navigator.hardwareConcurrency ?? 2) - 1, 1), 4);
-    this.#workers = Array.from({ length: count }, () => {
-      const worker = new Worker(new URL("./worker.js", import.meta.url), { type: "module" });
-      worker.onmessage = ({ data }) => this.#answer(data);
-      worker.onerror = ({ message }) => this.#fail(message);
-      return worker;
-    });
-  }
-
-  #answer({ id, error, reason, format, pixels, samples }) {
-    const { resolve, reject } = this.#waiting.get(id);
-    this.#waiting.delete(id);
-    if (error) reject(Object.assign(new Error(error), { reason, format }));
-    else resolve({ pixels, samples });
-  }
-
-  #fail(message) {
-    for (const id of this.#waiting.keys()) this.#answer({ id, error: message || "No decoder." });
-  }
-
-  decode(data, syntax, format) {
-    const id = this.#next++;
-    return new Promise((resolve, reject) => {
-      this.#waiting.set(id, { resolve, reject });
-      this.#workers[id % this.#workers.length].postMessage({ id, data, syntax, format }, [data]);
-    });
-  }
-}
-
 const keyOf = ({ instance, number }) => `${instance.uid}/${number}`;
 
 /** All frames of the page. A frame is named by {instance, number}. */
 export class Frames {
   source;
-  #decoder = new Decoder();
   #loaded = new Map();
   #arrived = new Set();
   #bytes = 0;
@@ -160,7 +125,7 @@ export class Frames {
     if (isSupplemented || format.photometric === "PALETTE COLOR") {
       look[isSupplemented ? "supplement" : "palette"] = attributes.palette(await this.#withPalette(frame.instance, own));
     }
-    const decoded = await this.#decoder.decode(data, syntax, format);
+    const decoded = await decoder.decode(data, syntax, format);
     const overlays = await this.#overlays(frame, own);
     return { ...decoded, format, look, overlays, document: own, isLossy: attributes.isLossy(own, syntax) };
   }

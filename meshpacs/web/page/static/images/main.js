@@ -1,14 +1,15 @@
 /** The viewer on the page: loads a study and its priors from the node, and what arrives later. */
 
-import { watch } from "./late_images.js";
+import { opened, source } from "./first_image.js";
 import { lines } from "./lines.js";
-import { DicomWebSource, request } from "./source.js";
+import { request } from "./source.js";
 import { Viewer } from "./viewer.js";
 
 const view = document.querySelector(".images");
-const source = new DicomWebSource(view.dataset.dicomweb);
 export const viewer = new Viewer(view, source);
 const { texts } = viewer;
+
+const firstPicture = new Promise((resolve) => (viewer.onFirstPicture = resolve));
 
 const JSON_TYPE = "application/json";
 const BACKGROUND = { "X-Background": "1" }; // it does not prolong the session
@@ -55,11 +56,13 @@ function showMissing(study, { missing, lost, limited }) {
 
 /** Load a study, and keep it up to date. The page's head has begun the request for those that it names. */
 export async function follow(study, query = "") {
-  await fetch(addressOf(study, `contents${query}`))
+  await (study === viewer.studies[0] ? opened : fetch(addressOf(study, `contents${query}`)))
     .then((response) => load(study, response))
     .catch((error) => study.fail(error.message));
   if (!("grows" in view.dataset)) return;
   const count = async () => (await (await request(fetch, addressOf(study, "count"), JSON_TYPE, null, BACKGROUND)).json()).count;
+  await firstPicture;
+  const { watch } = await import("./late_images.js");
   watch(study, count, () => loadAgain(study), () => viewer.studies.includes(study));
 }
 

@@ -1,4 +1,4 @@
-/** Where slices are in the patient (PS3.3 C.7.6.2.1.1), and where they cut each other. */
+/** Where slices are in the patient (PS3.3 C.7.6.2.1.1), where they cut each other, and where some are missing. */
 
 import { number, numbers, spacing, text, values } from "./attributes.js";
 
@@ -45,4 +45,22 @@ export function referenceLine(document, otherDocument) {
   });
   const [down, across] = spacing(document);
   return ends.length === 2 ? ends.map((end) => [dot(end, own.across) / across + 0.5, dot(end, own.down) / down + 0.5]) : null;
+}
+
+const median = (list) => [...list].sort((one, other) => one - other)[(list.length - 1) >> 1];
+
+/**
+ * The gaps in a stack, where both the positions and the Instance Numbers skip: [{after, count}].
+ * `after` is the index of the frame before it.
+ */
+export function gapsIn(frames) {
+  const steps = frames.slice(1).map((frame, i) => ({
+    mm: frame.position - frames[i].position,
+    numbers: Math.abs(frame.instanceNumber - frames[i].instanceNumber),
+  }));
+  const [mm, usual] = [median(steps.map((step) => step.mm)), median(steps.map((step) => step.numbers))];
+  if (!mm || !usual) return [];
+  return steps
+    .map((step, after) => ({ after, count: Math.min(Math.round(step.mm / mm), Math.round(step.numbers / usual)) - 1 }))
+    .filter(({ count }) => count > 0);
 }

@@ -58,6 +58,8 @@ export class DicomWebSource {
   #request;
   #documents = new Map();
   #series = new Map();
+  #anticipated = new Map(); // by SOP Instance UID
+  #hasBegun = false;
 
   /** `root` is the address of DICOMweb. `send` is used in the place of `fetch`. */
   constructor(root, send = (...request) => fetch(...request)) {
@@ -117,8 +119,19 @@ export class DicomWebSource {
     return this.#documents.get(instance.uid);
   }
 
+  /** Begin to load an image of one frame. Its metadata is at hand if the node has the image. */
+  anticipate(instance, isHere) {
+    if (this.#hasBegun) return;
+    this.#anticipated.set(instance.uid, this.frame(instance, 1).catch(() => null));
+    if (isHere) this.metadata(instance).catch(() => {});
+  }
+
   /** One frame as it is stored: {data, syntax}. The first is 1. */
   async frame(instance, number, signal) {
+    this.#hasBegun = true;
+    const anticipated = this.#anticipated.get(instance.uid);
+    const frame = this.#anticipated.delete(instance.uid) && (await anticipated);
+    if (frame) return frame;
     const address = `${this.#address(instance)}/frames/${number}`;
     const { data, headers } = await this.#images.load(address, ANY_SYNTAX, signal);
     const type = headers.get("Content-Type") ?? "";

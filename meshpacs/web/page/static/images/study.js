@@ -2,10 +2,10 @@
 
 import { PresentationStates } from "./annotations.js";
 import { items, meaning, ofFrame, referencesIn, text } from "./attributes.js";
-import { gapsIn, split } from "./dimensions.js";
 import { keyOf } from "./frames.js";
 import { namesText, titleAndDay } from "./labels.js";
 import { offer } from "./placing.js";
+import { gapsIn } from "./planes.js";
 import { Thumbnail } from "./thumbnail.js";
 
 const SLICED = ["CT", "MR", "PT"];
@@ -31,6 +31,7 @@ export class Study {
   #list;
   #thumbnails = [];
   #documents = new Map(); // of the series that are split, by SOP Instance UID; null: unreadable
+  #partsOf; // `split`, once it is loaded
   #requested = new Set(); // SOP Instance UIDs
   #notes = []; // {uid, frames, title, isRejection}: the images that key object notes name
 
@@ -73,11 +74,15 @@ export class Study {
     this.#viewer.refresh(this);
   }
 
+  /** The series that the page's address names, such as a new attachment. */
+  get addressed() {
+    return this.series.find(({ uid }) => `#${uid}` === location.hash);
+  }
+
   /** The series that is shown first. */
   get main() {
-    const named = this.series.find(({ uid }) => `#${uid}` === location.hash); // an attachment
     const main = this.contents.series[this.contents.main ?? 0];
-    return named ?? this.series.find(({ instances }) => instances === main.instances);
+    return this.addressed ?? this.series.find(({ instances }) => instances === main.instances);
   }
 
   /** Where an instance or one of its frames is: {series, index}; undefined if it is not listed. */
@@ -134,7 +139,7 @@ export class Study {
     // Late images join once their metadata is here.
     const unreadable = frames.filter((frame) => documentOf(frame) === null);
     const rest = unreadable.length ? [{ names: [["unreadable", ""]], normal: [], frames: unreadable }] : [];
-    return [...split(read), ...rest].map(entry);
+    return [...this.#partsOf(read), ...rest].map(entry);
   }
 
   /** Mark the series that the panes show. */
@@ -177,7 +182,8 @@ export class Study {
   }
 
   async #split(series) {
-    const documents = await this.#read(series);
+    const [documents, { split }] = await Promise.all([this.#read(series), import("./dimensions.js")]);
+    this.#partsOf = split;
     for (const each of documents) this.#documents.set(...each);
     if (documents.size) this.#arrange();
   }

@@ -46,7 +46,9 @@ export class Thumbnail {
 
   /** Load the image, after all that is looked at. */
   load() {
-    if (this.frame && !this.#frames.get(this.frame)) this.#frames.wantLater(this.frame);
+    if (!this.frame) return;
+    if (this.#frames.get(this.frame)) this.show();
+    else this.#frames.wantLater(this.frame);
   }
 
   /** Draw the image if it is loaded. */

@@ -9,6 +9,11 @@ const MOST_COLLECTED = 24;
 const output = () => import("./output.js");
 const attributeList = () => import("./attribute_list.js");
 
+/** Load them while the server can be reached. */
+export function loadModules() {
+  for (const load of [output, attributeList, () => import("./documents.js")]) load().catch(() => {});
+}
+
 export class Tools {
   #viewer;
   #view;
@@ -21,11 +26,6 @@ export class Tools {
     this.#texts = viewer.texts;
     this.#listenToMenus();
     this.#listen();
-  }
-
-  /** Load all modules while the server can be reached. */
-  prepare() {
-    for (const load of [output, attributeList, () => import("./documents.js")]) load().catch(() => {});
   }
 
   /** A page may lack a tool. */

@@ -6,7 +6,6 @@ import { canLink, indexAt, ScrollLinks } from "./linking.js";
 import { Picture } from "./picture.js";
 import { accept } from "./placing.js";
 import { Study } from "./study.js";
-import { Tools } from "./tools.js";
 
 export class Viewer {
   /** The opened study, and then its priors. */
@@ -30,7 +29,7 @@ export class Viewer {
 
   #panes = []; // also the hidden ones, which keep what they show
   #template;
-  #tools;
+  #tools = null; // the first picture does not wait for them
   #isArranged = false; // whether a user has chosen the number of panes
   #isFollowing = false;
   #hanging = 0;
@@ -42,7 +41,7 @@ export class Viewer {
     this.texts = JSON.parse(view.dataset.texts);
     this.frames = new Frames(source);
     this.#template = view.querySelector(".picture").cloneNode(true);
-    this.#tools = new Tools(this);
+    import("./tools.js").then(({ Tools }) => (this.#tools = new Tools(this)).show());
     this.frames.onLoaded((key) => this.#showLoaded(key));
     const uids = view.querySelector(".pictures").dataset.studies.split(",");
     this.#setPanes(uids.length);
@@ -100,7 +99,7 @@ export class Viewer {
     this.active = picture;
     for (const each of this.#panes) each.element.classList.toggle("active", each === picture);
     if (!isOther) return;
-    this.#tools.show();
+    this.#tools?.show();
     for (const each of this.pictures) each.paint();
   }
 
@@ -148,7 +147,7 @@ export class Viewer {
       if (this.hasFirstPicture && study.contents) study.prepare(shown);
     }
     for (const picture of this.pictures) picture.paint();
-    this.#tools.show();
+    this.#tools?.show();
   }
 
   // ------------------------------------------------------------ studies
@@ -198,13 +197,13 @@ export class Viewer {
   async #hang() {
     const [study, ...priors] = this.studies;
     const turn = ++this.#hanging;
-    const images = study.contents && !location.hash ? projectionsOf(study) : [];
+    const images = study.contents && !study.addressed ? projectionsOf(study) : [];
     const isFree = ({ isUsed }) => !isUsed;
     const put = (picture, wanted) => isFree(picture) && this.#suggest(picture, wanted);
     const mayHang = () => !priors.length && !this.#isArranged && this.pictures.every(isFree);
     const own = this.pictures.find((picture) => picture.study === study);
     const isHung = images.length > 1 && this.pictures.some(({ series }) => series?.study === study);
-    if (own && study.contents && !isHung) put(own, { series: study.main, index: images.length ? 0 : undefined });
+    if (own && study.contents && !isHung) put(own, { series: study.main });
     const beside = (prior) => this.pictures.filter((picture) => picture.study === prior && prior.contents);
     for (const prior of priors) {
       const model = [this.active, own].find((picture) => picture?.series?.study === study);
@@ -253,21 +252,23 @@ export class Viewer {
   }
 
   #showLoaded(key) {
+    if (!this.hasFirstPicture) return this.prepareMore();
     for (const study of this.studies) study.showLoaded(key);
-    if (this.active.frame && keyOf(this.active.frame) === key) this.#tools.show();
-    this.prepareMore();
+    if (this.active.frame && keyOf(this.active.frame) === key) this.#tools?.show();
   }
 
   /** Load what else is needed, once the first picture stands or if there will be none. */
   prepareMore() {
     if (this.hasFirstPicture) return;
     this.hasFirstPicture = true;
-    setTimeout(() => {
+    const next = () => {
       this.#afterFirstPicture();
       this.#showChanges();
-      this.#tools.prepare();
+      import("./tools.js").then(({ loadModules }) => loadModules());
       this.onFirstPicture();
-    });
+    };
+    if (document.hidden) setTimeout(next);
+    else requestAnimationFrame(() => setTimeout(next));
   }
 
   // ------------------------------------------------------------ following each other
@@ -278,7 +279,7 @@ export class Viewer {
     if (what === "index" && !this.#isFollowing) this.#follow(picture, this.pictures);
     if (what === "window" && !this.#isFollowing) this.#shareWindow(picture);
     if (what === "drawn") for (const each of this.pictures) each.paint(); // their reference lines
-    if (picture === this.active || what === "look") this.#tools.show();
+    if (picture === this.active || what === "look") this.#tools?.show();
   }
 
   #quietly(change) {

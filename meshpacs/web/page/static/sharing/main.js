@@ -1,6 +1,5 @@
 /** The page that a link opens: says who shares a study, opens it, and shows it. */
 
-import { watch } from "../images/late_images.js";
 import { ImageLoader, request } from "../images/source.js";
 import { Viewer } from "../images/viewer.js";
 import { Channel } from "./channel.js";
@@ -72,6 +71,8 @@ async function show(channel, node) {
   const accepted = { "Accept-Language": language, "Accept-Encoding": "gzip" };
   const send = async (path, { headers, ...options } = {}) =>
     decoded(await channel.request(path, { ...options, headers: { ...headers, ...accepted } }));
+  const get = async (path) => (await request(send, path, "application/json")).json();
+  const opening = get("/contents"); // on its way while the viewer is built
   const images = new ImageLoader(send);
   leaves = new Leaves(
     async (root, index, signal) => (await images.load(`/leaves/${root}/${index}`, "*/*", signal)).data,
@@ -83,9 +84,8 @@ async function show(channel, node) {
   view.hidden = false;
   viewer = new Viewer(view, source);
   const [study] = viewer.studies;
-  const get = async (path) => (await request(send, path, "application/json")).json();
-  const showContents = async () => {
-    const contents = await get("/contents");
+  const showContents = async (loading = get("/contents")) => {
+    const contents = await loading;
     const from = { here: false, clinics: [clinic] };
     source.renew();
     study.update({ ...contents, series: contents.series.map((each) => ({ ...each, ...from })) });
@@ -103,13 +103,14 @@ async function show(channel, node) {
     return showStates();
   };
   try {
-    viewer.onFirstPicture = () => {
+    viewer.onFirstPicture = async () => {
       if (!study.contents) return;
       loadAll();
+      const { watch } = await import("../images/late_images.js");
       // Clinics with a release before 0.4.0 do not count.
       if (study.contents.count) watch(study, async () => (await get("/count")).count, () => showContents().then(loadAll));
     };
-    const contents = await showContents();
+    const contents = await showContents(opening);
     part("actions").hidden = !contents.download;
     part("download").addEventListener("click", () => download(send));
     view.querySelector("[data-tool=keep]").hidden = !contents.marks;
