@@ -119,7 +119,7 @@ def test_a_visitor_has_panes_gets_late_images_and_saves_a_measurement(clinic, op
     open_images(page)
     sides = page.locator("[data-part=side]")
     expect(sides).to_have_text(["PA", "LL"], timeout=WAIT_MS)
-    for key in ("e", "Enter", "ArrowDown", "ArrowRight", "Enter"):
+    for key in ("e", "Enter", *["ArrowDown", "ArrowRight"] * 9, "Enter"):
         page.get_by_label("Picture 2").press(key)
     page.get_by_role("button", name="Ellipse").first.click()
     page.get_by_role("button", name="Save measurements").click()
