@@ -67,7 +67,7 @@ async def test_images_that_came_again_are_listed_with_a_link_to_choose(browser, 
     assert "<h2><bdi>Muster, Anna" in listed
     assert "Muster^Eva" in listed
     count = (await browser.get("/mesh/troubles")).json["troubles"]
-    assert count == before.count('class="dot slow"') + 1
+    assert count == before.count('class="dot slow"') + 2, "the conflict, and the missing backup"
 
 
 async def test_an_ae_is_added_tested_and_removed(browser):
