@@ -18,6 +18,7 @@ from pydicom.uid import (
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.view_json import Json
+from meshpacs.web.page.presentation_states import MANUFACTURER
 
 Item = Mapping[str, Any]
 """A data set or an item of a sequence in the DICOM JSON model. Another clinic may have sent it."""
@@ -126,9 +127,12 @@ def annotations_in(state: Item, is_shown: Callable[[str], bool]) -> Iterator[Jso
 def looks_in(state: Item, is_shown: Callable[[str], bool]) -> Iterator[Json]:
     """How a presentation state shows its images: for each window, and then for all other images."""
     everywhere = _images_of(state)
-    for item in (*_items(state, "SoftcopyVOILUTSequence"), {}):
+    # Saving a measurement must not undo the rotation or the shutter of an older state.
+    own = {"only_window": True} if _text(state, "Manufacturer") == MANUFACTURER else {}
+    windows = _items(state, "SoftcopyVOILUTSequence")
+    for item in windows if own else (*windows, {}):
         if images := [each for each in _references(item, everywhere) if is_shown(each[0])]:
-            yield {"images": images, "attributes": _some(state, LOOK) | _some(item, WINDOW)}
+            yield {"images": images, "attributes": _some(state, LOOK) | _some(item, WINDOW), **own}
 
 
 # ------------------------------------------------------------ images

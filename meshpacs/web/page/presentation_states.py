@@ -80,6 +80,8 @@ GRAPHIC_TYPES = {"circle": "CIRCLE", "ellipse": "ELLIPSE", "point": "POINT"}
 
 LAYER = "MARKS"
 
+MANUFACTURER = "meshpacs"
+
 REQUIRED = (
     "PatientName", "PatientID", "PatientBirthDate", "PatientSex", "StudyInstanceUID", "StudyDate",
     "StudyTime", "ReferringPhysicianName", "StudyID", "AccessionNumber",
@@ -110,9 +112,11 @@ def presentation_states(
     groups: dict[str, tuple[Dataset, dict[str, tuple[Dataset, list[Mark]]]]] = {}
     for image in images:
         drawn = of_image[image.SOPInstanceUID]
-        common = _common(image, drawn[0].frame)
-        _, annotated = groups.setdefault(common.to_json(), (common, {}))
-        annotated[image.SOPInstanceUID] = image, drawn
+        for frame in dict.fromkeys(mark.frame for mark in drawn):  # each can have its own rescale
+            common = _common(image, frame)
+            _, annotated = groups.setdefault(common.to_json(), (common, {}))
+            _, marks = annotated.setdefault(image.SOPInstanceUID, (image, []))
+            marks += [mark for mark in drawn if mark.frame == frame]
     states = []
     for number, (common, annotated) in enumerate(groups.values(), 1):
         state = _presentation_state(common, annotated, number, author.name, now)
@@ -194,7 +198,7 @@ def _presentation_state(
     data.SpecificCharacterSet = "ISO_IR 192"
     data.Modality, data.SeriesNumber = "PR", None
     data.Laterality = None  # type 2C; the series can have annotations on images of both sides
-    data.SeriesDescription, data.Manufacturer = "Marks", "meshpacs"
+    data.SeriesDescription, data.Manufacturer = "Marks", MANUFACTURER
     data.InstanceNumber, data.ContentLabel, data.ContentDescription = number, LAYER, "Marks"
     data.PresentationCreationDate = now.strftime("%Y%m%d")
     data.PresentationCreationTime = now.strftime("%H%M%S")

@@ -141,6 +141,11 @@ def test_echoes_are_stacks_that_scroll_together_and_cut_another_plane(show, tmp_
     series(page).nth(1).drag_to(page.get_by_label("Picture 4"))
     series(page).nth(2).press("1")
     expect(part(page, "place")).to_have_text(texts("1 of 2", "TE 80", "1 of 2", "TE 80"))
+    series(page).nth(0).click()
+    expect(page.get_by_label("Picture 1")).to_be_focused()
+    page.get_by_label("Picture 3").hover()
+    page.mouse.wheel(0, 100)
+    expect(page.get_by_label("Picture 3")).to_be_focused()
 
 
 def test_mammograms_hang_in_their_usual_places_and_orientation(show, tmp_path):
@@ -148,10 +153,14 @@ def test_mammograms_hang_in_their_usual_places_and_orientation(show, tmp_path):
     for side, view, turned in (("L", "MLO", "AF"), ("R", "CC", "AL"), ("R", "MLO", "PF")):
         values = {"ImageLaterality": side, "ViewPosition": view, "PatientOrientation": [*turned]}
         study.add("MG", **values, **pixels(90))
-    study.add("MG", 2, ImageLaterality="L", ViewCodeSequence=code("R-10242", ""), **pixels(90))
+    view = {"ViewCodeSequence": code("R-10242", ""), "PatientOrientation": ["P", "R"]}
+    flipped = study.add("MG", 2, ImageLaterality="L", **view, **pixels(90))
+    images = [item(ReferencedImageSequence=[reference(flipped)])]
+    study.add("PR", 3, ImageHorizontalFlip="Y", ReferencedSeriesSequence=images)
     page = show(study, **PHONE)
+    page.get_by_text("Presentation state").wait_for(state="attached")
     expect(part(page, "side")).to_have_text(["R CC", "L CC", "R MLO", "L MLO"])
-    expect(part(page, "right")).to_have_text(["P", "", "P", "A"])
+    expect(part(page, "right")).to_have_text(["P", "A", "P", "A"])
     expect(part(page, "look").first).to_contain_text("Flipped")
 
 
@@ -165,6 +174,13 @@ def test_radiographs_open_side_by_side_and_a_prior_in_the_same_view(show, tmp_pa
     page.get_by_role("link", name="2020-01-01").click()
     expect(part(page, "look")).to_have_text(texts("^W", "^Lossy"))
     expect(part(page, "side")).to_have_text(["PA", "PA"])
+    for key in ("p", "Enter"):
+        page.get_by_label("Picture 2").press(key)
+    page.get_by_role("link", name="2020-01-01").click()
+    expect(part(page, "side")).to_have_text(["PA", "LL"])
+    expect(page.locator("[data-tool=keep]")).to_be_disabled()
+    page.get_by_role("link", name="This study").press("1")
+    expect(part(page, "side")).to_have_text(texts("PA|LL", "LL"))
 
 
 def test_opening_a_prior_keeps_slice_and_window_and_warns_of_another_patient(show, tmp_path):
@@ -208,6 +224,32 @@ def test_a_report_says_its_state_and_signer_and_that_a_late_one_replaces_it(
     expect(state).to_have_text("VerifiedSigned by \u2068<i>Jo Muster\u2069, 2026-03-04 10:00")
 
 
+def test_the_reports_of_two_people_in_one_series_are_each_below_their_name(show, clinics, tmp_path):
+    study = Study(tmp_path)
+    study.report(1, "Of Eva.")
+    page = show(study)
+    study.report(1, "Of Otto.", PatientName="Muster^Otto", PatientID="otto")
+    clinics[0].import_files(tmp_path)
+    for n, name in enumerate(("Eva", "Otto")):
+        series(page).nth(n).click()
+        expect(part(page, "who")).to_contain_text(name)
+        expect(page.locator(".report li")).to_have_text([f"Finding Of {name}."])
+
+
+def test_cine_goes_past_an_image_that_cannot_be_shown(show, tmp_path):
+    study = Study(tmp_path)
+    uids = study.stack("CT", range(40))
+    page = show(study)
+    unknown = "application/octet-stream; transfer-syntax=1.2.3"
+    page.route(f"**/{uids[2]}/frames/1", lambda route: route.fulfill(content_type=unknown))
+    page.reload()
+    expect(part(page, "missing")).to_have_text("Cannot be shown: image 3")
+    page.keyboard.press("Home")
+    expect(part(page, "slice")).to_have_text("Location 0 mm")
+    page.keyboard.press(" ")
+    page.get_by_text(re.compile(r"Image [123]\d of 40")).wait_for()
+
+
 def test_key_images_are_marked_and_open_beside_their_note(show, tmp_path):
     study = Study(tmp_path)
     uids = study.stack("CT", range(9))
@@ -248,6 +290,11 @@ def test_window_rotation_and_shutter_of_a_presentation_state_apply_until_hidden(
     )  # fmt: skip
     page = show(study)
     expect(part(page, "look")).to_contain_text("W 20 L 10")  # it has no modality LUT
+    for key in ("p", "Enter"):
+        page.keyboard.press(key)
+    page.get_by_role("button", name="Pixel value").first.click()
+    page.get_by_role("button", name="Save measurements").click()
+    page.get_by_text("Annotations: \u2068staff").wait_for()
     assert [part(page, side).text_content() for side in ("top", "left")] == ["R", "A"]
     assert (colour(page, y=-0.3), colour(page, y=0.3)) == ([255] * 3, [0] * 3)
     page.get_by_role("button", name="Annotations").click()

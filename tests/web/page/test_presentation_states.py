@@ -10,6 +10,7 @@ import pytest
 from pydicom.data import get_testdata_file
 
 from meshpacs.web.page.presentation_states import Author, Mark, Window, as_file, presentation_states
+from tests.web.page.viewer_studies import item
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
@@ -164,3 +165,14 @@ def test_a_frame_keeps_its_own_window(frame):
     (state,) = states([frames], mark(frame=frame))
     (window,) = state.SoftcopyVOILUTSequence
     assert window.WindowCenter == 10 * frame
+
+
+def test_frames_with_another_rescale_get_a_state_of_their_own():
+    groups = [
+        item(PixelValueTransformationSequence=[item(RescaleSlope=slope, RescaleIntercept=0)])
+        for slope in (2, 3, 2)
+    ]
+    frames = image("emri_small.dcm", PerFrameFunctionalGroupsSequence=groups)
+    found = states([frames], *(mark(frame=frame) for frame in (1, 2, 3)))
+    counts = [(state.RescaleSlope, len(state.GraphicAnnotationSequence)) for state in found]
+    assert counts == [(2, 2), (3, 1)]

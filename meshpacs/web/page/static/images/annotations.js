@@ -74,7 +74,7 @@ export class PresentationStates {
     for (const { label, creator, day, marks, looks = [] } of states) {
       const maker = [isolate(label), isolate(creator), day].filter(Boolean).join(" · ");
       for (const mark of marks) add(mark.image, { ...mark, maker });
-      for (const { images, attributes } of looks) for (const [image, frames] of images) add(image, { attributes, frames, maker });
+      for (const { images, ...look } of looks) for (const [image, frames] of images) add(image, { ...look, frames, maker });
     }
   }
 
@@ -92,13 +92,14 @@ export class PresentationStates {
 
   /** How the newest state shows a frame: {window, inverted, shutter, mirrored, turns, maker}; null if none does. */
   lookOf(frame, document) {
-    const { attributes, maker } = this.#on(frame).find((part) => part.attributes) ?? {};
-    if (!attributes) return null;
+    const looks = this.#on(frame).filter((part) => part.attributes);
+    if (!looks.length) return null;
+    const { attributes, maker } = looks.find((look) => !look.only_window) ?? looks[0];
     // The state turns first and then mirrors (PS3.3 C.10.6); a picture does it the other way round.
     const mirrored = text(attributes, "00700041") === "Y";
     const turns = ((mirrored ? -1 : 1) * Math.round(number(attributes, "00700042") / 90)) & 3;
     const inverted = { INVERSE: true, IDENTITY: false }[text(attributes, "20500020")];
-    return { window: windowOf(attributes, document), inverted, shutter: shutter(attributes), mirrored, turns, maker };
+    return { window: windowOf(looks[0].attributes, document), inverted, shutter: shutter(attributes), mirrored, turns, maker };
   }
 }
 

@@ -27,8 +27,8 @@ export class Cine {
     const interval = Math.max(number(own, FRAME_TIME_MS) || 1000 / (rate || 15), 10);
     this.#timer = setInterval(() => {
       const next = (picture.index + 1) % picture.stack.length;
-      this.#frames.want(picture, picture.stack, next);
-      if (this.#frames.get(picture.stack[next])) picture.go(next);
+      if (this.#frames.get(picture.stack[next])) picture.go(next); // also past one that cannot be shown
+      else this.#frames.want(picture, picture.stack, next);
     }, interval);
     picture.onChange("look");
   }

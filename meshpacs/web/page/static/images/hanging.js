@@ -33,7 +33,7 @@ export async function named(images, source) {
 /** How a mammogram is mirrored and turned into its usual orientation. */
 export function usualLook({ name, document }) {
   const isOpposite = (i) => OPPOSITES.includes(`${MAMMOGRAMS[name]?.[i]}${values(document, "00200020")[i]?.[0]}`);
-  return { mirrored: isOpposite(0) !== isOpposite(1), turns: isOpposite(1) ? 2 : 0 };
+  return { mirrored: isOpposite(0) !== isOpposite(1), turns: isOpposite(1) ? 2 : 0, isUsual: true };
 }
 
 /** The named images for two or four panes; empty if they have no usual places. A repeated view counts last. */

@@ -37,6 +37,7 @@ export class Input {
     if (!this.#picture.canScroll) return;
     event.preventDefault();
     this.#picture.onChange("active");
+    if (document.activeElement.matches(".picture")) this.#element.focus(); // keys go to the active pane
     if (event.ctrlKey) {
       this.#picture.zoomBy(Math.exp(-event.deltaY / 200));
       return;

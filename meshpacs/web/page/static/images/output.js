@@ -48,7 +48,8 @@ async function pictureFile(picture, texts) {
   const { element } = picture;
   picture.cine.stop();
   await new Promise(requestAnimationFrame); // the labels are those of the drawn image then
-  if (!picture.drawnImage) throw new Error(texts.loading);
+  const state = partOf(element, "state"); // while an image loads, the one before has its number
+  if (!picture.drawnImage || !state.hidden) throw new Error(state.textContent);
   const [left, top, width, height] = boundsOf(picture, element);
   const above = ["who", "side"].flatMap((name) => linesOf(element, name));
   const labels = ["key", "place", "slice", "look"].map((name) => linesOf(element, name).join(" · "));

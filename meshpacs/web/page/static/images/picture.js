@@ -25,7 +25,7 @@ const MARGINS = { top: 74, bottom: 34, from: 420 };
 
 const FIRST_MODE = matchMedia("(pointer: coarse)").matches ? "scroll" : "window";
 
-const PLAIN = { window: null, inverted: false, zoom: 1, pan: [0, 0], mirrored: false, turns: 0 };
+const PLAIN = { window: null, inverted: false, zoom: 1, pan: [0, 0], mirrored: false, turns: 0, isUsual: false };
 const PROGRESS_MS = 200; // between two states of the scroll bar
 
 const outline = ({ frames }) => `${frames.length} ${keyOf(frames[middleOf(frames)])}`;
@@ -384,6 +384,8 @@ export class Picture {
     const { rows, columns, photometric } = loaded.format;
     if (!rows || !columns) return;
     this.presented = this.areStatesShown ? this.study.states.lookOf(frame, loaded.document) : null;
+    // The state already turns a mammogram into its usual orientation.
+    if (this.isUsual && (this.presented?.mirrored || this.presented?.turns)) Object.assign(this, { mirrored: false, turns: 0, isUsual: false });
     const isGrey = loaded.samples === 1 && !loaded.look.palette;
     this.shownWindow = isGrey ? this.#usedWindow : null;
     const inverted = this.inverted !== (this.presented?.inverted ?? photometric === "MONOCHROME1");

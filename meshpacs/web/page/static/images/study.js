@@ -107,7 +107,10 @@ export class Study {
     const focused = this.#thumbnails.find(({ button }) => button === document.activeElement);
     this.#thumbnails = this.series.map((series) => {
       const thumbnail = new Thumbnail(series, frames, texts);
-      thumbnail.button.addEventListener("click", () => this.#viewer.choose({ series }));
+      thumbnail.button.addEventListener("click", ({ detail: clicks }) => {
+        const picture = this.#viewer.choose({ series });
+        if (clicks) picture.element.focus(); // after the mouse, keys are meant for the image
+      });
       offer(thumbnail.button, (pane) => this.#viewer.choose({ series }, pane));
       return thumbnail;
     });
@@ -128,11 +131,16 @@ export class Study {
         position: instance.position,
       })),
     );
-    const entry = ({ names, normal, frames }) => {
+    const entry = ({ names, normal, frames, nth }) => {
       const part = namesText(names, this.#viewer.texts);
-      const key = [series.uid, series.kind, series.clip, part].join();
+      const key = [series.uid, series.kind, series.clip, part, nth].join();
       return { ...series, study: this, key, names, part, normal, frames, gaps: normal.length ? gapsIn(frames) : [] };
     };
+    if (series.kind !== "image") {
+      // A pane shows all documents of an entry below one name.
+      const people = [...new Set(frames.map(({ person }) => person))];
+      return people.map((one, nth) => entry({ names: [], normal: [], frames: frames.filter(({ person }) => person === one), nth }));
+    }
     const documentOf = ({ instance }) => this.#documents.get(instance.uid);
     const read = frames.filter(documentOf).map((frame) => ({ ...frame, document: ofFrame(documentOf(frame), frame.number) }));
     if (!read.length) return [entry({ names: [], normal: needsSplit(series) ? [] : series.normal, frames })];

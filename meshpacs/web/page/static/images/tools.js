@@ -51,7 +51,7 @@ export class Tools {
       images: active.hasImages,
       anything: active.series,
       printable: this.#collected.length || pictures.some((picture) => picture.isPrintable),
-      measurements: pictures.some(({ measurements }) => measurements.marks.length),
+      measurements: this.#viewer.studies.some((study) => this.#marksOn(study).length),
     };
     for (const tool of this.#view.querySelectorAll("[data-needs]")) tool.disabled = !has[tool.dataset.needs];
     const isMeasuring = active.mode in POINTS;
@@ -122,15 +122,18 @@ export class Tools {
     this.#collected = [];
   }
 
+  #marksOn({ uid }) {
+    return this.#viewer.panes.flatMap(({ measurements }) => measurements.marks).filter(({ study }) => study === uid);
+  }
+
   async #saveMeasurements() {
     for (const study of this.#viewer.studies) {
-      const all = this.#viewer.pictures.map(({ measurements }) => measurements);
-      const marks = all.flatMap((each) => each.marks).filter((mark) => mark.study === study.uid);
+      const marks = this.#marksOn(study);
       if (!marks.length) continue;
       await this.#viewer.saveMarks(study, { marks });
-      for (const each of all) each.remove(marks);
+      for (const { measurements } of this.#viewer.panes) measurements.remove(marks);
     }
-    for (const picture of this.#viewer.pictures) picture.showStates(true);
+    for (const picture of this.#viewer.panes) picture.showStates(true);
     return this.#texts.measurements_saved;
   }
 
@@ -175,7 +178,7 @@ export class Tools {
       flip_vertically: (picture) => picture.flip(true),
       clear: (picture) => picture.measurements.clear(),
       play: (picture) => picture.cine.toggle(),
-      annotations: ({ areStatesShown }) => viewer.pictures.forEach((each) => each.showStates(!areStatesShown)),
+      annotations: ({ areStatesShown }) => viewer.panes.forEach((each) => each.showStates(!areStatesShown)),
       link: () => viewer.links.toggle(viewer.pictures),
       link_windows: () => viewer.toggleWindowLink(),
       attributes: async (picture) => (await attributeList()).showAttributes(this.#view, picture, viewer.frames.source, this.#texts),
@@ -185,6 +188,12 @@ export class Tools {
       keep: () => this.#attempt("measurements_not_saved", () => this.#saveMeasurements()),
     };
     for (const [name, action] of Object.entries(actions)) on(this.#tool(name), "click", action);
+    addEventListener("keydown", (event) => {
+      const mayPrint = this.#view.querySelector("[popovertarget=study-menu]:not([hidden])");
+      if (!mayPrint || event.key !== "p" || !(event.ctrlKey || event.metaKey)) return;
+      event.preventDefault();
+      this.#tool("print").click();
+    });
     const select = this.#tool("window");
     on(select, "change", (picture) => picture.setWindow(select.value ? picture.windows[select.value].window : null));
     const done = this.#view.querySelector("[data-part=done]");

@@ -12,6 +12,8 @@ export class Viewer {
   studies = [];
   /** The pictures of the visible panes. */
   pictures = [];
+  /** Also the hidden ones, which keep what they show. */
+  panes = [];
   /** The picture on which the tools work. */
   active = null;
   hasFirstPicture = false;
@@ -27,8 +29,8 @@ export class Viewer {
   /** Called with a study and the body of `POST …/marks`; it returns once the study shows them. */
   saveMarks = async () => {};
 
-  #panes = []; // also the hidden ones, which keep what they show
   #template;
+  #replaced = new Map(); // by picture: {frame, look} of the opened study, whose place a prior has taken
   #tools = null; // the first picture does not wait for them
   #isArranged = false; // whether a user has chosen the number of panes
   #isFollowing = false;
@@ -51,14 +53,14 @@ export class Viewer {
   // ------------------------------------------------------------ panes
 
   #addPane() {
-    const index = this.#panes.length;
+    const index = this.panes.length;
     const element = index ? this.#template.cloneNode(true) : this.view.querySelector(".picture");
     element.setAttribute("aria-label", this.texts.picture.replace("{n}", index + 1));
     if (index) element.autofocus = false;
     const picture = new Picture(element, this);
     accept(element, index);
     picture.onChange = (what) => this.#onChange(picture, what);
-    this.#panes.push(picture);
+    this.panes.push(picture);
     this.active ??= picture;
     Object.assign(picture, { mode: this.active.mode, areStatesShown: this.active.areStatesShown });
   }
@@ -66,11 +68,11 @@ export class Viewer {
   /** Show one, two or four panes, and at least so many. */
   #setPanes(least) {
     const count = least > 2 ? 4 : least;
-    while (this.#panes.length < count) this.#addPane();
-    this.pictures = this.#panes.slice(0, count);
+    while (this.panes.length < count) this.#addPane();
+    this.pictures = this.panes.slice(0, count);
     const grid = this.view.querySelector(".pictures");
     grid.dataset.panes = count;
-    this.#panes.forEach((picture, i) => {
+    this.panes.forEach((picture, i) => {
       if (i < count === picture.element.isConnected) return;
       if (i < count) grid.append(picture.element);
       else picture.element.remove();
@@ -84,20 +86,25 @@ export class Viewer {
   arrange(count) {
     this.#isArranged = true;
     this.#setPanes(count);
-    const all = this.studies[0].series;
-    const at = all.length && all.indexOf(this.studies[0].main);
     for (const picture of this.pictures) {
       picture.isUsed ||= Boolean(picture.series);
-      const isFree = (series) => series.kind !== "other" && !this.pictures.some((each) => each.series === series);
-      const series = !picture.study && [...all.slice(at), ...all.slice(0, at)].find(isFree);
+      const series = !picture.study && this.#freeSeries();
       if (series) this.#open(picture, { series }, true);
     }
+  }
+
+  /** The next series of the opened study that no pane shows. */
+  #freeSeries() {
+    const all = this.studies[0].series;
+    const at = all.length && all.indexOf(this.studies[0].main);
+    const isFree = (series) => series.kind !== "other" && !this.pictures.some((each) => each.series === series);
+    return [...all.slice(at), ...all.slice(0, at)].find(isFree);
   }
 
   activate(picture) {
     const isOther = this.active !== picture;
     this.active = picture;
-    for (const each of this.#panes) each.element.classList.toggle("active", each === picture);
+    for (const each of this.panes) each.element.classList.toggle("active", each === picture);
     if (!isOther) return;
     this.#tools?.show();
     for (const each of this.pictures) each.paint();
@@ -157,30 +164,41 @@ export class Viewer {
     if (pane >= this.pictures.length) this.#setPanes(pane + 1);
     let study = this.studies.find((each) => each.uid === uid);
     if (!study) this.studies.push((study = new Study(this, uid)));
-    this.pictures[pane].wait(study);
-    this.showStudy(study);
+    if (study === this.studies[0] && study.contents) this.choose({ series: this.#freeSeries() ?? study.main }, pane);
+    else {
+      const { series, frame = series?.frames[0], look } = this.pictures[pane];
+      if (series?.study === this.studies[0]) this.#replaced.set(this.pictures[pane], { frame, look });
+      this.pictures[pane].wait(study);
+      this.showStudy(study);
+    }
     return study;
   }
 
-  /** Close a prior. Its panes become empty, and those at the end go away. */
+  /** Close a prior. Its panes show what they did before; empty ones at the end go away. */
   removeStudy(study) {
     this.studies = this.studies.filter((each) => each !== study);
     study.remove();
-    for (const picture of this.#panes) if (picture.study === study) picture.wait(null);
+    for (const picture of this.panes.filter((each) => each.study === study)) {
+      const { frame, look } = this.#replaced.get(picture) ?? {};
+      const wanted = frame && this.studies[0].find(frame.instance.uid, frame.number);
+      this.#replaced.delete(picture);
+      if (wanted) this.#quietly(() => this.#open(picture, { ...wanted, look }, true));
+      else picture.wait(null);
+    }
     this.#setPanes(Math.max(this.pictures.findLastIndex((each) => each.study) + 1, 1));
   }
 
   /** Show a study's newer list of series in its panes. Those that nobody has used yet choose again. */
   showStudy(study) {
     if (!this.studies.includes(study)) return;
-    for (const picture of this.#panes.filter((each) => each.study === study)) {
+    for (const picture of this.panes.filter((each) => each.study === study)) {
       const { frame, series } = picture;
       const sameImage = frame && study.find(frame.instance.uid, frame.number)?.series;
       const same = sameImage ?? study.series.find(({ key }) => key === series?.key);
       if (same) this.#quietly(() => picture.setSeries(same));
       else {
         picture.wait(study);
-        if (study.contents && study === this.studies[0] && picture !== this.#panes[0]) picture.wait(null);
+        if (study.contents && study === this.studies[0] && picture !== this.panes[0]) picture.wait(null);
       }
     }
     this.#showChanges();
@@ -190,7 +208,7 @@ export class Viewer {
 
   /** Draw the pictures of a study again. */
   refresh(study) {
-    for (const picture of this.#panes) if (picture.study === study) picture.refresh();
+    for (const picture of this.panes) if (picture.study === study) picture.refresh();
   }
 
   /** Choose for the panes that nobody has used. */
@@ -203,7 +221,7 @@ export class Viewer {
     const mayHang = () => !priors.length && !this.#isArranged && this.pictures.every(isFree);
     const own = this.pictures.find((picture) => picture.study === study);
     const isHung = images.length > 1 && this.pictures.some(({ series }) => series?.study === study);
-    if (own && study.contents && !isHung) put(own, { series: study.main });
+    if (own && study.contents && (!isHung || (this.hasFirstPicture && !own.series))) put(own, { series: study.main });
     const beside = (prior) => this.pictures.filter((picture) => picture.study === prior && prior.contents);
     for (const prior of priors) {
       const model = [this.active, own].find((picture) => picture?.series?.study === study);
@@ -275,7 +293,7 @@ export class Viewer {
 
   #onChange(picture, what) {
     if (what === "active") this.activate(picture);
-    if (what === "mode") for (const each of this.#panes) each.mode = picture.mode;
+    if (what === "mode") for (const each of this.panes) each.mode = picture.mode;
     if (what === "index" && !this.#isFollowing) this.#follow(picture, this.pictures);
     if (what === "window" && !this.#isFollowing) this.#shareWindow(picture);
     if (what === "drawn") for (const each of this.pictures) each.paint(); // their reference lines

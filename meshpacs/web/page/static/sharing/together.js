@@ -170,7 +170,7 @@ export class Together {
     const { frame, series, window, inverted, zoom, pan, mirrored, turns } = this.#picture;
     const { center, width, shape } = window ?? {};
     return {
-      image: frame?.instance.uid ?? (series ?? this.#viewer.studies[0].main).instances[0].uid,
+      image: frame?.instance.uid ?? (series ?? this.#viewer.studies[0].main).frames[0].instance.uid,
       frame: frame?.number ?? 1,
       window: width ? { center, width, shape } : null, // a table is too long
       inverted,
