@@ -250,8 +250,9 @@ def test_images_disappear_when_their_link_is_revoked(clinic, open_link):
 def test_images_with_a_wrong_signature_are_refused(clinic, open_link):
     def open_with(signature):
         with closing(sqlite3.connect(clinic.archive / "index.sqlite")) as con, con:
-            (signed,) = con.execute("SELECT signed FROM manifests").fetchone()
-            con.execute("UPDATE manifests SET signed = ?", (signed[:-64] + signature,))
+            where = f"WHERE study_uid = '{STUDY}'"
+            (signed,) = con.execute(f"SELECT signed FROM manifests {where}").fetchone()
+            con.execute(f"UPDATE manifests SET signed = ? {where}", (signed[:-64] + signature,))
         page = open_link(share(clinic)["link"])
         open_images(page)
         return page, signed[-64:]
