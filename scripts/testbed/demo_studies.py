@@ -3,20 +3,23 @@
 import warnings
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from importlib.util import find_spec
 from pathlib import Path
 
 import data_store
 import pydicom
 from pydicom.uid import generate_uid
 
-from testbed.head_phantom import head_ct
-
 CLINICS = HARBOUR, HILLSIDE, LAKESIDE, OLD_TOWN, RIVERSIDE = (
     "Harbour Radiology", "Hillside Practice", "Lakeside Hospital", "Old Town Clinic",
     "Riverside Imaging",
 )  # fmt: skip
 
+HEAD = "Generated head" if find_spec("numpy") else "Head"
+"""The phantom needs numpy, which Wine 8 cannot load."""
+
 SAMPLES = {
+    "Head": "693_UNCR",
     "Abdomen, portal venous": "explicit_VR-UN",
     "Liver": "MR-SIEMENS-DICOM-WithOverlays",
     "Shoulder": "MR2_J2KR",
@@ -56,8 +59,8 @@ class DemoStudy:
         return generate_uid(entropy_srcs=[repr(self), what])
 
 
-CURRENT = DemoStudy(HARBOUR, 0, "Müller^Jonas", "19490312", "M", "Generated head")
-PRIOR = DemoStudy(LAKESIDE, 212, "Mueller^Jonas", "19490312", "M", "Generated head")
+CURRENT = DemoStudy(HARBOUR, 0, "Müller^Jonas", "19490312", "M", HEAD)
+PRIOR = DemoStudy(LAKESIDE, 212, "Mueller^Jonas", "19490312", "M", HEAD)
 
 TUMOUR_MM = {CURRENT: 30, PRIOR: 17}
 
@@ -90,7 +93,9 @@ def write_studies(clinic: str, folder: Path) -> None:
     roots = Path(pydicom.__file__).parent / "data", Path(data_store.__file__).parent
     files = {path.stem: path for root in roots for path in root.rglob("*.dcm")}
     for number, study in enumerate(STUDIES):
-        if study.clinic == clinic and study in TUMOUR_MM:
+        if study.clinic == clinic and study.description not in SAMPLES:
+            from testbed.head_phantom import head_ct
+
             for data in head_ct(TUMOUR_MM[study], seed=number):
                 _describe(data, study, number, f"instance {data.InstanceNumber}")
                 data.SeriesDescription = "Phantom, axial"
