@@ -25,7 +25,7 @@ SID_TYPE, PRIVILEGES = 5, 6
 RESTART = UNRESTRICTED = 1
 STOP, SHUTDOWN = 1, 5
 ACCEPT_STOP_AND_SHUTDOWN = 0x5
-DOES_NOT_EXIST, OWN_ERROR = 1060, 1066
+INVALID_LEVEL, DOES_NOT_EXIST, OWN_ERROR = 124, 1060, 1066
 EXTENDED_LIMITS, KILL_ON_JOB_CLOSE = 9, 0x2000
 
 RESTART_MS = 5_000
@@ -149,12 +149,16 @@ def install(line: str) -> None:
         for option, value in (
             (DESCRIPTION, LPCWSTR("Stores this clinic's DICOM studies, and serves them.")),
             (FAILURE_ACTIONS, _FailureActions(86_400, None, None, 1, addressof(restart))),
-            (DELAYED_START, BOOL(1)),  # at boot, disks and network are not ready, and all is slow
             (FAILURE_ACTIONS_FLAG, BOOL(1)),  # also after an error that the service reports
             (SID_TYPE, DWORD(UNRESTRICTED)),  # ACLs then name the service, whatever its account
             (PRIVILEGES, LPVOID(addressof(privileges))),  # only the one that every user has
         ):
             _set_option(service, option, byref(value))
+        try:  # at boot, disks and network are not ready, and all is slow
+            _set_option(service, DELAYED_START, byref(BOOL(1)))
+        except OSError as error:
+            if error.winerror != INVALID_LEVEL:  # Wine lacks this option
+                raise
 
 
 def start() -> None:

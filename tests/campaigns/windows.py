@@ -31,9 +31,6 @@ CORE_TESTS = (
     "tests/archive/test_erased_instances.py",
 )  # fmt: skip
 
-CONTROL, DELAY = r"HKLM\System\CurrentControlSet\Control", "45000"
-"""Where Wine reads the milliseconds after which delayed services start."""
-
 HOLD_OPEN = "import sys, time; f = open(sys.argv[1]); print(flush=True); time.sleep(2)"
 MAKE_PRIVATE = (
     "import pathlib, sys; from meshpacs.common.disk import keep_private; "
@@ -193,10 +190,8 @@ class Clinic:
         before = self.running
         self.program("taskkill", "/F", "/PID", str(self.ask("service", "status")["pid"]))
         until("the node ends too", lambda: "No node is" in self.command("status", codes=[0, 1, 2]))
-        self.program("reg", "add", CONTROL, "/v", "AutoStartDelay", "/t", "REG_DWORD", "/d", DELAY)
         self.computer.switch_off()
         self.computer.boot()
-        self.check(self.state() == "inactive", "The service has started without a delay.")
         self.wait_new_node(before)
         self.check_study(OURS, "after a boot")
 
