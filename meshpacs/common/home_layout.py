@@ -186,7 +186,11 @@ class HomeLayout:
     moves_file = HomeFile("moves.json", "series that were moved to other studies", KEPT, FAILS)
 
     # ------------------------------------------------------------ workflow
-    scheduled = HomeFile("scheduled/", "worklist entries of staff", YES, FAILS, patients=True)
+    scheduled = HomeFile("scheduled/", "worklist entries", YES, FAILS, patients=True)
+    practice = HomeFile(
+        "practice.sqlite", "orders and waiting messages of practice software", YES, ANEW,
+        patients=True,
+    )  # fmt: skip
     performed_steps = HomeFile(
         "performed-steps.sqlite", "steps reported by MPPS", YES, ANEW, patients=True
     )

@@ -349,7 +349,17 @@ MAX_WORKLIST_STEPS = 10_000
 """Scheduled steps in a worklist folder, and in one answer. A large hospital schedules 2,000 a
 day."""
 MAX_SCHEDULED_ENTRIES = 5_000
-"""Entries that staff have made. The others of `MAX_WORKLIST_STEPS` are left for files."""
+"""Entries of staff and of orders. The others of `MAX_WORKLIST_STEPS` are left for files."""
+MAX_HL7_MESSAGE_BYTES = 16 * MIB
+"""One HL7 message, which is enough for a PDF of 11 MiB."""
+MAX_HL7_DELIMITERS = 50_000
+"""Delimiters in one HL7 message: each costs the parser an object. An order has 300."""
+MAX_HL7_LINES = 300_000
+"""Lines in one HL7 message. Base64 may be wrapped after 64 characters."""
+MAX_REFUSED_MESSAGES = 1_000
+"""Refused messages of practice software that wait for staff. Further ones are only refused."""
+MAX_REFUSED_BYTES = 256 * MIB
+"""The size of all of them."""
 MAX_PREFETCH_ARRIVALS = 10_000
 """New studies of one day whose priors are prefetched."""
 PREFETCH_PRIORS, MAX_PREFETCH_PRIORS = 3, 20

@@ -123,6 +123,7 @@ from meshpacs.node.storage_commitment import CommitmentCheck, CommitmentStore
 from meshpacs.node.study_state.losses import LostStudies, still_lost
 from meshpacs.node.study_state.states import StudyStates
 from meshpacs.node.worklist.mpps_store import PerformedSteps
+from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.node.worklist.work_items import WorkItems
 from meshpacs.transcoding.worker_pool import DecoderPool, Transcoder
 
@@ -216,6 +217,7 @@ class NodeParts:
         )
         self.retrievals = Retrievals(self.finder, self.gate, self._fetcher)
         self.performed_steps = PerformedSteps(context, notes, self.audit, self.gate.wait_hidden)
+        self.practice_store = PracticeStore(context)
         self.reviews = Reviews(context, self.gate, self.audit, lambda: network.nursery)
         self._sources = MemberSources(self.gate, archive, manifests, self._exchange.catch_up)
         self._bulk_server = BulkServer(
@@ -236,8 +238,9 @@ class NodeParts:
         self.holds = LegalHolds(context, exchange, audit)
         self._retention = Retention(context, ownership)
         traces = PatientTraces(
-            context, self.patients, ownership, exchange.store, self.performed_steps
-        )
+            context, self.patients, ownership, exchange.store, self.performed_steps,
+            self.practice_store,
+        )  # fmt: skip
         self.erasure_list = ErasureList(context, exchange, ownership)
         self.erasures = erasures = Erasures(
             context,
@@ -451,7 +454,7 @@ class NodeParts:
             self.corrections, self.handovers, self.rejections,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             self.image_checks, self.image_repair, self.access_changes, self._restored,
-            self.backup_schedule, self.activity, self.monitor,
+            self.backup_schedule, self.activity, self.monitor, self.practice_store,
         ):  # fmt: skip
             yield part.worker
         yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)

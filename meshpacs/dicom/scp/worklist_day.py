@@ -15,7 +15,7 @@ from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, first_text, stripp
 from meshpacs.dataset.dates import parse_da
 from meshpacs.dicom.scp import worklist_files
 from meshpacs.dicom.scp.modality_worklist import STEP_STATUS, Worklist, with_timeout
-from meshpacs.dicom.scp.worklist_entries import Entry, entry_of, json_entry
+from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, entry_of, json_entry
 from meshpacs.node.patients.person import PERSON_TAGS, study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timelines, has_only_attachments
 from meshpacs.node.patients.views import Relation
@@ -218,7 +218,7 @@ def _without_entry(step: PerformedStep) -> Examination:
         patient.patient_name, patient.number, patient.birth_date, step.sex, step.start_date,
         step.start_time, step.modality, step.station, step.description, order.accession,
     )  # fmt: skip
-    record = worklist_files.json_record(json_entry(entry, order.study_uid))
+    record = worklist_files.json_record(json_entry(entry, Identifiers(order.study_uid)))
     return Examination(
         worklist_files.Step(Path(), record), Progress(step.state, (step,)), has_entry=False
     )

@@ -1,4 +1,4 @@
-"""The entries of the modality worklist that staff add, change and cancel.
+"""The entries of the modality worklist that staff and practice software add, change and cancel.
 
 Each is a JSON file, as in the worklist's folder. They have a folder of their own in the home,
 because the other one may be a share that belongs to a RIS. The functions block, and also work while
@@ -9,6 +9,7 @@ import json
 import re
 import secrets
 import uuid
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
@@ -18,21 +19,21 @@ from meshpacs.common.disk import remove_file, write_secret
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_SCHEDULED_ENTRIES
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Frozen, asdict, replace
 from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.uids import new_uid
 from meshpacs.dicom.ae_registry import read_ae_registry
 from meshpacs.dicom.scp.worklist_files import (
     STEP_ID,
-    STUDY_UID,
     Step,
     read_steps,
     tag_of,
 )
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
+from meshpacs.node.patients.person import are_same_at_one_issuer
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.worklist.entry_files import changing, remove_entry
+from meshpacs.node.worklist.entry_files import EntryFile, changing, entry_files, remove_entry
 from meshpacs.query.typed_patient import check_characters, read_birth_date, read_name, read_sex
 from meshpacs.typed.days import read_day
 from meshpacs.typed.modalities import read_modality
@@ -44,6 +45,7 @@ KEPT_DAYS = 30
 OF_ENTRY = {
     "patient_name": "PatientName", "patient_id": "PatientID", "birth_date": "PatientBirthDate",
     "sex": "PatientSex", "accession": "AccessionNumber", "referrer": "ReferringPhysicianName",
+    "issuer": "IssuerOfPatientID",
 }  # fmt: skip
 OF_STEP = {
     "date": "ScheduledProcedureStepStartDate", "time": "ScheduledProcedureStepStartTime",
@@ -51,6 +53,13 @@ OF_STEP = {
     "description": "ScheduledProcedureStepDescription",
 }  # fmt: skip
 """The attribute of each field of `Entry`."""
+
+OF_ORDER = {
+    "study_uid": "StudyInstanceUID", "procedure_id": "RequestedProcedureID",
+    "placer": "PlacerOrderNumberImagingServiceRequest",
+    "filler": "FillerOrderNumberImagingServiceRequest",
+}  # fmt: skip
+"""The attribute of each field of `Identifiers` outside of the step."""
 
 
 class Entry(Frozen):
@@ -70,47 +79,85 @@ class Entry(Frozen):
     accession: str = ""
     """The accession number, which identifies the entry in commands; empty: a new one."""
     referrer: str = ""
+    issuer: str = ""
+    """The Issuer of Patient ID that practice software has sent; empty: this clinic."""
 
     @property
     def patient(self) -> StudyPatient:
-        return StudyPatient(self.patient_id, "", self.patient_name, self.birth_date)
+        return StudyPatient(self.patient_id, self.issuer, self.patient_name, self.birth_date)
+
+
+class Identifiers(Frozen):
+    """The identifiers of an entry that staff do not type, and that stay when it is changed."""
+
+    study_uid: str = ""
+    step_id: str = ""
+    procedure_id: str = ""
+    placer: str = ""
+    filler: str = ""
+
+
+class InvalidValue(LocalFault):
+    """A value of an entry cannot be used. `field` is its name in `Entry` or `Identifiers`."""
+
+    def __init__(self, field: str, fault: LocalFault) -> None:
+        super().__init__(fault.what, fault.mend)
+        self.field = field
 
 
 def entry_of(step: Step) -> Entry:
     """The entry for a step from any file of the worklist."""
-
-    def read(record: Record, keywords: dict[str, str]) -> dict[str, str]:
-        return {
-            name: first_text(record, tag_of(each) or 0).strip() for name, each in keywords.items()
-        }
-
-    entry = Entry(**read(step.record, OF_ENTRY), **read(step.item, OF_STEP))
-    requested = read(step.record, {"text": "RequestedProcedureDescription"})["text"]
+    entry = Entry(**_values(step.record, OF_ENTRY), **_values(step.item, OF_STEP))
+    requested = _values(step.record, {"text": "RequestedProcedureDescription"})["text"]
     return replace(entry, description=entry.description or requested)
 
 
+def _values(record: Record, keywords: dict[str, str]) -> dict[str, str]:
+    return {name: first_text(record, tag_of(each) or 0).strip() for name, each in keywords.items()}
+
+
+def _identifiers_of(step: Step) -> Identifiers:
+    values = _values(step.record, OF_ORDER)
+    if values["procedure_id"] == entry_of(step).accession:  # made up, and follows that number
+        del values["procedure_id"]
+    return Identifiers(step_id=first_text(step.item, STEP_ID), **values)
+
+
+def read_entry(file: Path) -> Step | None:
+    """The entry in a file, if there is one. `Worklist` reports files that cannot be used."""
+    with suppress(OSError, LocalFault, IndexError):
+        return read_steps(file, "ISO_IR 192")[0][0]
+    return None
+
+
 def read_entries(home: Home) -> list[Step]:
-    """The entries that staff have made. `Worklist` reports files that cannot be used."""
-    steps: list[Step] = []
-    for file in sorted(home.scheduled.glob("*.json")):
-        with suppress(OSError, LocalFault):
-            steps += read_steps(file, "ISO_IR 192")[0]
-    return steps
+    """The entries of staff and of orders."""
+    return [*filter(None, map(read_entry, sorted(home.scheduled.glob("*.json"))))]
 
 
 def find_entry(home: Home, name: str) -> Step:
     """The entry with this accession number, or with this name of its file.
 
     Raises:
-        LocalFault: there is no such entry.
+        LocalFault: there is no such entry, or there are several.
     """
-    for step in read_entries(home):
-        if name.strip().casefold() in (step.file.stem, entry_of(step).accession.casefold()):
-            return step
-    raise LocalFault(
-        "There is no such entry.",
-        "It was cancelled, or it is in a file of the worklist folder, and must be changed there.",
-    )
+    found = [
+        step
+        for step in read_entries(home)
+        if name.strip().casefold() in (step.file.stem, entry_of(step).accession.casefold())
+    ]
+    if len(found) > 1:
+        raise LocalFault(
+            "Several entries have this accession number.",
+            "Choose the examination on the page, under Scheduled.",
+        )
+    if not found:
+        raise LocalFault(
+            "There is no such entry.",
+            "It was cancelled, or it is in a file of the worklist folder, and must be changed "
+            "there.",
+        )
+    return found[0]
 
 
 def save_entry(home: Home, typed: Entry, instead_of: str = "") -> Entry:
@@ -119,35 +166,77 @@ def save_entry(home: Home, typed: Entry, instead_of: str = "") -> Entry:
     Raises:
         LocalFault: a value is missing or invalid, or there are too many entries.
     """
-    now = datetime.now(UTC).astimezone()
-    entry = checked_entry(typed, now)
+    entry = checked_entry(typed, datetime.now(UTC).astimezone())
     if set(entry.station) & {*",;"} and entry.station not in _titles(home):
         raise LocalFault(
             "{station!r} is a list, but an entry has one station.",
             "Name one, or none.",
         ).format(station=entry.station)
     with changing(home):
-        old = find_entry(home, instead_of) if instead_of else None
-        others = [step for step in read_entries(home) if old is None or step.file != old.file]
-        if old is None:
-            others = _without_old(others, now.date())
-        taken = {entry_of(step).accession.casefold() for step in others}
-        if old is not None and not entry.accession:
-            entry = replace(entry, accession=entry_of(old).accession)
-        if entry.accession.casefold() in taken - {""}:
-            raise LocalFault(
+        name = find_entry(home, instead_of).file.stem if instead_of else uuid.uuid4().hex
+        return _save(home, name, entry, None)[0]
+
+
+def save_ordered(home: Home, name: str, sent: Entry, order: Identifiers) -> tuple[Entry, str]:
+    """Add or replace the entry of an order. Returns it as it is stored, and its study's UID.
+
+    Raises:
+        LocalFault: as `save_entry`.
+    """
+    entry = checked_entry(sent, datetime.now(UTC).astimezone())
+    with changing(home):
+        return _save(home, name, entry, order)
+
+
+def update_entry(home: Home, file: Path, change: Callable[[Entry], Entry]) -> None:
+    """Give an entry the checked, new data of the same person. Its study stays the same."""
+    with changing(home):
+        if (old := read_entry(file)) and (entry := change(entry_of(old))) != entry_of(old):
+            _write(file, entry, _identifiers_of(old))
+            record_change(home.folder, f"changed worklist entry {entry.accession}")
+
+
+def _save(home: Home, name: str, entry: Entry, order: Identifiers | None) -> tuple[Entry, str]:
+    file, now = home.scheduled / f"{name}.json", datetime.now(UTC).astimezone()
+    others = [each for each in entry_files(home) if each.file.name != file.name]
+    identifiers = Identifiers(new_uid())
+    if old := read_entry(file):
+        was, had = entry_of(old), _identifiers_of(old)
+        entry = replace(entry, accession=entry.accession or was.accession)
+        if was.patient_id == entry.patient_id:
+            entry, identifiers = replace(entry, issuer=entry.issuer or was.issuer), had
+        else:
+            # Images may have been made already: another patient's must not join their study.
+            # Performed steps refer to the step's ID.
+            identifiers = replace(identifiers, step_id=had.step_id)
+    else:
+        others = _without_old(others, now.date())
+    if order:
+        identifiers = replace(identifiers, **{k: v for k, v in asdict(order).items() if v})
+    _check_unique(entry, identifiers, others)
+    taken = {each.accession for each in others} if not entry.accession else set()
+    while not entry.accession or entry.accession in taken:
+        entry = replace(entry, accession=f"{now:%y%m%d}{secrets.randbelow(10**5):05}")
+    _write(file, entry, identifiers)
+    record_change(home.folder, f"{'changed' if old else 'added'} worklist entry {entry.accession}")
+    return entry, identifiers.study_uid
+
+
+def _check_unique(entry: Entry, identifiers: Identifiers, others: list[EntryFile]) -> None:
+    """Only the ordered examinations of one patient may share a study or an accession number."""
+    is_ordered, accession = identifiers.placer or identifiers.filler, entry.accession.casefold()
+    for other in others:
+        if accession and other.accession.casefold() == accession:
+            field = "accession"
+            fault = LocalFault(
                 "Another entry has this accession number.", "Leave it empty for a new one."
             )
-        while not entry.accession or entry.accession in taken:
-            entry = replace(entry, accession=f"{now:%y%m%d}{secrets.randbelow(10**5):05}")
-        # Images may have been made already: another patient's must not join their study.
-        same_patient = old is not None and entry_of(old).patient_id == entry.patient_id
-        study_uid = first_text(old.record, STUDY_UID) if old and same_patient else new_uid()
-        file = old.file if old else home.scheduled / f"{uuid.uuid4().hex}.json"
-        # Performed steps refer to this ID, which would otherwise follow the accession number.
-        _write(file, entry, study_uid, first_text(old.item, STEP_ID) if old else "")
-    record_change(home.folder, f"{'changed' if old else 'added'} worklist entry {entry.accession}")
-    return entry
+        elif other.study_uid == identifiers.study_uid:
+            field, fault = "study_uid", LocalFault("Another patient has this Study Instance UID.")
+        else:
+            continue
+        if not (is_ordered and are_same_at_one_issuer(other.patient, entry.patient)):
+            raise InvalidValue(field, fault)
 
 
 def cancel_entry(home: Home, name: str) -> Entry:
@@ -162,14 +251,14 @@ def cancel_entry(home: Home, name: str) -> Entry:
     return entry
 
 
-def _without_old(steps: list[Step], today: date) -> list[Step]:
+def _without_old(entries: list[EntryFile], today: date) -> list[EntryFile]:
     """Remove entries older than `KEPT_DAYS`; return the others if one more can be added."""
     oldest, kept = f"{today - timedelta(days=KEPT_DAYS):%Y%m%d}", []
-    for step in steps:
-        if entry_of(step).date < oldest:
-            remove_file(step.file, missing_ok=True)
+    for each in entries:
+        if each.date < oldest:
+            remove_file(each.file, missing_ok=True)
         else:
-            kept.append(step)
+            kept.append(each)
     if len(kept) >= MAX_SCHEDULED_ENTRIES:
         raise LocalFault("The worklist has {n} entries.", "Cancel those that are done.").format(
             n=len(kept)
@@ -181,52 +270,76 @@ def _titles(home: Home) -> set[str]:
     return {each.title for each in read_ae_registry(home.ae_registry_file)}
 
 
-def _write(file: Path, entry: Entry, study_uid: str, step_id: str) -> None:
-    document = json_entry(entry, study_uid, step_id)
+def _write(file: Path, entry: Entry, identifiers: Identifiers) -> None:
+    document = json_entry(entry, identifiers)
     write_secret(file, json.dumps(document, ensure_ascii=False, indent=1).encode())
 
 
-def json_entry(entry: Entry, study_uid: str, step_id: str = "") -> dict[str, object]:
+def json_entry(entry: Entry, identifiers: Identifiers) -> dict[str, object]:
     """An entry as a file of the worklist has it."""
 
-    def values(keywords: dict[str, str]) -> dict[str, str]:
-        return {keyword: getattr(entry, name) for name, keyword in keywords.items()}
+    def values(of: object, keywords: dict[str, str]) -> dict[str, str]:
+        return {keyword: getattr(of, name) for name, keyword in keywords.items()}
 
+    step = values(entry, OF_STEP) | {"ScheduledProcedureStepID": identifiers.step_id}
     return {
-        **values(OF_ENTRY),
-        "StudyInstanceUID": study_uid,
+        **values(entry, OF_ENTRY),
+        **values(identifiers, OF_ORDER),
         "RequestedProcedureDescription": entry.description,
-        "ScheduledProcedureStepSequence": [values(OF_STEP) | {"ScheduledProcedureStepID": step_id}],
+        "ScheduledProcedureStepSequence": [step],
     }
 
 
 def checked_entry(typed: Entry, now: datetime) -> Entry:
-    """Convert a typed entry to DICOM values, with what PS3.4 table K.6-1 requires."""
-    modality, station = read_modality(typed.modality), typed.station.strip()
-    day = read_day(typed.date.strip() or "today", now.date(), ahead=True)
-    referrer = typed.referrer.strip()
-    if station and not is_ae_title(station):
-        raise LocalFault("{station!r} is no AE title.", AE_TITLE_RULE).format(station=station)
-    entry = Entry(
-        patient_name=read_name(typed.patient_name),
-        patient_id=_text(typed.patient_id, phrase("Patient ID"), 64),
-        birth_date=read_birth_date(typed.birth_date, now.date()),
-        sex=read_sex(typed.sex),
-        date=f"{day:%Y%m%d}",
-        time=read_time(typed.time.strip() or f"{now:%H%M}").replace(":", "").ljust(6, "0"),
-        modality=modality,
-        station=station,
-        description=_text(typed.description, phrase("description"), 64),
-        accession=typed.accession.strip()
-        and _text(typed.accession, phrase("accession number"), 16),
-        referrer=referrer
-        and _text(re.sub(r"\s*,\s*", "^", referrer, count=1), phrase("referrer"), 64),
-    )
-    if entry.date < f"{now - timedelta(days=KEPT_DAYS):%Y%m%d}":
+    """Convert a typed entry to DICOM values, with what PS3.4 table K.6-1 requires.
+
+    Raises:
+        InvalidValue: a value is missing or invalid.
+    """
+    return Entry(**{name: checked_value(name, text, now) for name, text in asdict(typed).items()})
+
+
+def checked_value(field: str, typed: str, now: datetime) -> str:
+    """`checked_entry` for one field."""
+    text = typed.strip()
+    readers: dict[str, Callable[[], str]] = {
+        "patient_name": lambda: read_name(text),
+        "patient_id": lambda: _text(text, phrase("Patient ID"), 64),
+        "birth_date": lambda: read_birth_date(text, now.date()),
+        "sex": lambda: read_sex(text),
+        "date": lambda: _day(text or "today", now.date()),
+        "time": lambda: read_time(text or f"{now:%H%M}").replace(":", "").ljust(6, "0"),
+        "modality": lambda: read_modality(text),
+        "station": lambda: text and _station(text),
+        "description": lambda: _text(text, phrase("description"), 64),
+        "accession": lambda: text and _text(text, phrase("accession number"), 16),
+        "referrer": lambda: text and _referrer(text),
+        "issuer": lambda: text and _text(text, "Issuer of Patient ID", 64),
+    }
+    try:
+        return readers[field]()
+    except LocalFault as fault:
+        raise InvalidValue(field, fault) from fault
+
+
+def _day(typed: str, today: date) -> str:
+    day = read_day(typed, today, ahead=True)
+    if day < today - timedelta(days=KEPT_DAYS):
         raise LocalFault("The date is more than {days} days ago.", "Check its year.").format(
             days=KEPT_DAYS
         )
-    return entry
+    return f"{day:%Y%m%d}"
+
+
+def _station(title: str) -> str:
+    if not is_ae_title(title):
+        raise LocalFault("{station!r} is no AE title.", AE_TITLE_RULE).format(station=title)
+    return title
+
+
+def _referrer(typed: str) -> str:
+    name = typed if "^" in typed else re.sub(r"\s*,\s*", "^", typed, count=1)
+    return _text(name, phrase("referrer"), 64)
 
 
 def _text(typed: str, what: str, most: int) -> str:

@@ -23,6 +23,7 @@ from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.node.worklist.entry_files import EntryFile, entry_files, remove_entry
 from meshpacs.node.worklist.mpps_status import PerformedStep
 from meshpacs.node.worklist.mpps_store import PerformedSteps
+from meshpacs.node.worklist.practice_store import PracticeStore
 
 
 class Traces(Frozen):
@@ -32,6 +33,8 @@ class Traces(Frozen):
     decisions: frozenset[PatientLink] = frozenset()
     entries: tuple[EntryFile, ...] = ()
     steps: frozenset[PerformedStep] = frozenset()
+    messages: frozenset[str] = frozenset()
+    """Rows of the `PracticeStore`."""
 
 
 class PatientTraces(Component):
@@ -42,6 +45,7 @@ class PatientTraces(Component):
     _ownership: Ownership
     _store: NoteStore
     _performed: PerformedSteps
+    _practice: PracticeStore
 
     async def find(self, plan: ErasurePlan, others: Collection[ErasurePlan] = ()) -> Traces:
         """The decisions and entries that name the patients of a study, and which of them go.
@@ -50,7 +54,8 @@ class PatientTraces(Component):
         """
         links, read = self._patients.decisions, self._context.executor.read
         entries = await trio.to_thread.run_sync(entry_files, self._context.home)
-        if not (entries or links.all() or links.rejected() or self._performed.may_have_steps):
+        has_stores = self._performed.may_have_steps or self._practice.is_used
+        if not (entries or links.all() or links.rejected() or has_stores):
             return Traces(TracesView())
         is_gone = partial(self._is_gone, {each.study_uid: each for each in (*others, plan)})
         today = f"{datetime.now(UTC).astimezone():%Y%m%d}"
@@ -58,6 +63,7 @@ class PatientTraces(Component):
         decisions: dict[PatientLink, bool] = {}
         removed = {each: is_whole for each in entries if each.study_uid == plan.study_uid}
         steps = {*await self._performed.of_studies([plan.study_uid] if is_whole else [])}
+        messages = await self._practice.names_of_study(plan.study_uid) if is_whole else set()
         for person in await self._patients.people_in(plan.study_uid):
             naming = links.with_name_of(person.patient)
             own = [each for each in entries if are_same_at_one_issuer(each.patient, person.patient)]
@@ -67,11 +73,13 @@ class PatientTraces(Component):
                 if are_same_at_one_issuer(each.patient, person.patient)
                 and (each.state.final or each.start_date < today)
             ]
-            if not (naming or own or performed):
+            sent = await self._practice.names_of_patient(person.patient, today)
+            if not (naming or own or performed or sent):
                 continue
             uids = await self._patients.all_study_uids(person) if is_whole else None
             is_last = uids is not None and await read(partial(all, map(is_gone, uids)))
             steps.update(performed if is_last else ())
+            messages.update(sent if is_last else ())
             decisions |= {each: is_last or decisions.get(each, False) for each in naming}
             removed |= {e: removed.get(e, False) or (is_last and e.date < today) for e in own}
         view = TracesView(
@@ -85,6 +93,7 @@ class PatientTraces(Component):
             frozenset(filter(decisions.get, decisions)),
             tuple(filter(removed.get, removed)),
             frozenset(steps),
+            frozenset(messages),
         )
 
     def _is_gone(self, plans: Mapping[str, ErasurePlan], study_uid: str) -> bool:
@@ -101,6 +110,7 @@ class PatientTraces(Component):
         if traces.decisions:
             await self._patients.remove_names(traces.decisions)
         await self._performed.remove(traces.steps)
+        await self._practice.remove(traces.messages)
         for each in traces.entries:
             home = self._context.home
             await trio.to_thread.run_sync(remove_entry, home, each.file, each.accession)

@@ -1,15 +1,18 @@
-"""The folder of the worklist entries that staff have made. The functions block.
+"""The folder of the worklist entries of staff and of orders. The functions block.
 
 `dicom/scp/worklist_entries.py` writes them, and reads them as DICOM.
 """
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import lru_cache
 from pathlib import Path
 
 import msgspec
 
 from meshpacs.common.disk import disk_faults, locked, make_folder, remove_file, sync_folder
+from meshpacs.common.limits import MAX_SCHEDULED_ENTRIES
 from meshpacs.common.structs import Frozen
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
@@ -29,14 +32,23 @@ class EntryFile(Frozen):
 def entry_files(home: Home) -> list[EntryFile]:
     """All entries. The worklist reports files that cannot be used."""
     found = []
-    for file in sorted(home.scheduled.glob("*.json")):
-        with suppress(OSError, msgspec.DecodeError, LookupError, TypeError):
-            at = msgspec.json.decode(file.read_bytes())
-            patient = StudyPatient(at["PatientID"], "", at["PatientName"], at["PatientBirthDate"])
-            date = at["ScheduledProcedureStepSequence"][0]["ScheduledProcedureStepStartDate"]
-            uid = at["StudyInstanceUID"]
-            found.append(EntryFile(file, patient, at["AccessionNumber"], uid, date))
+    with suppress(OSError), os.scandir(home.scheduled) as files:
+        for file in sorted(files, key=lambda each: each.name):
+            if file.name.endswith(".json"):
+                with suppress(OSError, ValueError, msgspec.DecodeError, LookupError, TypeError):
+                    at = file.stat()
+                    found.append(_read(file.path, (file.inode(), at.st_mtime_ns, at.st_size)))
     return found
+
+
+@lru_cache(maxsize=2 * MAX_SCHEDULED_ENTRIES)
+def _read(path: str, _version: object) -> EntryFile:
+    """Read an entry once for each version of its file, as each new one is compared with all."""
+    at = msgspec.json.decode(Path(path).read_bytes())
+    number, issuer = at["PatientID"], at.get("IssuerOfPatientID", "")
+    patient = StudyPatient(number, issuer, at["PatientName"], at["PatientBirthDate"])
+    date = at["ScheduledProcedureStepSequence"][0]["ScheduledProcedureStepStartDate"]
+    return EntryFile(Path(path), patient, at["AccessionNumber"], at["StudyInstanceUID"], date)
 
 
 @contextmanager

@@ -1,0 +1,306 @@
+"""`PracticeStore`: the orders, refused messages and proposals that came from practice software.
+
+`meshpacs/practice_software/` fills it. It is part of the node so that erasures reach it. The first
+message creates the file, and each row has a time at which it expires.
+"""
+
+from collections.abc import Awaitable, Callable, Collection
+from datetime import UTC, datetime
+from hashlib import sha256
+from sqlite3 import Connection
+from typing import Any, TypeVar
+
+import msgspec
+
+from meshpacs.common import limits
+from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.ids import SECOND
+from meshpacs.common.phrases import from_stored, joined, to_stored
+from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.common.workers import Worker
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.sqlite_store import SqliteStore
+from meshpacs.node.patients.person import are_same_at_one_issuer
+from meshpacs.node.patients.views import StudyPatient
+
+T = TypeVar("T")
+
+DAY_S = 24 * 3600
+
+KEPT_S = 90 * DAY_S
+"""Seconds for which proposals and the digests of messages are kept, and orders after their date."""
+
+REFUSED_S = 30 * DAY_S
+"""Seconds for which a refused message waits."""
+
+SCHEMA = """
+CREATE TABLE IF NOT EXISTS orders (
+    name TEXT PRIMARY KEY, expires_s REAL, document BLOB,
+    placer TEXT, filler TEXT, accession TEXT, study_uid TEXT, patient_id TEXT
+);
+CREATE INDEX IF NOT EXISTS by_placer ON orders (placer);
+CREATE INDEX IF NOT EXISTS by_filler ON orders (filler);
+CREATE INDEX IF NOT EXISTS by_accession ON orders (accession);
+CREATE INDEX IF NOT EXISTS by_study ON orders (study_uid);
+CREATE INDEX IF NOT EXISTS by_patient ON orders (patient_id);
+CREATE TABLE IF NOT EXISTS refused (
+    name TEXT PRIMARY KEY, expires_s REAL, document BLOB, data BLOB
+);
+CREATE TABLE IF NOT EXISTS proposals (name TEXT PRIMARY KEY, expires_s REAL, document BLOB);
+CREATE TABLE IF NOT EXISTS handled (digest BLOB PRIMARY KEY, expires_s REAL) WITHOUT ROWID;
+"""
+
+
+class Source(Frozen):
+    """The program that has sent a message."""
+
+    format: str
+    """`hl7` or `gdt`."""
+    application: str
+    facility: str = ""
+
+
+class OrderNumbers(Frozen):
+    """The numbers by which a sender identifies an order. A message may give only some."""
+
+    placer: str = ""
+    filler: str = ""
+    step: str = ""
+    """Tells the examinations of one order apart."""
+
+    def agree_with(self, other: "OrderNumbers") -> bool:
+        pairs = (self.placer, other.placer), (self.filler, other.filler), (self.step, other.step)
+        return all(one == two for one, two in pairs if one and two)
+
+
+class PlacedOrder(Frozen):
+    """An order. It outlasts its worklist entry, for results and for repeated messages."""
+
+    name: str
+    """The name of its entry's file."""
+    source: Source
+    numbers: OrderNumbers
+    patient: StudyPatient
+    accession: str
+    study_uid: str
+    date: str
+    description: str
+    details: dict[str, str]
+    """Values of the request that a result repeats."""
+    received_s: float
+    """When the message arrived that has changed it last."""
+    cancelled: bool = False
+
+
+class RefusedMessage(Frozen):
+    """A message that could not be used, and waits for staff."""
+
+    name: str
+    source: Source
+    kind: str
+    reason: str
+    received_s: float
+    patients: tuple[StudyPatient, ...]
+    """Empty if they could not be read."""
+    study_uid: str
+
+
+class Proposal(Frozen):
+    """A change of a patient in the practice software, which staff may apply to the studies."""
+
+    name: str
+    source: Source
+    kind: str
+    received_s: float
+    old: StudyPatient
+    """The patient as the studies have them."""
+    old_sex: str
+    new: StudyPatient
+    new_sex: str
+
+
+def name_for(*parts: object) -> str:
+    """A name for a row or file that is the same for the same parts, and names no patient."""
+    return sha256(msgspec.msgpack.encode(parts)).hexdigest()[:32]
+
+
+class PracticeStore(Component):
+    """The store of a running node. Each change is durable on return."""
+
+    _context: NodeContext
+
+    def __post_init__(self) -> None:
+        self._store = SqliteStore(self._context.home.practice, SCHEMA, "PRAGMA secure_delete = ON")
+        self.worker = Worker("practice_messages", self._expire, 3600, on_stop=self._store.close)
+        self.retries: dict[str, Callable[[RefusedMessage, bytes], Awaitable[None]]] = {}
+        """For each format, the function that applies a refused message, or raises `LocalFault`."""
+
+    @property
+    def is_used(self) -> bool:
+        return self._store.exists
+
+    def now_s(self) -> float:
+        return self._context.clock.wall() / SECOND
+
+    async def _rows(self, statement: str, *values: object) -> list[Any]:
+        return await self._store.execute(statement, *values) if self.is_used else []
+
+    async def _select(self, kind: type[T], source: str, *values: object) -> list[T]:
+        rows = await self._rows(f"SELECT document FROM {source} ORDER BY rowid", *values)
+        return [msgspec.json.decode(document, type=kind) for (document,) in rows]
+
+    async def _expire(self) -> None:
+        if self.is_used:
+            for table in ("orders", "refused", "proposals", "handled"):
+                await self._rows(f"DELETE FROM {table} WHERE expires_s < ?", self.now_s())
+            await self._store.empty_log()
+
+    async def remove(self, names: Collection[str]) -> None:
+        """Remove orders, refused messages and proposals, and overwrite their bytes."""
+        if names and self.is_used:
+            for table in ("orders", "refused", "proposals"):
+                await self._store.execute_many(f"DELETE FROM {table} WHERE name = ?", zip(names))
+            await self._store.empty_log()
+
+    # ------------------------------------------------------------ repeated messages
+
+    async def was_handled(self, digest: bytes) -> bool:
+        return bool(await self._rows("SELECT 1 FROM handled WHERE digest = ?", digest))
+
+    async def note_handled(self, digest: bytes) -> None:
+        """Remember a message. Call it after its effect, which a crash may therefore repeat."""
+        end_s = self.now_s() + KEPT_S
+        await self._store.execute("REPLACE INTO handled VALUES (?, ?)", digest, end_s)
+
+    # ------------------------------------------------------------ orders
+
+    async def save_order(self, order: PlacedOrder) -> None:
+        day_s = datetime.strptime(order.date, "%Y%m%d").replace(tzinfo=UTC).timestamp()
+        await self._store.execute(
+            "REPLACE INTO orders VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+            order.name, max(day_s, order.received_s) + KEPT_S, msgspec.json.encode(order),
+            order.numbers.placer or None, order.numbers.filler or None, order.accession,
+            order.study_uid, order.patient.number,
+        )  # fmt: skip
+
+    async def orders(self) -> list[PlacedOrder]:
+        """All orders that are not cancelled."""
+        return [each for each in await self._select(PlacedOrder, "orders") if not each.cancelled]
+
+    async def orders_for(self, study_uid: str, accession: str = "") -> list[PlacedOrder]:
+        """The orders with either value that are not cancelled. They may be of any patient."""
+        source = "orders WHERE study_uid = ? OR accession = ?"
+        found = await self._select(PlacedOrder, source, study_uid, accession)
+        return [each for each in found if not each.cancelled]
+
+    async def orders_with(self, numbers: OrderNumbers) -> list[PlacedOrder]:
+        """The orders of any sender with these numbers, also cancelled ones."""
+        source = "orders WHERE placer = ? OR filler = ?"
+        found = await self._select(PlacedOrder, source, numbers.placer, numbers.filler)
+        return [each for each in found if each.numbers.agree_with(numbers)]
+
+    async def orders_of(self, patient_id: str) -> list[PlacedOrder]:
+        """The orders with this Patient ID of any issuer, also cancelled ones."""
+        return await self._select(PlacedOrder, "orders WHERE patient_id = ?", patient_id)
+
+    # ------------------------------------------------------------ refused messages
+
+    async def refuse(
+        self,
+        source: Source,
+        kind: str,
+        data: bytes,
+        fault: MeshError,
+        patients: tuple[StudyPatient, ...] = (),
+        study_uid: str = "",
+    ) -> bool:
+        """Keep a message for staff, once however often it comes. False: too many are waiting."""
+        name, now_s = name_for(data), self.now_s()
+        refused = RefusedMessage(name, source, kind, _reason(fault), now_s, patients, study_uid)
+
+        def work(con: Connection) -> bool:
+            others = "SELECT count(*), total(length(data)) FROM refused WHERE name != ?"
+            count, size = con.execute(others, (name,)).fetchone()
+            if count >= limits.MAX_REFUSED_MESSAGES or size + len(data) > limits.MAX_REFUSED_BYTES:
+                return False
+            row = name, now_s + REFUSED_S, msgspec.json.encode(refused), data
+            con.execute("INSERT OR IGNORE INTO refused VALUES (?, ?, ?, ?)", row)
+            return True
+
+        return await self._store.do(work)
+
+    async def refused(self) -> list[RefusedMessage]:
+        """The waiting messages, the oldest first."""
+        found = await self._select(RefusedMessage, "refused")
+        return [replace(each, reason=from_stored(each.reason)) for each in found]
+
+    async def is_refused(self, name: str) -> bool:
+        return bool(await self._rows("SELECT 1 FROM refused WHERE name = ?", name))
+
+    async def retry(self, name: str) -> None:
+        """Apply a refused message, and remove it.
+
+        Raises:
+            LocalFault: it is not waiting, or is refused again, and then waits with this reason.
+        """
+        rows = await self._rows("SELECT document, data FROM refused WHERE name = ?", name)
+        if not rows:
+            raise not_waiting()
+        refused = msgspec.json.decode(rows[0][0], type=RefusedMessage)
+        try:
+            await self.retries[refused.source.format](refused, rows[0][1])
+        except LocalFault as fault:
+            document = msgspec.json.encode(replace(refused, reason=_reason(fault)))
+            await self._rows("UPDATE refused SET document = ? WHERE name = ?", document, name)
+            raise
+        await self.remove([name])
+
+    # ------------------------------------------------------------ proposals
+
+    async def propose(self, proposal: Proposal) -> None:
+        """Add a proposal, or replace the one with its name."""
+        row = proposal.name, self.now_s() + KEPT_S, msgspec.json.encode(proposal)
+        await self._store.execute("REPLACE INTO proposals VALUES (?, ?, ?)", *row)
+
+    async def proposals(self) -> list[Proposal]:
+        return await self._select(Proposal, "proposals")
+
+    # ------------------------------------------------------------ erasure
+
+    async def names_of_study(self, study_uid: str) -> set[str]:
+        """The orders and refused messages that name a study."""
+        orders = await self._select(PlacedOrder, "orders WHERE study_uid = ?", study_uid)
+        refused = {each.name for each in await self.refused() if each.study_uid == study_uid}
+        return refused | {each.name for each in orders}
+
+    async def names_of_patient(self, patient: StudyPatient, today: str) -> set[str]:
+        """The rows that name a patient, except for the orders of appointments.
+
+        A refused message may have a wrong name, so its Patient ID is enough. An unreadable one
+        counts if it has this ID anywhere.
+        """
+        if not (number := patient.number):
+            return set()
+        rows = await self._rows("SELECT name FROM refused WHERE instr(data, ?)", number.encode())
+        names = {
+            each.name
+            for each in await self.refused()
+            if any(named.number == number for named in each.patients)
+            or (not each.patients and (each.name,) in rows)
+        }
+        for order in await self.orders_of(number):
+            is_over = order.cancelled or order.date < today
+            if is_over and are_same_at_one_issuer(order.patient, patient):
+                names.add(order.name)
+        for proposal in await self.proposals():
+            if any(are_same_at_one_issuer(each, patient) for each in (proposal.old, proposal.new)):
+                names.add(proposal.name)
+        return names
+
+
+def not_waiting() -> LocalFault:
+    return LocalFault("No such message is waiting.", "Somebody may have dealt with it already.")
+
+
+def _reason(fault: MeshError) -> str:
+    return to_stored(joined(fault.what, fault.mend))

@@ -1,0 +1,254 @@
+"""Reads and writes HL7 v2 messages (HL7 2.5.1, chapter 2); no I/O.
+
+The library `hl7` parses their structure. Its escaping is not used: it logs the text of fields,
+reads hexadecimal data as ISO 8859-1 in any message, and expands repeat counts without a limit.
+"""
+
+import re
+from codecs import BOM_UTF8
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime
+from enum import IntEnum
+from string import punctuation
+from typing import Any
+
+import hl7
+
+from meshpacs.common import limits
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.phrases import joined
+from meshpacs.common.structs import Frozen
+from meshpacs.typed.hl7_charsets import UTF_8, codec_of
+
+DELIMITERS = "|^~\\&"
+ESCAPES = "FSRET"
+"""The escape sequence of each delimiter, in the order of MSH-1 and MSH-2."""
+
+NULL = '""'
+"""The value that deletes what the receiver has, whereas an empty field leaves it."""
+
+Value = str | Sequence["Value"]
+"""A text, or the components of a field, or the subcomponents of a component."""
+
+Fields = tuple[str, Mapping[int, Value]]
+"""The name of a segment, and its fields by their numbers."""
+
+
+class Code(IntEnum):
+    """Error conditions of HL7 table 0357."""
+
+    SEGMENT_SEQUENCE_ERROR = 100
+    REQUIRED_FIELD_MISSING = 101
+    DATA_TYPE_ERROR = 102
+    TABLE_VALUE_NOT_FOUND = 103
+    UNSUPPORTED_MESSAGE_TYPE = 200
+    UNSUPPORTED_EVENT_CODE = 201
+    UNSUPPORTED_PROCESSING_ID = 202
+    UNSUPPORTED_VERSION_ID = 203
+    UNKNOWN_KEY_IDENTIFIER = 204
+    APPLICATION_INTERNAL_ERROR = 207
+
+
+class Place(Frozen):
+    """A field of a message, or a whole segment."""
+
+    segment: str
+    field: int = 0
+    sequence: int = 1
+    """Which of the segments with this name."""
+
+    def __str__(self) -> str:
+        name = self.segment + (f"[{self.sequence}]" if self.sequence > 1 else "")
+        return f"{name}-{self.field}" if self.field else name
+
+
+class Refusal(LocalFault):
+    """A message cannot be used. The text can quote a patient's data, so it is never logged."""
+
+    def __init__(self, place: Place, code: Code, fault: LocalFault) -> None:
+        super().__init__(joined(f"{place}:", fault.what), fault.mend)
+        self.place, self.code = place, code
+
+
+class _Syntax(Frozen):
+    delimiters: str = DELIMITERS
+    codec: str = "utf-8"
+
+    def unescaped(self, text: str) -> str:
+        """Resolve escape sequences. Unknown ones stay, as some senders escape no backslash."""
+        mark = re.escape(self.delimiters[3])
+        layout = r"\.(?:br|sp|ce|sk|in|ti|fi|nf) ?[+-]?\d{0,9}"
+        # One character may be spread over several hexadecimal sequences.
+        hexadecimal = f"(?:{mark}X(?:[0-9A-Fa-f]{{2}})++{mark})++"
+        return re.sub(f"{mark}([FSRETHN]|{layout}){mark}|{hexadecimal}", self._meaning, text)
+
+    def _meaning(self, found: re.Match[str]) -> str:
+        if (name := found[1]) is None:
+            data = bytes.fromhex(found[0].replace(self.delimiters[3], "").replace("X", ""))
+            with suppress(UnicodeDecodeError):
+                return data.decode(self.codec)
+            return data.decode("latin-1")
+        if name in ESCAPES:
+            return self.delimiters[ESCAPES.index(name)]
+        return {".br": "\n", ".sp": "\n", ".ce": "\n", ".sk": " "}.get(name[:3], "")
+
+
+class Segment(Frozen):
+    """A segment. All numbers start at 1, and whatever is absent is empty."""
+
+    name: str
+    sequence: int = 1
+    fields: Sequence[Any] = ()
+    syntax: _Syntax = _Syntax()
+
+    def __bool__(self) -> bool:
+        return bool(self.fields)
+
+    def at(self, field: int = 0) -> Place:
+        return Place(self.name, field, self.sequence)
+
+    def text(self, field: int, component: int = 1, sub: int = 1, *, repetition: int = 1) -> str:
+        part: Any = self.fields
+        for index in (field, repetition - 1, component - 1, sub - 1):
+            parts = [part] if isinstance(part, str) else part
+            part = parts[index] if index < len(parts) else ""
+        return "" if part == NULL else self.syntax.unescaped(part).strip()
+
+    def repetitions(self, field: int) -> list[str]:
+        """Each repetition as one text, since senders leave `^` and `&` in reports unescaped."""
+        found = map(str, self.fields[field]) if field < len(self.fields) else ()
+        return ["" if each == NULL else self.syntax.unescaped(each) for each in found]
+
+    def is_null(self, field: int) -> bool:
+        return field < len(self.fields) and str(self.fields[field]) == NULL
+
+
+class Message(Frozen):
+    segments: Sequence[Segment] = ()
+
+    def all(self, name: str) -> list[Segment]:
+        return [each for each in self.segments if each.name == name]
+
+    def first(self, name: str) -> Segment:
+        return next((each for each in self.segments if each.name == name), Segment(name))
+
+    def groups(self, name: str) -> list["Message"]:
+        """Each segment with this name, together with those up to the next one."""
+        starts = [at for at, each in enumerate(self.segments) if each.name == name]
+        ends = [*starts[1:], None]
+        return [Message(self.segments[a:b]) for a, b in zip(starts, ends, strict=False)]
+
+
+def parse(data: bytes, default_charset: str = "") -> Message:
+    """Read a message. Without any character set it is UTF-8 if valid, and else ISO 8859-1.
+
+    Raises:
+        Refusal: it is malformed, too complex, or not in its character set.
+    """
+    data = data.removeprefix(BOM_UTF8).strip()
+    declared = parse_header(data).text(18)
+    # ASCII is the default of HL7, so senders declare it whatever they send.
+    charset = default_charset if declared.upper() in ("", "ASCII") else declared
+    try:
+        codec = codec_of(charset or "8859/1")
+    except LocalFault as fault:
+        raise Refusal(Place("MSH", 18), Code.TABLE_VALUE_NOT_FOUND, fault) from fault
+    if not charset or (codec == "cp1252" and not data.isascii()):
+        with suppress(UnicodeDecodeError):  # real text in ISO 8859-1 is no valid UTF-8
+            return _parsed(data.decode(), "utf-8")
+    try:
+        return _parsed(data.decode(codec), codec)
+    except UnicodeDecodeError as error:
+        wrong = LocalFault(
+            "The message is not in the character set {charset}.",
+            "Correct MSH-18 at the sender, or the setting hl7.charset if MSH-18 is empty.",
+        ).format(charset=charset or "8859/1")
+        raise Refusal(Place("MSH", 18), Code.DATA_TYPE_ERROR, wrong) from error
+
+
+def parse_header(data: bytes) -> Segment:
+    """The MSH segment, also of a message whose rest is unreadable. Raises as `parse` does."""
+    line, *_ = data[:4096].removeprefix(BOM_UTF8).lstrip().splitlines() or [b""]
+    return _parsed(line.decode("latin-1"), "latin-1").first("MSH")
+
+
+def _parsed(text: str, codec: str) -> Message:
+    marks = text[3:8]
+    if not text.startswith("MSH"):
+        fault = LocalFault("The message does not begin with MSH.", "Send single HL7 v2 messages.")
+        raise Refusal(Place("MSH"), Code.SEGMENT_SEQUENCE_ERROR, fault)
+    if len({*marks} & {*punctuation}) < len(DELIMITERS) or marks[0] not in text[8:10]:
+        fault = LocalFault("The delimiters are not five different punctuation marks.")
+        raise Refusal(Place("MSH", 2), Code.DATA_TYPE_ERROR, fault)
+    # A line end is text unless a segment follows: senders wrap reports and Base64.
+    end = rf"\n(?=[A-Z][A-Z0-9]{{2}}{re.escape(marks[0])})"
+    text = re.sub("\r\n?", "\n", text) if text.count("\r") <= limits.MAX_HL7_LINES else text
+    if (
+        sum(map(text.count, marks)) > limits.MAX_HL7_DELIMITERS
+        or sum(map(text.count, "\r\n")) > limits.MAX_HL7_LINES
+    ):
+        fault = LocalFault("The message has too many fields or lines.")
+        raise Refusal(Place("MSH"), Code.DATA_TYPE_ERROR, fault)
+    lines = [line.rstrip("\n") for line in re.split(end, text)]
+    syntax, counts, segments = _Syntax(marks, codec), dict[str, int](), []
+    for line, fields in zip(lines, hl7.parse("\r".join(lines)), strict=True):
+        name = line[:3]
+        counts[name] = counts.get(name, 0) + 1
+        segments.append(Segment(name, counts[name], fields, syntax))
+    return Message(segments)
+
+
+_ESCAPED = str.maketrans(
+    {chr(code): f"\\X{code:02X}\\" for code in range(32)}
+    | {mark: f"\\{name}\\" for mark, name in zip(DELIMITERS, ESCAPES, strict=True)}
+    | {"\n": "\\.br\\"}
+)
+
+
+def build(
+    kind: Sequence[str],
+    segments: Iterable[Fields],
+    *,
+    control_id: str,
+    now: datetime,
+    sender: tuple[Value, Value],
+    receiver: tuple[Value, Value],
+    version: str = "2.5.1",
+    charset: str = UTF_8,
+    processing: str = "P",
+) -> bytes:
+    """Write a message, with all texts escaped. Characters that `charset` lacks become `?`.
+
+    `kind` is MSH-9. `sender` and `receiver` are each an application and a facility.
+    """
+    header = (
+        *sender, *receiver, f"{now:%Y%m%d%H%M%S%z}", "", kind[: 2 if version == "2.3" else 3],
+        control_id, processing, version, "", "", "", "", "", charset,
+    )  # fmt: skip
+    lines = [f"MSH{DELIMITERS}|{_written(header)}"]
+    for name, fields in segments:
+        values = [fields.get(number + 1, "") for number in range(max(fields, default=0))]
+        lines.append(f"{name}|{_written(values)}")
+    return "".join(f"{line}\r" for line in lines).encode(codec_of(charset), "replace")
+
+
+def _written(value: Value, marks: str = "|^&") -> str:
+    if isinstance(value, str):
+        return "\\X2222\\" if value == NULL else re.sub("\r\n?", "\n", value).translate(_ESCAPED)
+    return marks[0].join(_written(each, marks[1:]) for each in value).rstrip(marks[0])
+
+
+def hl7_name(name: str) -> tuple[str, ...]:
+    """The components of XPN for a DICOM name, which has prefix and suffix the other way round."""
+    group = next(filter(None, name.split("=")), "")
+    family, given, middle, prefix, suffix, *_ = f"{group}^^^^".split("^")
+    return family, given, middle, suffix, prefix
+
+
+def dicom_name(components: Iterable[str]) -> str:
+    """The reverse of `hl7_name`. DICOM cannot escape its own delimiters, so they become spaces."""
+    family, given, middle, suffix, prefix = (
+        " ".join(re.sub(r"[\\^=]", " ", each).split()) for each in components
+    )
+    return f"{family}^{given}^{middle}^{prefix}^{suffix}".rstrip("^")
