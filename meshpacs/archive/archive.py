@@ -33,6 +33,7 @@ from meshpacs.archive.index.patient_studies import (
     study_patients,
 )
 from meshpacs.archive.index.reader import ChangePosition, StudyStateCache
+from meshpacs.archive.index.reports import report_uids
 from meshpacs.archive.index.search import (
     Issuers,
     Page,
@@ -304,6 +305,7 @@ class Archive:
     study_patients = _on_index(study_patients)
     studies_from = _on_index(index_reader.studies_from)
     entries_of = _on_index(index_reader.entries_of)
+    report_uids = _on_index(report_uids)
     instance = _on_index(index_reader.instance)
     changed_studies = _on_index(index_reader.changed_studies)
     conflicts = _on_index(index_reader.conflicts)

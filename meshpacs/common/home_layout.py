@@ -196,6 +196,10 @@ class HomeLayout:
     )
     work_items = HomeFile("work-items.sqlite", "work items of UPS-RS", YES, ANEW, patients=True)
     commitments = HomeFile("commitments.sqlite", "requests for storage commitment", YES, ANEW)
+    reports = HomeFile(
+        "reports.sqlite", "drafts, and reports that wait for the study's owner", YES, ANEW,
+        patients=True,
+    )  # fmt: skip
     prefetch_file = HomeFile("prefetch.json", "prefetched priors", YES, ANEW)
     migration_file = HomeFile("migration.json", "the source of a migration", KEPT, STOPS)
     migration_studies = HomeFile("migration.sqlite", "the studies of a migration", YES, ANEW)

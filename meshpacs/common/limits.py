@@ -302,6 +302,14 @@ MAX_EXPORT_CONVERTED_BYTES = 64 * MIB
 """An instance that an export converts to explicit VR, or whose PDF document it extracts."""
 MAX_EXPORT_PICTURES = 48
 """Pictures of one series in an export."""
+MAX_REPORT_CHARACTERS = 100_000
+"""The text of a report: about 30 pages. It must fit into a frame, and into metadata."""
+MAX_KEY_IMAGES = 50
+"""Key images of one report."""
+MAX_REPORTS_PER_STUDY = 100
+"""Reports and addenda of one study."""
+MAX_OPEN_REPORTS = MAX_VALUES_PER_KEY
+"""Drafts of a clinic, and likewise its undelivered reports. One query lists their studies."""
 MAX_ATTACHMENT_BYTES = 64 * MIB
 """A PDF document or photo that is attached. It is in memory up to three times."""
 MAX_EXIF_SEGMENTS = 64

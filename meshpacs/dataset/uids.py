@@ -109,6 +109,11 @@ def new_uid() -> str:
     return f"2.25.{uuid.uuid4().int}"
 
 
+def uid_from(name: str) -> str:
+    """The UID that a name always gives (PS3.5 B.2)."""
+    return f"2.25.{uuid.uuid5(uuid.NAMESPACE_OID, name).int}"
+
+
 def syntax_uid(text: str) -> str | None:
     """The UID of a transfer syntax that is given by keyword or UID; None if it is unknown."""
     return text if text in _NAMES else SYNTAX_KEYWORDS.get(text)

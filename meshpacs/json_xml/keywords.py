@@ -35,6 +35,15 @@ def text_in(document: Json, keyword: str) -> str:
     return "" if value is None else str(value)
 
 
+def items_in(document: Json, *keywords: str) -> list[Json]:
+    """The items of a sequence; with several keywords, those of the sequences within it."""
+    items = [document]
+    for tag in map(tag_of, keywords):
+        found = (item.get(tag, {}) for item in items)
+        items = [item for e in found if e.get("vr") == "SQ" for item in e.get("Value", ())]
+    return items
+
+
 def encoded(document: Json) -> bytes:
     """A data set in explicit VR little endian, without its bulk data.
 

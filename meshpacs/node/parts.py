@@ -94,6 +94,10 @@ from meshpacs.node.replication.checks import older_holders, unknown_members
 from meshpacs.node.replication.intervals import CopyTimes
 from meshpacs.node.replication.replicator import CopyService
 from meshpacs.node.replication.study_rules import StudyRules
+from meshpacs.node.reports.archived import ArchivedReports
+from meshpacs.node.reports.reports import Reports
+from meshpacs.node.reports.store import ReportStore
+from meshpacs.node.reports.submission import Submissions
 from meshpacs.node.research.collections.cohorts import Cohorts
 from meshpacs.node.research.collections.collection_archive import Shared
 from meshpacs.node.research.collections.manager import Collections
@@ -360,6 +364,7 @@ class NodeParts:
             audit,
             stores.unreleased,
         )
+        self._create_reports(context)
         self.patient_corrections = PatientCorrections(
             context, self.corrections, audit, self.finder.find_quickly, patients, self.restrictions,
             self.opt_outs,
@@ -370,6 +375,17 @@ class NodeParts:
             context, self.membership, gate, self.access, self.retrievals
         )
         self.commitment_check = CommitmentCheck(context.executor)
+
+    def _create_reports(self, context: NodeContext) -> None:
+        ownership, gate, retrievals = self.ownership, self.gate, self.retrievals
+        archived = ArchivedReports(context, gate, ownership, self.attachments)
+        submissions = Submissions(
+            context, ReportStore(context.home.reports), archived, self._exchange, ownership,
+            self.access, gate, retrievals, self.audit,
+        )  # fmt: skip
+        self.reports = Reports(
+            self.finder, submissions, ownership, gate, retrievals, self.attachments, self.audit
+        )
 
     def _create_administration(self, context: NodeContext, stores: Stores) -> None:
         services, exchange, audit = self._services, self._exchange, self.audit
@@ -439,6 +455,7 @@ class NodeParts:
         add(Report.HEALTH, self.emergencies.problems, self.handovers.problems, limit_s=inf)
         without_backup = partial(only_copies, context, self.ownership, self.recipients)
         add(Report.HEALTH, self.consents.problems, without_backup, limit_s=inf)
+        add(Report.HEALTH, self.reports.submissions.problems)
         add(Report.RISKS, without_backup)
         add(Report.HEALTH, self.opt_outs.problems, self.collections.sent.problems)
 
@@ -451,7 +468,7 @@ class NodeParts:
         for part in (
             self._disk_monitor, self.membership, self.copies, self.audit,
             SyslogSender(context.home, lambda: context.config.config), self.emergencies,
-            self.corrections, self.handovers, self.rejections,
+            self.corrections, self.handovers, self.rejections, self.reports.submissions,
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             self.image_checks, self.image_repair, self.access_changes, self._restored,
             self.backup_schedule, self.activity, self.monitor, self.practice_store,

@@ -462,6 +462,26 @@ class FoundMetadata(Message, tag=164):
     """Whether further pieces follow."""
 
 
+class SubmitReport(Message, tag=52):
+    """Asks the owner of a study to store a signed report in it."""
+
+    study_uid: str
+    uid: str
+    text: str
+    signer: str
+    user: str
+    signed_us: Micros
+    key_images: tuple[tuple[str, int], ...] = ()
+    predecessor: str = ""
+
+
+class ReportAnswer(Message, tag=184):
+    """Answers `SubmitReport`. Neither stored nor refused: the sender tries again soon."""
+
+    stored: bool = False
+    refused: bool = False
+
+
 class WantAccesses(Message, tag=33):
     """Asks who has opened studies at the receiver (9.6)."""
 

@@ -8,7 +8,6 @@ the entry's Study Instance UID: a study has the patient and date of its first in
 can still be changed, cancelled or given to another patient.
 """
 
-import unicodedata
 from collections.abc import Container, Iterable
 from datetime import UTC, datetime
 
@@ -25,6 +24,7 @@ from meshpacs.node.attachments import instances
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.incoming.receiver import InstanceReceiver
+from meshpacs.node.incoming.views import InstanceStored
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.owners import Ownership
@@ -41,9 +41,6 @@ COPIED = tuple(
 )
 
 STUDY_DATE = int(tag_of("StudyDate"), 16)
-
-TITLE_BYTES = 64
-"""Series Description has at most 64 characters. Some validators count bytes."""
 
 PDF_START_BYTES = 1024
 """Readers accept a PDF file whose header begins within this many bytes."""
@@ -128,7 +125,7 @@ class Attachments(Component):
         """
         is_pdf, is_jpeg = _kind(content)
         kind = "document" if is_pdf else "photo"
-        title, now = _plain(title) or kind.capitalize(), datetime.now(UTC).astimezone()
+        title, now = instances.plain(title) or kind.capitalize(), datetime.now(UTC).astimezone()
         photo = b"" if is_pdf else await self._transcoder.photo(content, Photo(is_jpeg))
         if isinstance(to, Match):
             study = await self._for_scheduled(to, title, now)
@@ -143,16 +140,19 @@ class Attachments(Component):
             pieces = instances.pdf_file(attachment, content)
         else:
             pieces = instances.photo_file(attachment, photo, compressed=is_jpeg)
-        came_from = f"attached by {acting_user().name}"
-        async with InstanceReceiver(self._executor, None, came_from=came_from) as receiver:
-            for piece in pieces:
-                await receiver.write(memoryview(piece))
-            stored = await receiver.commit()
+        stored = await self.store(pieces, f"attached by {acting_user().name}")
         self._audit.note(Event.IMPORTED, stored.study_uid, detail=f"attached a {kind}")
         name, number = (text_in(study, each) for each in ("PatientName", "PatientID"))
         return AttachedView(
             stored.study_uid, stored.series_uid, stored.sop_uid, kind, title, name, number
         )
+
+    async def store(self, pieces: Iterable[bytes], came_from: str) -> InstanceStored:
+        """Store a DICOM file that this node has made, durably."""
+        async with InstanceReceiver(self._executor, None, came_from=came_from) as receiver:
+            for piece in pieces:
+                await receiver.write(memoryview(piece))
+            return await receiver.commit()
 
     async def _for_scheduled(self, scheduled: Match, title: str, now: datetime) -> Json:
         """The attributes of a new study. No other clinic is asked: consent may be missing."""
@@ -198,15 +198,12 @@ def _kind(content: bytes) -> tuple[bool, bool]:
         return False, content.startswith(b"\xff")
     if content[128:132] == b"DICM":
         raise LocalFault("This is a DICOM file.", "Upload or import it instead.")
-    if b"%PDF-" in content[:PDF_START_BYTES]:
+    if is_pdf_file(content):
         return True, False
     raise LocalFault(
         "The file is not PDF, JPEG or PNG.", "Save or print it in one of these formats."
     )
 
 
-def _plain(title: str) -> str:
-    """A title as a DICOM value. File names on macOS have decomposed letters."""
-    letters = unicodedata.normalize("NFC", title).replace("\\", "/")
-    words = "".join(letter if letter.isprintable() else " " for letter in letters).split()
-    return " ".join(words).encode()[:TITLE_BYTES].decode(errors="ignore").rstrip()
+def is_pdf_file(content: bytes) -> bool:
+    return b"%PDF-" in content[:PDF_START_BYTES]

@@ -1,9 +1,10 @@
-"""Wraps a PDF document (PS3.3 A.45.1) or a photo (PS3.3 A.32.4) as a DICOM file."""
+"""Wraps a PDF document (PS3.3 A.45.1), a photo (A.32.4) or an SR document as a DICOM file."""
 
+import unicodedata
 from datetime import datetime
 from typing import Any
 
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, field
 from meshpacs.dataset import encoding
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import ENCAPSULATED_PDF, EXPLICIT_LITTLE, new_uid
@@ -17,6 +18,9 @@ PHOTOGRAPHIC_IMAGE = "1.2.840.10008.5.1.4.1.1.77.1.4"
 
 SERIES_NUMBER = 9000
 """Sorts attachments after the series of modalities."""
+
+TITLE_BYTES = 64
+"""Series Description has at most 64 characters. Some validators count bytes."""
 
 PATIENT = ("PatientName", "PatientID", "PatientBirthDate", "PatientSex")
 STUDY = (
@@ -33,6 +37,15 @@ class Attachment(Frozen):
     study: Json
     """The attributes of patient and study."""
     now: datetime
+    more: Json = field(default_factory=dict)
+    """Further attributes, which replace the usual ones."""
+
+
+def plain(title: str) -> str:
+    """A title as a DICOM value. File names on macOS have decomposed letters."""
+    letters = unicodedata.normalize("NFC", title).replace("\\", "/")
+    words = "".join(letter if letter.isprintable() else " " for letter in letters).split()
+    return " ".join(words).encode()[:TITLE_BYTES].decode(errors="ignore").rstrip()
 
 
 def new_study(of: Json, title: str, now: datetime) -> Json:
@@ -60,7 +73,12 @@ def pdf_file(attachment: Attachment, pdf: bytes) -> list[bytes]:
         MIMETypeOfEncapsulatedDocument="application/pdf", EncapsulatedDocumentLength=len(pdf)
     )
     content = encoding.write_element(ENCAPSULATED_DOCUMENT, "OB", pdf, explicit=True)
-    return [_head(document, EXPLICIT_LITTLE), content, encoded(rest)]
+    return [_head({**document, **attachment.more}, EXPLICIT_LITTLE), content, encoded(rest)]
+
+
+def structured_file(attachment: Attachment, sop_class: str) -> list[bytes]:
+    """The pieces of a file with an SR document, whose content is `attachment.more`."""
+    return [_head({**_common(attachment, sop_class, "SR"), **attachment.more}, EXPLICIT_LITTLE)]
 
 
 def photo_file(attachment: Attachment, photo: bytes, *, compressed: bool) -> list[bytes]:

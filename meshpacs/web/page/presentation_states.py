@@ -5,7 +5,6 @@ images look, in the place of what they say themselves, so it repeats that.
 """
 
 import math
-import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from io import BytesIO
@@ -22,7 +21,7 @@ from pydicom.uid import (
 from pydicom.valuerep import DSfloat
 
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.uids import IMPLEMENTATION_CLASS
+from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, uid_from
 from meshpacs.web.page.srgb_profile import srgb_profile
 
 MOST_ANNOTATIONS = 100
@@ -96,7 +95,7 @@ HEAD_PART, HEAD_ANGLE = 0.2, 0.45
 
 def series_of_link(link: str) -> str:
     """The Series Instance UID of all presentation states that come by a link."""
-    return _uid_from(link)
+    return uid_from(link)
 
 
 def presentation_states(
@@ -120,8 +119,8 @@ def presentation_states(
     states = []
     for number, (common, annotated) in enumerate(groups.values(), 1):
         state = _presentation_state(common, annotated, number, author.name, now)
-        state.SeriesInstanceUID = _uid_from(author.series)
-        state.SOPInstanceUID = _uid_from(f"{author.series}/{author.request}/{number}")
+        state.SeriesInstanceUID = uid_from(author.series)
+        state.SOPInstanceUID = uid_from(f"{author.series}/{author.request}/{number}")
         states.append(state)
     return states
 
@@ -131,10 +130,6 @@ def as_file(data: Dataset) -> bytes:
     file = BytesIO()
     data.save_as(file, enforce_file_format=True)
     return file.getvalue()
-
-
-def _uid_from(name: str) -> UID:
-    return UID(f"2.25.{uuid.uuid5(uuid.NAMESPACE_OID, name).int}")  # PS3.5 B.2
 
 
 def _item(**values: Any) -> Dataset:

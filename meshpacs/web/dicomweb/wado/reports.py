@@ -6,7 +6,7 @@ from html import escape
 from typing import Any, NamedTuple
 
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.json_xml.keywords import tag_of
+from meshpacs.json_xml.keywords import items_in, tag_of
 
 Json = Mapping[str, Any]
 
@@ -81,30 +81,25 @@ def _content(item: Json) -> list[_Entry]:
         return [_Entry("", "The content is malformed or too large. Retrieve the instance.", [])]
     found = (
         _Entry(_meaning(child, "ConceptNameCodeSequence"), _value(child), _content(child))
-        for child in _items(item, "ContentSequence")
+        for child in items_in(item, "ContentSequence")
     )
     return [entry for entry in found if any(entry)]
 
 
 def _value(item: Json) -> str:
     parts = [_meaning(item, "ConceptCodeSequence"), *(_text(item, each) for each in VALUES)]
-    for measured in _items(item, "MeasuredValueSequence"):
+    for measured in items_in(item, "MeasuredValueSequence"):
         units = [
-            _text(each, "CodeValue") for each in _items(measured, "MeasurementUnitsCodeSequence")
+            _text(each, "CodeValue") for each in items_in(measured, "MeasurementUnitsCodeSequence")
         ]
         parts += _text(measured, "NumericValue"), *(unit for unit in units if unit != "1")
     parts.append(_meaning(item, "NumericValueQualifierCodeSequence"))
-    parts += (_text(e, "ReferencedSOPInstanceUID") for e in _items(item, "ReferencedSOPSequence"))
+    parts += (_text(e, "ReferencedSOPInstanceUID") for e in items_in(item, "ReferencedSOPSequence"))
     return " ".join(filter(None, parts))
 
 
-def _items(item: Json, keyword: str) -> list[Json]:
-    attribute = item.get(tag_of(keyword), {})
-    return attribute.get("Value", []) if attribute.get("vr") == "SQ" else []
-
-
 def _meaning(item: Json, keyword: str) -> str:
-    codes = _items(item, keyword)
+    codes = items_in(item, keyword)
     return ", ".join(_text(code, "CodeMeaning") or _text(code, "CodeValue") for code in codes)
 
 

@@ -1,0 +1,46 @@
+"""Finds the diagnostic reports among the instances, by the code of their document title.
+
+Dose reports, measurements and attached letters have other titles, or none.
+"""
+
+import sqlite3
+
+REPORT_MODALITIES = "SR", "DOC"
+
+REPORT_TITLES = (
+    "18748-4", "11528-7", "18747-6", "18755-9", "18757-5", "18758-3", "18760-9", "18782-3",
+)  # fmt: skip
+"""LOINC: diagnostic imaging, radiology, CT, MR, nuclear medicine, PET, ultrasound, narrative."""
+
+
+def _has(value: str) -> str:
+    """SQL: an instance's record has this short value. msgpack writes its length before it."""
+    return f"instr(record, x'{0xA0 + len(value):x}{value.encode().hex()}')"
+
+
+_IS_REPORT = f"modality IN {REPORT_MODALITIES} AND ({' OR '.join(map(_has, REPORT_TITLES))})"
+
+_IS_FINAL = (
+    f"{_IS_REPORT} AND CASE modality WHEN 'SR' THEN {_has('COMPLETE')}"
+    f" ELSE NOT {_has('UNVERIFIED')} END"
+)
+
+REPORT_INDEX = f"CREATE INDEX IF NOT EXISTS final_reports ON instances (series) WHERE {_IS_FINAL};"
+"""With another condition, the index needs another name."""
+
+IS_REPORTED = (
+    "EXISTS (SELECT 1 FROM series r WHERE r.study = t.study AND EXISTS (SELECT 1"  # noqa: S608
+    f" FROM instances INDEXED BY final_reports WHERE series = r.series AND {_IS_FINAL}))"
+)
+"""SQL: the study `t` has a final report."""
+
+
+def report_uids(con: sqlite3.Connection, study_uid: str) -> list[str]:
+    """The SOP Instance UIDs of a study's reports, also of preliminary ones."""
+    may_have = " OR ".join(f"instr(modalities, '{each}')" for each in REPORT_MODALITIES)
+    rows = con.execute(
+        f"SELECT sop_uid FROM instances WHERE {_IS_REPORT} AND series IN (SELECT series"  # noqa: S608
+        f" FROM studies JOIN series USING (study) WHERE study_uid = ? AND ({may_have}))",
+        (study_uid,),
+    )
+    return [uid for (uid,) in rows]

@@ -1,0 +1,1 @@
+"""Reports: drafts, signing, and their delivery to the owner of the study."""

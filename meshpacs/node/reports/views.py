@@ -1,0 +1,61 @@
+"""Reports and drafts as commands and the page get them."""
+
+from enum import StrEnum
+
+from meshpacs.common.ids import Micros
+from meshpacs.common.structs import Frozen
+
+KeyImages = tuple[tuple[str, int], ...]
+"""SOP Instance UIDs, each with a frame number; 0 stands for the whole instance."""
+
+
+class ReportStatus(StrEnum):
+    PRELIMINARY = "preliminary"
+    FINAL = "final"
+    CORRECTED = "corrected"
+    """It replaces its predecessor. An addendum is final, and adds to its predecessor."""
+
+
+class ReportSource(StrEnum):
+    SIGNED = "signed"
+    """By a user of meshpacs."""
+    RECEIVED = "received"
+    """From practice software."""
+    OTHER = "other"
+    """Another program has made the DICOM instance."""
+
+
+class ReportView(Frozen):
+    """A signed or received report."""
+
+    uid: str
+    """Its SOP Instance UID."""
+    study_uid: str
+    text: str
+    signer: str
+    clinic: str
+    signed_us: Micros
+    key_images: KeyImages = ()
+    predecessor: str = ""
+    status: ReportStatus = ReportStatus.FINAL
+    source: ReportSource = ReportSource.SIGNED
+    is_pdf: bool = False
+    series_uid: str = ""
+    waits_for: str = ""
+    """The study's owner, until it has stored the report."""
+    refusal: str = ""
+    """Why the owner has not stored it: `refused`, `old_release` or `left`."""
+
+
+class DraftView(Frozen):
+    """A user's unsigned text about a study."""
+
+    id: str
+    study_uid: str
+    user: str
+    text: str
+    key_images: KeyImages = ()
+    revision: int = 0
+    editor: str = ""
+    """Identifies the browser tab that has saved this revision."""
+    saved_us: Micros = 0
