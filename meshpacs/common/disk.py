@@ -121,12 +121,19 @@ def make_folder(folder: Path) -> None:
         sync_folder(folder.parent)
 
 
-def write_durably(path: Path, data: bytes) -> None:
-    """Replace a file atomically: after a crash it has either the old or the new content."""
+def write_durably(path: Path, data: bytes, *, shared: bool = False) -> None:
+    """Replace a file atomically: after a crash it has either the old or the new content.
+
+    It is private, unless it is `shared` with all who may use its folder.
+    """
     handle, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.", suffix=".tmp")
     try:
         with os.fdopen(handle, "wb") as file:
-            keep_private(Path(name))
+            if shared:
+                with suppress(OSError):  # on a share, its server decides
+                    Path(name).chmod(path.parent.stat().st_mode & 0o666 | 0o600)
+            else:
+                keep_private(Path(name))
             file.write(data)
             file.flush()
             sync_file(file.fileno())
