@@ -50,8 +50,12 @@ from meshpacs.node.core.logs import set_up_logs
 from meshpacs.node.health.disks import mount_worker
 from meshpacs.node.migration.settings import Settings
 from meshpacs.node.migration.source import Source
+from meshpacs.node.results.views import Channel
 from meshpacs.node.service import NodeService
 from meshpacs.node.startup import open_node
+from meshpacs.practice_software.gdt.folder import GdtFolder
+from meshpacs.practice_software.gdt.result_files import send_file
+from meshpacs.practice_software.hl7.result_messages import send_message
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.app import web_app
 from meshpacs.web.callers import Callers
@@ -175,7 +179,7 @@ async def _serve_once(
         workers = (*_process_workers(node), tls_keys.worker, *registry.workers, reporter.worker)
         await watchers.start(node.context.workers.run, *workers)
         await reporter.worker.catch_up()  # before a modality can repeat its request
-        requests = CommitmentRequests()
+        requests, gdt = CommitmentRequests(), GdtFolder(node)
         await keep_removed(node)
         callers = _web_callers(node, process.sessions)
         sharing = Sharing(node, callers)
@@ -187,6 +191,7 @@ async def _serve_once(
             ViewerFiles(home.viewer),
             sharing.app,
             config.config.web_trusted_proxies,
+            gdt,
         )
         app = admin_app(
             node,
@@ -235,6 +240,7 @@ async def _serve_once(
             watchers.start_soon(node.migration.run, partial(_source, config, registry, tls_keys))
             web = await servers.start(_serve_web, node, page, credentials, stopping, process.web)
             process.web, process.is_ready = {config.started_with.web_listen: web}, True
+            await watchers.start(node.context.workers.run, gdt.worker, *_result_senders(node, web))
             collect_seldom()
             starting.cancel()
             _report_ready(node, http, web, dicom, dicom_tls)
@@ -248,6 +254,15 @@ async def _serve_once(
     if node.restarting:
         limit.cancel()
     return node.restarting
+
+
+def _result_senders(node: NodeService, web: str) -> list[Worker]:
+    """The workers that send results to the practice software, with links to the page at `web`."""
+    context = node.context
+    pages = page_addresses(web, context.config.started_with.web_public_url)
+    page = next((each for each in pages if each.startswith("https:")), "".join(pages[:1]))
+    hl7, gdt = partial(send_message, context), partial(send_file, context.config)
+    return node.results.connect({Channel.HL7: hl7, Channel.GDT: gdt}, page)
 
 
 def _web_callers(node: NodeService, sessions: Sessions) -> Callers:

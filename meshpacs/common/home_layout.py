@@ -194,6 +194,7 @@ class HomeLayout:
     performed_steps = HomeFile(
         "performed-steps.sqlite", "steps reported by MPPS", YES, ANEW, patients=True
     )
+    results = HomeFile("results.sqlite", "results for practice software", YES, ANEW, patients=True)
     work_items = HomeFile("work-items.sqlite", "work items of UPS-RS", YES, ANEW, patients=True)
     commitments = HomeFile("commitments.sqlite", "requests for storage commitment", YES, ANEW)
     reports = HomeFile(

@@ -358,6 +358,14 @@ MAX_WORKLIST_STEPS = 10_000
 day."""
 MAX_SCHEDULED_ENTRIES = 5_000
 """Entries of staff and of orders. The others of `MAX_WORKLIST_STEPS` are left for files."""
+MAX_GDT_BYTES = 99_999
+"""One GDT file. The length of a record has five digits."""
+MAX_GDT_RECORDS = 100
+"""Records in one GDT file."""
+MAX_GDT_FILES = 200
+"""GDT files that are read at once, and workstations whose requests to show wait."""
+MAX_RESULT_REASON_CHARACTERS = 300
+"""The part that is kept of a receiver's reason for refusing a result."""
 MAX_HL7_MESSAGE_BYTES = 16 * MIB
 """One HL7 message, which is enough for a PDF of 11 MiB."""
 MAX_HL7_DELIMITERS = 50_000

@@ -116,6 +116,9 @@ from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.table import DecisionTable
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
+from meshpacs.node.results.outbox import Outbox
+from meshpacs.node.results.results import Results
+from meshpacs.node.results.watcher import ResultWatcher
 from meshpacs.node.s3.service import S3Service
 from meshpacs.node.search.finder import Finder, ask_everyone, locate_study
 from meshpacs.node.search.text_indexing import TextIndexing
@@ -365,6 +368,7 @@ class NodeParts:
             stores.unreleased,
         )
         self._create_reports(context)
+        self._create_results(context)
         self.patient_corrections = PatientCorrections(
             context, self.corrections, audit, self.finder.find_quickly, patients, self.restrictions,
             self.opt_outs,
@@ -386,6 +390,14 @@ class NodeParts:
         self.reports = Reports(
             self.finder, submissions, ownership, gate, retrievals, self.attachments, self.audit
         )
+
+    def _create_results(self, context: NodeContext) -> None:
+        outbox = Outbox(context.home.results)
+        self.results = Results(context, outbox, self.reports, self.gate, self.audit)
+        self.result_watcher = ResultWatcher(
+            context, outbox, self.reports, self.performed_steps, self.practice_store,
+            lambda: self.migration.settings.source,
+        )  # fmt: skip
 
     def _create_administration(self, context: NodeContext, stores: Stores) -> None:
         services, exchange, audit = self._services, self._exchange, self.audit
@@ -472,6 +484,7 @@ class NodeParts:
             MetadataPreparation(context), self._text_indexing, self.performed_steps,
             self.image_checks, self.image_repair, self.access_changes, self._restored,
             self.backup_schedule, self.activity, self.monitor, self.practice_store,
+            self.result_watcher,
         ):  # fmt: skip
             yield part.worker
         yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)

@@ -37,6 +37,7 @@ from meshpacs.node.research.datasets import routes as datasets
 from meshpacs.node.research.reviews import routes as reviews
 from meshpacs.node.research.teaching import routes as teaching
 from meshpacs.node.restrictions import routes as restrictions
+from meshpacs.node.results import routes as results
 from meshpacs.node.s3 import routes as s3
 from meshpacs.node.search import routes as search
 from meshpacs.node.service import NodeService
@@ -64,6 +65,7 @@ ROUTES = (
     *repair.ROUTES,
     *replication.ROUTES,
     *restrictions.ROUTES,
+    *results.ROUTES,
     *reviews.ROUTES,
     *s3.ROUTES,
     *search.ROUTES,

@@ -10,6 +10,7 @@ from starlette.middleware.cors import CORSMiddleware
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshpacs.node.service import NodeService
+from meshpacs.practice_software.gdt.folder import GdtFolder
 from meshpacs.web.callers import Callers
 from meshpacs.web.dicomweb.app import dicomweb_app
 from meshpacs.web.dicomweb.collection_root import COLLECTION_PATH
@@ -29,6 +30,7 @@ def web_app(
     full_viewer: ViewerFiles | None = None,
     sharing: ASGIApp | None = None,
     trusted_proxies: Sequence[str] = (),
+    gdt: GdtFolder | None = None,
 ) -> ASGIApp:
     """Return all as one ASGI application.
 
@@ -36,7 +38,7 @@ def web_app(
     `cors_origins` are other sites whose pages may use DICOMweb, with a token but without cookies.
     `sharing` makes and opens links to studies.
     """
-    dicomweb, page = dicomweb_app(node, callers), page_app(node, callers, full_viewer)
+    dicomweb, page = dicomweb_app(node, callers), page_app(node, callers, full_viewer, gdt)
     metrics = MetricsApp(node, callers)
     if cors_origins:
         dicomweb = CORSMiddleware(

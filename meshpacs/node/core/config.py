@@ -179,6 +179,36 @@ class Config(Frozen):
         "How many clinics, including this one, must store an image before storage commitment "
         "confirms it. With 2, committed images survive the loss of this host.",
     )] = 1
+    hl7_send_to: Annotated[str, Setting(
+        "hl7.send_to", '"192.168.1.20:2576"',
+        'The MLLP receiver that gets links to finished studies, and signed reports; "" for none.',
+        kind="address",
+    )] = ""
+    hl7_send_tls: Annotated[bool, Setting(
+        "hl7.send_tls", "true", "Whether that receiver uses TLS.",
+    )] = False
+    hl7_send_ca: Annotated[str, Setting(
+        "hl7.send_ca", '"/etc/ssl/clinic-ca.pem"',
+        "The certificate of that receiver's authority, unless this host already trusts it; "
+        "absolute, or relative to config.toml.",
+    )] = ""
+    gdt_folder: Annotated[str, Setting(
+        "gdt.folder", '"/srv/gdt"',
+        'The folder into which practice software writes GDT requests; "" turns GDT off.',
+    )] = ""
+    gdt_results_folder: Annotated[str, Setting(
+        "gdt.results_folder", '"/srv/gdt/results"', "The folder for results, if it is another one.",
+    )] = ""
+    gdt_devices: Annotated[tuple[str, ...], Setting(
+        "gdt.devices", '["SONO=US", "ROE1=DX"]',
+        "The short names with which the files for this node begin, each with its modality. With "
+        "[], the node takes all requests in the folder.",
+    )] = ()
+    results_quiet_minutes: Annotated[float, Setting(
+        "results.quiet_minutes", "10",
+        "Without MPPS, a study counts as finished after this many minutes without a new image.",
+        range=(0, 1440),
+    )] = 2.0
     images: Annotated[str, Setting(
         "archive.images", '"/mnt/images/north"',
         'The folder for the images, on another disk or a share; "" for the home. The index stays '

@@ -33,6 +33,7 @@ from meshpacs.node.core.config import (
     mail_server,
     see_example,
 )
+from meshpacs.typed.modalities import read_modality
 from meshpacs.typed.speed_limits import read_limits
 from meshpacs.typed.times import read_time
 from meshpacs.typed.weekly_hours import read_weekdays
@@ -102,6 +103,7 @@ def check_config(config: Config, file: str) -> None:
             raise LocalFault("{file}: {key} is empty.", see_example(key)).format(file=file, key=key)
     _check_web(file, config)
     _check_backup(file, config)
+    _check_gdt(file, config)
     _check_notify(file, config)
     _check_sharing(file, config)
     _check_titles(file, config.ae_titles)
@@ -226,6 +228,24 @@ def _check_backup(file: str, config: Config) -> None:
         raise LocalFault(
             "{file}: backup.folder is not an absolute path.", see_example("backup.folder")
         ).format(file=file)
+
+
+def _check_gdt(file: str, config: Config) -> None:
+    for key, folder in (
+        ("gdt.folder", config.gdt_folder),
+        ("gdt.results_folder", config.gdt_results_folder),
+    ):
+        if folder and ("\0" in folder or not Path(folder).is_absolute()):
+            what = "{file}: {key} is not an absolute path."
+            raise LocalFault(what, see_example(key)).format(file=file, key=key)
+    for device in config.gdt_devices:
+        name, _, modality = device.partition("=")
+        with naming_key(file, "gdt.devices"):
+            if not re.fullmatch(r"[\w-]{1,32}", name.strip()):
+                what = "{text!r} is no short name of a device."
+                raise LocalFault(what, see_example("gdt.devices")).format(text=name)
+            if modality:
+                read_modality(modality)
 
 
 def _check_notify(file: str, config: Config) -> None:

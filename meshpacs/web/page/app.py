@@ -9,6 +9,7 @@ from starlette.types import ASGIApp
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.service import NodeService
+from meshpacs.practice_software.gdt.folder import GdtFolder
 from meshpacs.web.callers import Callers
 from meshpacs.web.page.attach import AttachViews
 from meshpacs.web.page.audit import AuditViews
@@ -43,12 +44,15 @@ from meshpacs.web.viewer_package import ViewerFiles
 
 
 def page_app(
-    node: NodeService, callers: Callers, viewer_files: ViewerFiles | None = None
+    node: NodeService,
+    callers: Callers,
+    viewer_files: ViewerFiles | None = None,
+    gdt: GdtFolder | None = None,
 ) -> ASGIApp:
     """Return the page as an ASGI application that checks each caller."""
     writer = PageWriter(node, callers, viewer_files)
     parts = (
-        SignIn, Studies, Images, Transfers, Upload, PatientViews, ImageDisplay, MeshViews,
+        SignIn, Studies, Images, Transfers, Upload, PatientViews, MeshViews,
         ModalityViews, ConflictViews, SettingViews, PatientCorrectionViews,
         ViewerTools, ExportViews, AttachViews, ReviewViews,
         SettingsForms, PrivacyViews, AuditViews, MemberViews,
@@ -64,6 +68,7 @@ def page_app(
     return Starlette(
         routes=[
             *(route for part in parts for route in part(writer).routes()),
+            *ImageDisplay(writer, gdt).routes(),
             Mount("/static/{digest}", KeptFiles(directory=STATIC)),
             Route("/{name:path}", FullViewer(writer).file),
         ],

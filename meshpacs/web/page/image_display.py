@@ -1,4 +1,4 @@
-"""Links from the practice's software: IHE Invoke Image Display (RAD-106).
+"""Links from the practice's software: IHE Invoke Image Display (RAD-106), and GDT's 6311.
 
 Their addresses contain patient data, as the standard has it. So the browser is sent on at once, to
 an address that only names the request.
@@ -22,6 +22,7 @@ from meshpacs.dataset.attributes import tag_of
 from meshpacs.node.patients.identity import parse_patient_id
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.views import StudyPatient
+from meshpacs.practice_software.gdt.folder import GdtFolder
 from meshpacs.query.merge import Match
 from meshpacs.query.order import moment_of
 from meshpacs.query.typed_search import is_in_name, typed_words
@@ -51,8 +52,9 @@ Asked = Mapping[str, str]
 class ImageDisplay(Views):
     """Shows the images that another program asks for."""
 
-    def __init__(self, writer: PageWriter) -> None:
+    def __init__(self, writer: PageWriter, gdt: GdtFolder | None = None) -> None:
         super().__init__(writer)
+        self._gdt = gdt
         self._patients = writer.node.patients
         self._asked: OrderedDict[str, Asked] = OrderedDict()
         """The last requests, since the user may have to sign in first."""
@@ -66,6 +68,20 @@ class ImageDisplay(Views):
         for written, value in request.query_params.multi_items():
             if (name := _BY_LOWER_CASE.get(written.lower())) and value.strip():
                 asked[name] = f"{asked[name]},{value}" if name in asked else value.strip()
+        return self._remembered(request, asked)
+
+    @get("/gdt/show", role=None)
+    async def remember_gdt(self, request: Request) -> Response:
+        """Take the GDT request to show before the sign-in, during which another may arrive."""
+        if self._gdt is None or not self._node.context.config.config.gdt_folder:
+            raise LocalFault(
+                "GDT is turned off.", "An administrator can change that under Settings."
+            )
+        patient = await self._gdt.patient_to_show(request.query_params.get("from", ""))
+        asked = {"patientID": str(patient.patient_id), "patientName": patient.patient_name}
+        return self._remembered(request, asked | {"patientBirthDate": patient.birth_date})
+
+    def _remembered(self, request: Request, asked: Asked) -> Response:
         name = secrets.token_urlsafe(9)
         self._asked[name] = asked
         while len(self._asked) > MAX_KEPT_VALUES:

@@ -227,6 +227,14 @@ class ReadersForm(Form):
         return {"choices": choices}
 
 
+class GdtForm(Form):
+    name = "gdt"
+    keys = ("gdt.folder", "gdt.results_folder", "gdt.devices", "results.quiet_minutes")
+
+    def facts(self) -> Mapping[str, object]:
+        return {"page": self.node.results.page}
+
+
 class ReplicationForm(Form):
     name = "replication"
     keys = (
@@ -349,6 +357,7 @@ class SettingsForms(Views):
             ReadersForm,
             ReplicationForm,
             BackupForm,
+            GdtForm,
             MailForm,
         ):
             form, path = kind(self._node), f"/settings/{kind.name}"

@@ -26,6 +26,7 @@ from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.export.archive_export import ArchiveExport
 from meshpacs.node.replication.disk_export import DiskExport
+from meshpacs.node.results.views import Channel
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.sharing.shares import NewShare
@@ -33,6 +34,7 @@ from tests.dicom.running_server import FakeAeRegistry, running_server
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.replication.test_replicator import COPYING, kept
+from tests.node.results.practice import Practice
 from tests.node.whole_nodes import LocalNode, local_mesh, study
 from tests.waiting import until
 from tests.web.asgi_client import TOKEN, ask
@@ -132,6 +134,14 @@ class Clinics:
         await ArchiveExport(self.nord.service, self.folder / "all", (), verify=False).run(ignore)
         return pydicom.dcmread(*self.folder.glob("all/PART0001/DICOM/*/*/IM*"))
 
+    async def hl7_result(self):
+        practice = Practice(self.nord, self.folder)
+        await practice.start()
+        await practice.listen()
+        await practice.results.outbox.add(Channel.HL7, STUDY, "", 0)
+        await practice.settle()
+        return practice.messages[0].first("PID").repetitions(5)[0]
+
     async def _by_link(self, path):
         async with trio.open_nursery() as nursery:
             clinic = Clinic(self.nord.service, Path(mkdtemp(dir=self.folder)), nursery)
@@ -213,6 +223,7 @@ WAYS_OUT = [
     ("folder_export", False, CORRECTED, (EXPORT, "")),
     ("archive_export", False, CORRECTED, (EXPORT, "")),
     ("patient_export", False, CORRECTED, (EXPORT, "")),
+    ("hl7_result", False, CORRECTED, (EXPORT, "")),
     ("link_download", True, CORRECTED, (EXPORT, "")),
     ("link_metadata", True, CORRECTED, (ACCESSED, "")),
     ("link_chunk", True, STORED, (ACCESSED, "")),  # the browser verifies it, and shows the metadata
