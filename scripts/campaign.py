@@ -33,6 +33,7 @@ from tests.campaigns.mixed_versions import MIXED
 from tests.campaigns.openapi import OPENAPI
 from tests.campaigns.power_cuts import POWER_CUTS
 from tests.campaigns.queries import QUESTIONS
+from tests.campaigns.question_kills import QUESTION_KILLS
 from tests.campaigns.routers import ROUTERS
 from tests.campaigns.s3_kills import S3_KILLS
 from tests.campaigns.simulated_workload import WORKLOAD
@@ -45,7 +46,7 @@ from tests.fuzz.fuzzer import FUZZ, GARBAGE
 CAMPAIGNS: tuple[Campaign, ...] = (
     ACCESS, BACKUPS, BROWSERS, COPIES, COPY_SPEED, DISKS, FUZZ, GARBAGE, KILLS, LARGE_STUDY,
     LIFECYCLE, LOCAL_NETWORK, MIGRATION, MIXED, OPENAPI, POWER_CUTS, QUESTIONS, ROUTERS, S3_KILLS,
-    SOAK, SPLIT, STRANGERS, UPDATES, WINDOWS, WORKLOAD,
+    SOAK, SPLIT, STRANGERS, UPDATES, WINDOWS, WORKLOAD, QUESTION_KILLS,
 )  # fmt: skip
 
 

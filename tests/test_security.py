@@ -32,6 +32,10 @@ TESTS = {
         "test_strangers_fill_no_log",
     ),
     "Id poisoning": ("test_a_forged_ask_is_the_peers_fault_and_is_not_remembered",),
+    "A question about another clinic's study": (
+        "test_a_clinic_neither_grants_nor_confines_the_study_of_another",
+    ),
+    "A flood of questions": ("test_a_clinic_that_takes_no_question_is_named",),
     "Forged rows": ("test_a_forged_part_spoils_only_answers_on_its_path",),
     "Forged Done or receipt": (
         "test_a_forged_answer_is_reported_and_does_not_count",

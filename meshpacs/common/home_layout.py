@@ -201,6 +201,9 @@ class HomeLayout:
         "reports.sqlite", "drafts, and reports that wait for the study's owner", YES, ANEW,
         patients=True,
     )  # fmt: skip
+    questions = HomeFile(
+        "questions.sqlite", "questions between clinics, and answers", KEPT, ANEW, patients=True
+    )
     prefetch_file = HomeFile("prefetch.json", "prefetched priors", YES, ANEW)
     migration_file = HomeFile("migration.json", "the source of a migration", KEPT, STOPS)
     migration_studies = HomeFile("migration.sqlite", "the studies of a migration", YES, ANEW)

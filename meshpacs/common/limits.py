@@ -376,6 +376,12 @@ MAX_REFUSED_MESSAGES = 1_000
 """Refused messages of practice software that wait for staff. Further ones are only refused."""
 MAX_REFUSED_BYTES = 256 * MIB
 """The size of all of them."""
+MAX_QUESTION_CHARACTERS = 4_000
+"""The text of a question to another clinic, or of an answer."""
+MAX_QUESTION_STUDIES = 20
+MAX_QUESTION_ANSWERS = 10
+MAX_OPEN_QUESTIONS, MAX_QUESTIONS_A_MONTH = 200, 2_000
+"""Questions that a node takes from one member within 30 days: unanswered ones, and all."""
 MAX_PREFETCH_ARRIVALS = 10_000
 """New studies of one day whose priors are prefetched."""
 PREFETCH_PRIORS, MAX_PREFETCH_PRIORS = 3, 20

@@ -21,6 +21,7 @@ from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.replication.copy_count import DAY_S
+from meshpacs.mesh.signed_notes.study_notes import WITHDRAWALS
 from meshpacs.node.attachments.attachments import Attachments
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.audit.audit_log import AuditLog
@@ -79,6 +80,11 @@ from meshpacs.node.patients.linked_patients import PatientLinks
 from meshpacs.node.prefetch.connections import PrefetchLinks
 from meshpacs.node.prefetch.prefetcher import Prefetcher
 from meshpacs.node.prefetch.scheduled_names import ScheduledNames
+from meshpacs.node.questions.arrivals import Arrivals
+from meshpacs.node.questions.exchange import QuestionExchange
+from meshpacs.node.questions.questions import Questions
+from meshpacs.node.questions.rules import QuestionRules
+from meshpacs.node.questions.store import QuestionStore
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
 from meshpacs.node.readers.grants import Grants
@@ -105,6 +111,7 @@ from meshpacs.node.research.datasets.datasets import Datasets
 from meshpacs.node.research.reviews.reviews import Reviews
 from meshpacs.node.research.teaching.case_search import CaseSearch
 from meshpacs.node.research.teaching.publishing import Publishing
+from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.copy_search import CopySearch
 from meshpacs.node.restrictions.emergency_access import Emergencies
@@ -170,6 +177,7 @@ class NodeParts:
         self._create_monitoring(context, relay_times)
         self._create_research(context, stores.notes)
         self._create_clinical_features(context, stores)
+        self._create_questions(context, stores.notes)
         self._create_administration(context, stores)
         self._add_checks()
 
@@ -275,9 +283,11 @@ class NodeParts:
         )
         self._hidden.without_consent = self.consents.lacking
         self.list_notes = ListNotes(context, stores.decisions, exchange, self.membership.publish)
+        self._confined = ConfinedStudies(context, stores.decisions, ownership)
         self.recipients = recipients = Recipients(
-            context, restrictions, self.opt_outs, self.consents, stores.unreleased
-        )
+            context, restrictions, self.opt_outs, self.consents, stores.unreleased, self._confined,
+            self.access.grants,
+        )  # fmt: skip
         gate.rules.append(recipients.withheld)
         self.patients.not_asked_about = recipients.not_asked_about
         self.naming.kept_inside = recipients.secret_patients
@@ -399,6 +409,20 @@ class NodeParts:
             lambda: self.migration.settings.source,
         )  # fmt: skip
 
+    def _create_questions(self, context: NodeContext, notes: NoteStore) -> None:
+        store = QuestionStore(context, self.access.grants, self.audit)
+        rules = QuestionRules(context, self.access, self.ownership, self.recipients, notes)
+        arrivals = Arrivals(context, store, self._fetcher, self.audit, self.notifier.send)
+        exchange = QuestionExchange(
+            context, store, rules, self._confined, self.reports.submissions, arrivals.wake
+        )
+        self.questions = Questions(
+            context, store, rules, exchange, arrivals, self.patients, self.reports,
+            self.membership.find_member,
+        )  # fmt: skip
+        self.copies.pinned.append(arrivals.kept)
+        self._exchange.on_new(WITHDRAWALS, self.questions.review_soon)
+
     def _create_administration(self, context: NodeContext, stores: Stores) -> None:
         services, exchange, audit = self._services, self._exchange, self.audit
         states, unreleased = self.study_states, stores.unreleased
@@ -490,6 +514,7 @@ class NodeParts:
         yield from (*self._relays.workers(), *self.restrictions.workers, *self.s3.workers)
         yield from (
             *self._hidden.workers,
+            *self.questions.workers,
             *self.opt_outs.workers,
             self.consents.worker,
             self.list_notes.worker,
@@ -508,6 +533,7 @@ class NodeParts:
         # First, so that an address in use is reported before anything runs.
         context.listening = await network.listener.listen(context.config.config.mesh_listen)
         await self.access.grants.load()
+        await self.questions.load()
         async with trio.open_nursery() as nursery:
             network.nursery = nursery
             nursery.start_soon(context.roster_store.run)

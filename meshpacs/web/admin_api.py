@@ -29,6 +29,7 @@ from meshpacs.node.membership import routes as membership
 from meshpacs.node.migration import routes as migration
 from meshpacs.node.ownership import routes as ownership
 from meshpacs.node.patients import routes as patients
+from meshpacs.node.questions import routes as questions
 from meshpacs.node.rejections import routes as rejections
 from meshpacs.node.repair import routes as repair
 from meshpacs.node.replication import routes as replication
@@ -61,6 +62,7 @@ ROUTES = (
     *migration.ROUTES,
     *ownership.ROUTES,
     *patients.ROUTES,
+    *questions.ROUTES,
     *rejections.ROUTES,
     *repair.ROUTES,
     *replication.ROUTES,

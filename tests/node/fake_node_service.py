@@ -332,6 +332,7 @@ class FakeNodeService:
     few_copies: set[str] = field(default_factory=set)
     """SOP Instance UIDs that too few clinics hold."""
 
+    questions = SimpleNamespace(are_offered=bool, count=int)
     collections = datasets = SimpleNamespace(all=tuple)
     migration = SimpleNamespace(brings=lambda _study_uid: False, note_refused=lambda *_: None)
     is_researcher = False

@@ -56,6 +56,7 @@ async def use_everything(folder, backup) -> tuple[Home, set[str]]:
         await _decide_about_patients(node)
         await store(node, ct(7, "G"))
         await clinics.prepare(node)
+        await node.service.questions.send(clinics.south.name, (STUDY,), "Is HiddenA well?")
         await _run_workflows(node)
         await _use_parts_of_the_daemon(node)
         seen = files_in(home)

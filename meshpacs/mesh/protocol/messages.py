@@ -863,6 +863,90 @@ class AcceptCall(Message, tag=163):
     token: bytes
 
 
+# ---------------------------------------------------------------- questions (PROTOCOL 18)
+
+
+class QuestionState(IntEnum):
+    """The state of a question. It only ever rises."""
+
+    WAITING = 0
+    DELIVERED = 1
+    OPENED = 2
+    ANSWERED = 3
+    DECLINED = 4
+    REMOVED = 5
+
+
+class QuestionRefusal(IntEnum):
+    """Why a message about a question has had no effect."""
+
+    NONE = 0
+    UNKNOWN = 1
+    BLOCKED = 2
+    TOO_MANY = 3
+    ERASED = 4
+    UNSUPPORTED = 5
+
+
+class AskedStudy(Frozen):
+    """A study of a question."""
+
+    study_uid: str
+    origin: NodeId
+    """The origin whose erasure or restriction of the study removes the question."""
+    erased_version: int
+    """Up to this version its manifests were erased before the question was sent."""
+
+
+class Question(Frozen):
+    """A question to another clinic. It never changes."""
+
+    id: bytes
+    studies: tuple[AskedStudy, ...]
+    text: Secret[bytes]
+    """UTF-8."""
+    is_urgent: bool
+    user: str
+    sent_s: int
+
+
+class QuestionAnswer(Frozen):
+    """An answer, or the reason for declining."""
+
+    text: Secret[bytes]
+    user: str
+    at_s: int
+    reports: tuple[str, ...]
+    """SOP Instance UIDs of signed reports."""
+
+
+class SendQuestion(Message, tag=47):
+    """Delivers a question on a bulk link. It can be repeated."""
+
+    question: Question
+    state: QuestionState
+    confined: tuple[str, ...]
+    """The studies that the receiver must not pass on."""
+
+
+class UpdateQuestion(Message, tag=48):
+    """The receiver's state and all its answers, or a removal by either clinic."""
+
+    id: bytes
+    state: QuestionState
+    answers: tuple[QuestionAnswer, ...]
+    released: tuple[str, ...] = ()
+    """After a withdrawal: the studies that are not confined."""
+
+
+class QuestionNoted(Message, tag=180):
+    """Answers both messages, with the state that is on the disk now."""
+
+    refusal: QuestionRefusal
+    state: QuestionState = QuestionState.WAITING
+    answers: tuple[QuestionAnswer, ...] = ()
+
+
 # ---------------------------------------------------------------- browsers (PROTOCOL 15)
 
 

@@ -49,6 +49,8 @@ class Event(Enum):
     """Users, tokens, AEs or other settings were changed."""
     PERFORMED = ("110111", "Procedure Record", "U")
     """A modality has begun or ended a procedure step."""
+    CONSULTED = ("110109", "Order Record", "U")
+    """A question between two clinics was sent, or has changed its state."""
     QUERIED = ("110112", "Query", "E")
     """A clinic has named a patient, listed studies, or counted a cohort."""
     ASKED = ("110101", "Audit Log Used", "R")

@@ -49,7 +49,7 @@ ROLES = {
 """The roles of the user, the node and the media, for the events that have any."""
 
 OF_STUDY = (Event.OPENED, Event.SENT, Event.PREFETCHED, Event.DELETED)
-OF_PATIENT = (*OF_STUDY, Event.EXPORTED, Event.IMPORTED, Event.PERFORMED)
+OF_PATIENT = (*OF_STUDY, Event.EXPORTED, Event.IMPORTED, Event.PERFORMED, Event.CONSULTED)
 """The events that must name a study, and a patient."""
 
 UNKNOWN = "UNKNOWN"

@@ -108,6 +108,12 @@ class OldHome:
         return frozenset(uid for (uid,) in (*former, *self._decided(LISTED)))
 
     @cached_property
+    def confined(self) -> frozenset[str]:
+        """Other clinics' studies that came with a question, and must go no further."""
+        rows = self._decided("SELECT value FROM facts WHERE name = ?", table.CONFINED)
+        return frozenset(value.split()[0] for (value,) in rows)
+
+    @cached_property
     def consents(self) -> dict[PatientId, Consent]:
         return {each.patient: each for each in table.read_consents(self._decided)}
 

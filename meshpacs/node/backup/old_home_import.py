@@ -102,6 +102,8 @@ class OldHomeImport(Component):
                 raise _left_out("It is a copy whose owner is not known.")
             return Handling(check=partial(self._check, home, None))
         uid, root = image.study_uid, file.name.root
+        if not image.own and uid in home.confined:
+            raise _left_out("It came with a question, only for the old node.")
         origins = () if image.own else self._listed(home, uid).get(root, ())
         if not image.own and not origins:
             raise _left_out("It is a copy that is erased or restricted, or has no known owner.")

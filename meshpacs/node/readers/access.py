@@ -81,7 +81,19 @@ class ReadAccess(Component):
         ):
             return True
         is_blocked = owners.intersection(limits.blocked_by) if owners else limits.blocked_by
-        return not is_blocked and all(self.grants.cover(reader, each) for each in patients)
+        if is_blocked:
+            return False
+        senders = {each.sender for each in self.grants.of_questions(reader, study_uid)}
+        if senders and owners and self.limiting_owners(reader, study_uid) <= senders:
+            return True
+        return all(self.grants.cover(reader, each) for each in patients)
+
+    def limiting_owners(self, reader: NodeId, study_uid: str) -> set[NodeId]:
+        """The owners of a study that do not let a clinic browse. For worker threads."""
+        if (limits := self.lists.limits(reader)) is None:
+            return set()
+        origins = self._context.archive.origins_of(study_uid, self.node)
+        return {*map(self._ownership.owner_of, origins - limits.open_origins)}
 
     def _reads_shared(
         self, reader: NodeId, limits: Limits, patients: Sequence[IndexedPatient]

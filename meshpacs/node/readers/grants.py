@@ -54,6 +54,7 @@ class Reason(StrEnum):
     """Emergency access by a Study Instance UID, or past the daily limit of names."""
     DELIVERY = "delivery"
     """A user here has sent the study to an AE of that clinic."""
+    QUESTION = "question"
 
 
 class Subject(NamedTuple):
@@ -84,7 +85,16 @@ class Grant(NamedTuple):
 
     def age(self, now_s: int) -> float:
         """The part of its time that is over. One from the far future, by a wrong clock, is over."""
-        return abs(now_s - self.since_s) / (GRANT_S if self.reason == Reason.NAMED else DAY_S)
+        is_long = self.reason in (Reason.NAMED, Reason.QUESTION)
+        return abs(now_s - self.since_s) / (GRANT_S if is_long else DAY_S)
+
+
+class QuestionGrant(NamedTuple):
+    """The grant of a question (PROTOCOL 18). It sets only its sender's own limits aside."""
+
+    sender: NodeId
+    grant: Grant
+    has_consent: bool
 
 
 class _OfReader(Mutable):
@@ -113,6 +123,8 @@ class Grants(Component):
         path = self._context.home.grants
         self.store = SqliteStore(path, SCHEMA, "PRAGMA secure_delete = ON")
         self._readers: dict[NodeId, _OfReader] = {}
+        self._asked: dict[NodeId, dict[str, dict[bytes, QuestionGrant]]] = {}
+        """By reader, study and question. The questions' own file makes them durable."""
         self._now_s = self._context.clock.wall_s
         self._changing = trio.Lock()
 
@@ -155,6 +167,15 @@ class Grants(Component):
                 self._readers.setdefault(reader, _OfReader()).put(each, grant)
             return new
 
+    def set_question(
+        self, question: bytes, reader: NodeId, uids: Iterable[str], grant: QuestionGrant | None
+    ) -> None:
+        """Begin, change or end the grant of a question."""
+        studies = self._asked.setdefault(reader, {})
+        for uid in uids:  # replaced and never changed, as threads read them
+            others = {key: each for key, each in studies.get(uid, {}).items() if key != question}
+            studies[uid] = others | ({question: grant} if grant else {})
+
     def of_last_day(self, reader: NodeId) -> Iterator[tuple[Subject, Grant]]:
         """The grants that a clinic has got within 24 hours."""
         now_s = self._now_s()
@@ -171,6 +192,11 @@ class Grants(Component):
         """Whether a clinic has this very grant, and less than `age` of its time is over."""
         grant = self._of_day(reader, subject.birth_day).get(subject)
         return grant is not None and grant.age(self._now_s()) < age
+
+    def of_questions(self, reader: NodeId, study_uid: str) -> list[QuestionGrant]:
+        """The present grants that questions give a clinic for a study."""
+        grants = self._asked.get(reader, {}).get(study_uid, {}).values()
+        return [each for each in grants if each.grant.age(self._now_s()) < 1]
 
     def cover(self, reader: NodeId, patient: IndexedPatient) -> bool:
         """Whether a clinic has a grant for this patient, or for the study."""
@@ -190,6 +216,13 @@ class Grants(Component):
 
     def rows(self, reader: NodeId) -> Collection[int]:
         """The index rows of the studies for which a clinic has a grant, and perhaps others."""
+        asked = [uid for uid in [*self._asked.get(reader, ())] if self.of_questions(reader, uid)]
+        if not asked:
+            return self._resolved_rows(reader)
+        rows = (each.row for each in self._context.archive.indexed_patients(asked))
+        return {*rows, *self._resolved_rows(reader)}
+
+    def _resolved_rows(self, reader: NodeId) -> Collection[int]:
         if (known := self._readers.get(reader)) is None:
             return ()
         with known.resolving:

@@ -14,9 +14,11 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing import gate
 from meshpacs.node.outgoing.gate import AnyOf, OtherMember, Recipient
 from meshpacs.node.patients.identity import may_be, parse_patient_id
+from meshpacs.node.readers.grants import Grants
+from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.opt_outs import OptOuts
-from meshpacs.node.restrictions.patient_studies import Coverage
+from meshpacs.node.restrictions.patient_studies import Coverage, StudiesWhere
 from meshpacs.node.restrictions.restrictions import Restrictions
 
 
@@ -29,14 +31,16 @@ class No(StrEnum):
     NO_CONSENT = "no_consent"
     RESTRICTED_ELSEWHERE = "restricted_elsewhere"
     """It is here by emergency access, or is a restricted patient's and of an unknown owner."""
+    CONFINED = "confined"
+    """It came with a question, and its patient has agreed to nothing else."""
 
 
 OWNER_KEEPS = (No.UNRELEASED, No.RESTRICTED, No.NO_CONSENT)
-STAYS_INSIDE = (*OWNER_KEEPS, No.RESTRICTED_ELSEWHERE)
+STAYS_INSIDE = (*OWNER_KEEPS, No.RESTRICTED_ELSEWHERE, No.CONFINED)
 
 BINDING: Mapping[type, tuple[No, ...]] = {
     gate.LocalUser: (),
-    gate.OtherMember: STAYS_INSIDE,  # emergency access sets `RESTRICTED` aside, and nothing else
+    gate.OtherMember: STAYS_INSIDE,  # but emergencies open `RESTRICTED`, questions `NO_CONSENT`
     gate.CopyHolder: STAYS_INSIDE,
     gate.LinkVisitor: STAYS_INSIDE,
     gate.CollectionReader: (No.OPTED_OUT, *STAYS_INSIDE),
@@ -51,6 +55,8 @@ class Recipients(Component):
     _opt_outs: OptOuts
     _consents: Consents
     _unreleased: Collection[str]
+    _confined: ConfinedStudies
+    _grants: Grants
 
     def _studies(self, no: No, care: Coverage, to: Recipient | None = None) -> Collection[str]:
         match no:
@@ -59,7 +65,9 @@ class Recipients(Component):
             case No.UNRELEASED:
                 return self._unreleased
             case No.NO_CONSENT:
-                return self._consents.lacking()
+                return self._without_consent(to)
+            case No.CONFINED:
+                return self._confined.kept_from(to.node if isinstance(to, OtherMember) else None)
             case No.RESTRICTED_ELSEWHERE:
                 return care.unclaimed.union(e.study_uid for e in self._restrictions.borrowed())
             case No.RESTRICTED:
@@ -67,6 +75,17 @@ class Recipients(Component):
                 if opened := self._restrictions.opened_to(node):
                     return {uid for uid, patient in care.studies.items() if patient not in opened}
                 return care.studies
+
+    def _without_consent(self, to: Recipient | None) -> Collection[str]:
+        """The studies that lack consent, except those whose patient has agreed to a question."""
+        if not (lacking := self._consents.lacking()) or not isinstance(to, OtherMember):
+            return lacking
+
+        def lacks(uid: str) -> bool:
+            asked = self._grants.of_questions(to.node, uid)
+            return uid in lacking and not any(each.has_consent for each in asked)
+
+        return StudiesWhere(self._context.archive, lacks)
 
     def studies(self, *reasons: No) -> Collection[str]:
         """The studies to which one of these reasons applies."""
@@ -87,8 +106,8 @@ class Recipients(Component):
         return next((no for no in BINDING[type(to)] if study_uid in self.studies(no)), None)
 
     def kept_inside(self) -> Collection[str]:
-        """This clinic's studies of which no other clinic gets a copy."""
-        return self.studies(*OWNER_KEEPS)
+        """The studies of which no other clinic gets a copy from this one."""
+        return self.studies(*OWNER_KEEPS, No.CONFINED)
 
     def count_without_notes(self) -> tuple[int, int]:
         """The unreleased studies, and further ones without consent. No member knows of them."""
@@ -101,7 +120,7 @@ class Recipients(Component):
 
     def for_emergencies(self) -> dict[str, PatientId]:
         """The studies that emergency access can open, with their restricted patients."""
-        closed = self.studies(No.UNRELEASED, No.NO_CONSENT)
+        closed = self.studies(No.UNRELEASED, No.NO_CONSENT, No.CONFINED)
         return {u: each for u, each in self._restrictions.studies().items() if u not in closed}
 
     def check_deidentified_export(self, study_uids: Iterable[str]) -> None:
@@ -121,7 +140,8 @@ class Recipients(Component):
 
     async def not_asked_about(self, study_uid: str) -> Sequence[NodeId]:
         """The clinics that are not asked for a study's priors: all, if it lacks consent."""
-        lacking, context = self._consents.lacking(), self._context
+        context = self._context
+        lacking = AnyOf(self._consents.lacking(), self._confined.kept_from(None))
         is_inside = bool(lacking) and await context.executor.read(lambda: study_uid in lacking)
         return context.other_archives() if is_inside else ()
 

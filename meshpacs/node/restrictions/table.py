@@ -55,6 +55,9 @@ UNRELEASED = "decisions WHERE about = 'study' AND purpose = 'care' AND allowed =
 ISSUERS = "issuers"
 """The fact with all Issuers of Patient ID that this clinic has had."""
 
+CONFINED = "confined"
+"""The fact with the studies of `confined.py`: each is a UID, a space and its sender's id."""
+
 OPT_IN = "opt-in"
 """The fact that is set while `readers.consent` is "opt-in"."""
 

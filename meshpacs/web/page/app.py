@@ -28,6 +28,7 @@ from meshpacs.web.page.patient_correction import PatientCorrectionViews
 from meshpacs.web.page.patients import PatientViews
 from meshpacs.web.page.privacy import PrivacyViews
 from meshpacs.web.page.publish import PublishViews
+from meshpacs.web.page.questions import QuestionViews
 from meshpacs.web.page.requests import RequestViews
 from meshpacs.web.page.review import ReviewViews
 from meshpacs.web.page.scheduled import ScheduledViews
@@ -55,7 +56,7 @@ def page_app(
         SignIn, Studies, Images, Transfers, Upload, PatientViews, MeshViews,
         ModalityViews, ConflictViews, SettingViews, PatientCorrectionViews,
         ViewerTools, ExportViews, AttachViews, ReviewViews,
-        SettingsForms, PrivacyViews, AuditViews, MemberViews,
+        SettingsForms, PrivacyViews, AuditViews, MemberViews, QuestionViews,
         TimelineViews, ScheduledViews, RequestViews,
         CollectionViews, CaseViews, PublishViews, MigrationViews, FullViewer,
     )  # fmt: skip

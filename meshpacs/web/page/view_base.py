@@ -132,6 +132,8 @@ class PageWriter:
             "clinic": self.node.names().get(self.node.node, ""),
             "clinics": self.node.member_count(),
             "requested": [e.state.decision for e in self.node.collections.all() if e.is_source],
+            "has_questions": self.node.questions.are_offered(),
+            "count_questions": self.node.questions.count,
             "start": self.start,
             "has_collections": any(not each.definition.community for each in read),
             "has_cases": any(each.definition.community for each in read),

@@ -21,6 +21,7 @@ from tests.campaigns.campaign import Campaign, CampaignContext, Outcome
 from tests.campaigns.lifecycle import commands, decisions, faults, readers  # noqa: F401 - steps
 from tests.campaigns.lifecycle.hosts import Simulation
 from tests.campaigns.lifecycle.model import DAY_S
+from tests.campaigns.lifecycle.questions import check_questions
 from tests.campaigns.lifecycle.rules import check_rules
 from tests.campaigns.lifecycle.steps import KINDS, STUDIES, DoesNotFitError, Step, draw, read_steps
 from tests.campaigns.lifecycle.world import FOUNDING_S, Rule, Violation, World
@@ -158,6 +159,7 @@ class Runner:
                 return
             await world.end_step()
             await check_rules(world)
+            await check_questions(world)
         for clinic in world.members.values():
             seen = world.seen[clinic]
             self._say(f"{clinic} shows {seen.shown}, and has files of {sorted(seen.stored)}")

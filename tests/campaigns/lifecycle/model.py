@@ -272,6 +272,11 @@ class Model:
             or self.has_emergency_access(at)
         )
 
+    def questions_to(self, reader: Clinic, study: int, at: Clinic) -> list[Decision]:
+        """The questions that may open a study to a reader, at their sender or their receiver."""
+        asked = (each for each in self.decisions("question", study) if each.value.to == reader)
+        return [each for each in asked if at == reader or (at == each.by and each.may_bind(at))]
+
     def has_emergency_access(self, clinic: Clinic) -> bool:
         return any(
             self.now_s < each.at_s + DAY_S for each in self.decisions("emergency", by=clinic)

@@ -46,6 +46,7 @@ def _may_have_grant(model: Model, image: Image, reader: Clinic, at: Clinic) -> b
     lasts_s = GRANT_S if at == reader else 2 * GRANT_S
     grants = [(e, lasts_s) for e in model.decisions("name", by=reader) if e.about in people]
     grants += [(each, DAY_S) for each in model.decisions("emergency", image.study, reader)]
+    grants += [(each, 2 * GRANT_S) for each in model.questions_to(reader, image.study, at)]
     is_timed = not any(each.by in (reader, at) for each in model.decisions("set clock"))
     return any(not is_timed or model.now_s < each.at_s + for_s for each, for_s in grants)
 

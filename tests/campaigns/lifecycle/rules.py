@@ -108,6 +108,8 @@ async def _patients_are_obeyed(world: World, clinic: Clinic) -> None:
     lacking = {image for image in shown if model.lacks_consent(image, clinic)}
     for study in {image.study for image in lacking}:
         ways = list(await clinic.leaving(study, other))
+        if model.questions_to(other, study, clinic):
+            ways = [way for way in ways if way != "fetch"]
         world.require(Rule.CONSENT, not ways, f"{clinic} lets study {study} out by {ways}")
     new = lacking.difference(*(each.stored | each.backed_up for each in world.before.values()))
     copied = new & world.elsewhere(clinic)
@@ -144,7 +146,8 @@ async def _search_finds_nothing_forbidden(world: World, asker: Clinic) -> None:
             if holder not in (None, asker):
                 what = f"{asker} finds {image} at {holder}"
                 world.require(Rule.ERASED_STAYS_IN, not model.is_erased(image, holder), what)
-                world.require(Rule.CONSENT, not model.lacks_consent(image, holder), what)
+                asked = model.questions_to(asker, image.study, holder)
+                world.require(Rule.CONSENT, asked or not model.lacks_consent(image, holder), what)
                 world.require(Rule.UNREADABLE, not is_closed(model, image, asker, holder), what)
                 may = asker in model.owners(image.study) or model.has_emergency_access(asker)
                 is_restricted = model.is_restricted(image, holder)

@@ -44,6 +44,7 @@ class Rule(StrEnum):
     CONSENT = "with opt-in, no image leaves without consent"
     UNREADABLE = "a clinic reads only what it owns, may browse or has named"
     READABLE = "a clinic reads what it owns, may browse or has named"
+    QUESTION = "a question is only at its two clinics, once, and goes with its study"
     COPIED = "a study gets its copy, whoever may browse it"
     ALLOWED_HOLDERS = "copies go only to allowed holders"
     CACHE = "a cache drops only copies without a lease, of which two others stay"

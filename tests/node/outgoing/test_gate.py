@@ -175,6 +175,14 @@ class Clinics:
             return None
         return await Clinics(self.sued, self.nord, self.folder).tar()
 
+    async def question(self):
+        try:
+            await self.nord.service.questions.send("Sued", (STUDY,), "Torn?")
+        except MeshError:
+            return None
+        await until(lambda: self.sued.context.archive.study_entries(STUDY))
+        return await Clinics(self.sued, self.nord, self.folder).tar()
+
     async def member_metadata(self):
         async with self.sued.context.connections.bulk(self.nord.context.node) as link:
             (found,) = await request_metadata(link, STUDY, [SERIES])
@@ -228,6 +236,7 @@ WAYS_OUT = [
     ("link_metadata", True, CORRECTED, (ACCESSED, "")),
     ("link_chunk", True, STORED, (ACCESSED, "")),  # the browser verifies it, and shows the metadata
     ("member_fetch", True, CORRECTED, (TRANSFERRED, "Sued")),
+    ("question", True, CORRECTED, (TRANSFERRED, "Sued")),
     ("member_metadata", True, CORRECTED, (TRANSFERRED, "Sued")),
     ("member_chunk", True, STORED, (TRANSFERRED, "Sued")),
     ("copy_chunk", True, STORED, None),

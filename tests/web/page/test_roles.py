@@ -43,6 +43,8 @@ ROUTES = {
         GET /export/review/{name}  POST /export/review/{name}
         GET /reviews/{name}  POST /reviews/{name}  GET /reviews/{name}/progress
         GET /reviews/{name}/series/{series}  GET /reviews/{name}/series/{series}/{number}
+        GET /questions  GET /questions/count  GET /questions/{question}  POST /questions/{question}
+        GET /questions/new/{study}  POST /questions/new/{study}
         GET /share/{study}  POST /share/{study}  POST /share/{study}/revoke
         POST /timeline/{study}  POST /cases/{name}/{study}/withdraw
         GET /publish  POST /publish  GET /publish/{name}  POST /publish/{name}

@@ -1,0 +1,1 @@
+"""Questions to a colleague at another clinic, and their answers."""

@@ -1,0 +1,23 @@
+"""Routes of the admin API for questions."""
+
+import re
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.node.core.routes import Routes
+from meshpacs.node.questions.questions import Questions
+
+ROUTES = Routes()
+ROUTES.call("GET /v1/questions/clinics", "questions", Questions.clinics, "clinics")
+ROUTES.call("POST /v1/questions/send", "questions", Questions.send)
+ROUTES.call("POST /v1/questions/open", "questions", Questions.open)
+ROUTES.call("POST /v1/questions/answer", "questions", Questions.answer)
+ROUTES.call("POST /v1/questions/decline", "questions", Questions.decline)
+ROUTES.call("POST /v1/questions/withdraw", "questions", Questions.withdraw)
+
+
+@ROUTES.add("GET /v1/questions")
+async def _list(questions: Questions, *, offset: str = "0") -> object:
+    """50 at a time."""
+    if not re.fullmatch("[0-9]{1,9}", offset):
+        raise LocalFault("`offset` is no whole number.")
+    return await questions.page(int(offset))

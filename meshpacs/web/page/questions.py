@@ -1,0 +1,121 @@
+"""The views "Questions" and "Send to a clinic"."""
+
+import secrets
+
+from starlette.datastructures import ImmutableMultiDict
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, Response
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_QUESTION_CHARACTERS
+from meshpacs.dataset.attributes import Level
+from meshpacs.dataset.dicom_json import readable
+from meshpacs.node.patients.person import study_uid_of
+from meshpacs.query.query import Query
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    Views,
+    choice,
+    filled,
+    get,
+    post,
+    read_form,
+    redirect,
+)
+from meshpacs.web.users import UserRole
+
+
+class QuestionViews(Views):
+    """Lets staff do what `meshpacs question` does."""
+
+    @get("/questions", UserRole.STAFF)
+    async def inbox(self, request: Request) -> Response:
+        """Received and sent questions. With `part`, only the list, which refreshes itself."""
+        offset = choice(int, request.query_params.get("offset", "0"))
+        template = "question_list.html" if "part" in request.query_params else "questions.html"
+        found = await self._node.questions.page(offset)
+        return self._writer.page(request, template, found=found, offset=offset)
+
+    @get("/questions/count", UserRole.STAFF)
+    async def count(self, _request: Request) -> Response:
+        """The number in the navigation."""
+        return HTMLResponse(str(self._node.questions.count() or ""), headers=HEADERS)
+
+    @get("/questions/new/{study}", UserRole.STAFF)
+    async def form(
+        self,
+        request: Request,
+        fields: ImmutableMultiDict[str, str] | None = None,
+        error: LocalFault | None = None,
+    ) -> Response:
+        """The form, with the patient's studies in this archive. No other clinic is asked."""
+        node, study = self._node, request.path_params["study"]
+        person, read = await node.patients.person_of(study), node.context.executor.read
+        await read(node.questions.rules.check_study, study)
+        query = person.narrowed(Query(Level.STUDY))
+        assert query is not None
+        found = filter(person.has, (await node.patients.search(query, local_only=True)).matches)
+        studies = {study_uid_of(each): readable(each.record) for each in (person.study, *found)}
+        return self._writer.page(
+            request,
+            "question_new.html",
+            study=study,
+            patient=person.patient,
+            studies=sorted(studies.items(), key=lambda each: each[1].get("StudyDate", ""))[::-1],
+            receivers=node.questions.clinics(),
+            needs_consent=await read(node.questions.rules.without_consent, tuple(studies)),
+            fields=fields or ImmutableMultiDict(study=study, urgency="routine"),
+            key=secrets.token_hex(16),
+            longest=MAX_QUESTION_CHARACTERS,
+            error=error,
+        )
+
+    @post("/questions/new/{study}", UserRole.STAFF)
+    async def send(self, request: Request) -> Response:
+        form = await read_form(request)
+        try:
+            sent = await self._node.questions.send(
+                form.get("to", ""),
+                filled(form, "study"),
+                form.get("text", ""),
+                urgent=form.get("urgency") == "urgent",
+                consent="consent" in form,
+                key=form.get("key", ""),
+            )
+        except LocalFault as error:
+            return await self.form(request, form, error)
+        return redirect(request, f"/questions/{sent.id}")
+
+    @get("/questions/{question}", UserRole.STAFF)
+    async def show(
+        self, request: Request, text: str = "", error: LocalFault | None = None
+    ) -> Response:
+        """A question with its answers. With `part`, only its state, which opens nothing."""
+        questions, name = self._node.questions, request.path_params["question"]
+        if "part" in request.query_params:
+            question = await questions.view(name)
+            return self._writer.page(request, "question_state.html", question=question)
+        return self._writer.page(
+            request,
+            "question.html",
+            question=await questions.open(name),
+            reports={each.uid: each for each in await questions.reports(name)},
+            fields={"text": text, "report": "on"},
+            longest=MAX_QUESTION_CHARACTERS,
+            error=error,
+        )
+
+    @post("/questions/{question}", UserRole.STAFF)
+    async def reply(self, request: Request) -> Response:
+        questions, name = self._node.questions, request.path_params["question"]
+        text = (form := await read_form(request)).get("text", "")
+        try:
+            if "withdraw" in form:
+                view = await questions.withdraw(name)
+            elif "decline" in form:
+                view = await questions.decline(name, text)
+            else:
+                view = await questions.answer(name, text, report="report" in form)
+        except LocalFault as error:
+            return await self.show(request, text, error)
+        return redirect(request, f"/questions/{view.id}")
