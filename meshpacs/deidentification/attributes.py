@@ -80,7 +80,7 @@ class Attributes(dict[int, Value]):
         return int(text) if re.fullmatch(r"[+-]?[0-9]{1,12}", text) else default
 
     def own_values(self) -> Iterator[str]:
-        """The patient's names and IDs."""
+        """The patient's names and IDs, and the names of a report's signers."""
         for tag, value in self.items():
             if tag in rules.OWN:
                 text = self.text(tag)

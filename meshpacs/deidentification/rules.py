@@ -41,9 +41,9 @@ IDENTIFYING_CODES = tags("PersonIdentificationCodeSequence InstitutionCodeSequen
 
 OWN = tags("""
     PatientName OtherPatientNames PatientBirthName PatientMotherBirthName PatientID OtherPatientIDs
-    AccessionNumber AdmissionID
+    AccessionNumber AdmissionID VerifyingObserverName PersonName
 """)
-"""Attributes with the patient's names and IDs, at any depth. Their words never pass in a text."""
+"""The patient's names and IDs, and a report's signers, at any depth. No text keeps their words."""
 
 BINARY = tags("""
     RedPaletteColorLookupTableData GreenPaletteColorLookupTableData BluePaletteColorLookupTableData

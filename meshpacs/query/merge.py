@@ -93,6 +93,8 @@ class Match(Frozen):
     """The member that issued a Patient ID without issuer; None if no holder says so."""
     snippet: Snippet | None = None
     """The text by which the study matches the query's text."""
+    reported: bool = False
+    """In a sorted list: whether any holder has a final report of the study."""
 
 
 Found = Sequence[tuple[NodeId, Row]]
@@ -191,7 +193,11 @@ def _merged(level: Level, found: Found, holdings: Holdings) -> Match:
     if len(found) == 1:
         ((node, row),) = found
         return Match(
-            dict(sorted(row.record.items())), (node,), origin=row.origin, snippet=row.snippet
+            dict(sorted(row.record.items())),
+            (node,),
+            origin=row.origin,
+            snippet=row.snippet,
+            reported=bool(row.reported),
         )
     record, differing = _attributes([row.record for _, row in found])
     holders = tuple(sorted(node for node, _ in found))
@@ -219,6 +225,7 @@ def _merged(level: Level, found: Found, holdings: Holdings) -> Match:
         () if level is Level.IMAGE else tuple(_partial_holders(found, unions)),
         next((row.origin for _, row in found if row.origin is not None), None),
         found[0][1].snippet,
+        any(row.reported for _, row in found),
     )
 
 

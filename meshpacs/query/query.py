@@ -70,6 +70,8 @@ class Query(Frozen):
     """What a study must contain besides the keys, in the syntax of `text.py` (5.11)."""
     named: OmittedIfNone[tuple[NamedPatient, ...]] = None
     """The patients whom the query is about, if its keys do not say it. They match nothing."""
+    reported: OmittedIfNone[bool] = None
+    """With `order`: only the studies with, or only those without, a final report (5.10)."""
 
 
 NO_STUDY = STUDY_INSTANCE_UID, ("2.25.0.0",)
@@ -160,6 +162,8 @@ class Row(Frozen):
     origin: OmittedIfNone[NodeId] = None
     """The study's owner, if the Patient ID has no issuer (5.6)."""
     snippet: OmittedIfNone[Snippet] = None
+    reported: OmittedIfNone[bool] = None
+    """True in a sorted list, if the holder has a final report of the study."""
 
 
 class Status(StrEnum):

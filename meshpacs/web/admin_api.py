@@ -33,6 +33,7 @@ from meshpacs.node.questions import routes as questions
 from meshpacs.node.rejections import routes as rejections
 from meshpacs.node.repair import routes as repair
 from meshpacs.node.replication import routes as replication
+from meshpacs.node.reports import routes as reports
 from meshpacs.node.research.collections import routes as collections
 from meshpacs.node.research.datasets import routes as datasets
 from meshpacs.node.research.reviews import routes as reviews
@@ -66,6 +67,7 @@ ROUTES = (
     *rejections.ROUTES,
     *repair.ROUTES,
     *replication.ROUTES,
+    *reports.ROUTES,
     *restrictions.ROUTES,
     *results.ROUTES,
     *reviews.ROUTES,

@@ -4,6 +4,8 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import Literal
 
+import trio
+
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import SECOND
@@ -19,6 +21,7 @@ from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import Json, to_json
 from meshpacs.node.delivery import DeliveryService
+from meshpacs.node.reports.views import KeyImages
 from meshpacs.node.search.study_search import find_text
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import SubOperationCounts, is_uid
@@ -27,6 +30,7 @@ from meshpacs.query.query import Ball, Everyone, Query
 from meshpacs.query.typed_search import read_search
 from meshpacs.query.typed_text import with_text
 from meshpacs.web.admin_json import commitment_json, fetch_json, query_json
+from meshpacs.web.users import known_user, signer_name
 
 REPORT_S = 24 * 3600
 """Longest wait for a report of storage commitment: some archives check at night."""
@@ -225,3 +229,14 @@ async def _restart(node: NodeService) -> object:
 async def _stop(node: NodeService) -> object:
     node.stop()
     return {"stopping": True}
+
+
+@ROUTES.add("POST /v1/reports/sign")
+async def _sign_report(
+    node: NodeService, *, study_uid: str, text: str, user: str, key_images: KeyImages = ()
+) -> object:
+    """`user` needs the right to report. A key image is `[SOP Instance UID, frame or 0]`."""
+    signer = await trio.to_thread.run_sync(known_user, node.context.home.users_file, user)
+    return await node.reports.sign(
+        study_uid, text, signer=signer_name(signer), key_images=key_images
+    )

@@ -64,6 +64,12 @@ class User(Frozen):
     """The key of the user's authenticator app; empty until its first code was typed."""
     totp_step: int = 0
     """The time step of the last accepted code."""
+    signs_as: str = ""
+    """The name under this user's reports; empty without the right to report."""
+
+    @property
+    def may_report(self) -> bool:
+        return bool(self.signs_as) and self.role.includes(UserRole.STAFF)
 
     @property
     def secrets(self) -> str:
@@ -101,6 +107,15 @@ def read_users(file: Path) -> tuple[User, ...]:
 def known_user(file: Path, name: str) -> User:
     """The user with this name. Raises `LocalFault` if there is none."""
     return _known(list(read_users(file)), name)
+
+
+def signer_name(user: User | None) -> str:
+    """The name under a user's reports. Raises `LocalFault` without the right to report."""
+    if user is None or not user.may_report:
+        raise LocalFault(
+            "This user has no right to report.", "An administrator can change that under Settings."
+        )
+    return user.signs_as
 
 
 def add_user(
@@ -156,10 +171,12 @@ def change_user(
     password: str | None = None,
     second_factor: bool | None = None,
     reset_factor: bool = False,
+    signs_as: str | None = None,
 ) -> User:
     """Give a user another role or password, or demand, waive or reset the second factor.
 
-    With another password or second factor, the sessions end.
+    With another password or second factor, the sessions end. `signs_as` gives the right to report
+    under this name, or takes it if it is empty.
 
     Raises:
         LocalFault: there is no such user, or the password cannot be used.
@@ -172,17 +189,32 @@ def change_user(
             changed = replace(changed, second_factor=second_factor)
         if reset_factor or not changed.second_factor:
             changed = replace(changed, totp_key="", totp_step=0)
+        if signs_as is not None and signs_as.strip() != user.signs_as:
+            changed = _with_signer_name(changed, signs_as.strip())
         users[users.index(user)] = changed
     details = [f"user {changed.name} is {changed.role}"]
     removed = user.factor_credential if changed.totp_key != user.totp_key else ""
     if password is not None:
         details.append("with a new password")
+    if changed.signs_as != user.signs_as:
+        details.append(f"signs as {changed.signs_as}" if changed.signs_as else "may not report")
     if changed.second_factor != user.second_factor:
         details.append("second factor " + ("demanded" if second_factor else "waived"))
     elif removed:
         details.append("second factor reset")
     record_change(file.parent, ", ".join(details), removed)
     return changed
+
+
+def _with_signer_name(user: User, name: str) -> User:
+    if len(name.encode()) > MAX_NAME_CHARACTERS or not name.isprintable():
+        raise LocalFault(
+            "{name!r} cannot be the name under a report.",
+            "Use a shorter one, without control characters.",
+        ).format(name=name)
+    if name and not user.role.includes(UserRole.STAFF):
+        raise LocalFault("A viewer cannot write reports.", "Give the user another role, too.")
+    return replace(user, signs_as=name)
 
 
 def use_code(file: Path, user: User, key: str, step: int) -> User | None:

@@ -5,6 +5,11 @@ Dose reports, measurements and attached letters have other titles, or none.
 
 import sqlite3
 
+from meshpacs.archive.index.instance_header import pack
+from meshpacs.dataset.attributes import tag_of
+
+CODE_VALUE = 0x0008_0100
+
 REPORT_MODALITIES = "SR", "DOC"
 
 REPORT_TITLES = (
@@ -13,16 +18,18 @@ REPORT_TITLES = (
 """LOINC: diagnostic imaging, radiology, CT, MR, nuclear medicine, PET, ultrasound, narrative."""
 
 
-def _has(value: str) -> str:
-    """SQL: an instance's record has this short value. msgpack writes its length before it."""
-    return f"instr(record, x'{0xA0 + len(value):x}{value.encode().hex()}')"
+def _has(tag: int, value: str) -> str:
+    """SQL: an instance's record has this attribute with this value, at any depth."""
+    return f"instr(record, x'{pack({tag: (value,)})[1:].hex()}')"
 
 
-_IS_REPORT = f"modality IN {REPORT_MODALITIES} AND ({' OR '.join(map(_has, REPORT_TITLES))})"
+_HAS_TITLE = " OR ".join(_has(CODE_VALUE, each) for each in REPORT_TITLES)
+
+_IS_REPORT = f"modality IN {REPORT_MODALITIES} AND ({_HAS_TITLE})"
 
 _IS_FINAL = (
-    f"{_IS_REPORT} AND CASE modality WHEN 'SR' THEN {_has('COMPLETE')}"
-    f" ELSE NOT {_has('UNVERIFIED')} END"
+    f"{_IS_REPORT} AND CASE modality WHEN 'SR' THEN {_has(tag_of('CompletionFlag'), 'COMPLETE')}"
+    f" ELSE NOT {_has(tag_of('VerificationFlag'), 'UNVERIFIED')} END"
 )
 
 REPORT_INDEX = f"CREATE INDEX IF NOT EXISTS final_reports ON instances (series) WHERE {_IS_FINAL};"

@@ -21,6 +21,7 @@ from meshpacs.archive.index.conditions import (
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.reader import StudyStateCache
 from meshpacs.archive.index.reader_filter import ReaderFilter
+from meshpacs.archive.index.reports import IS_REPORTED
 from meshpacs.archive.index.sort_keys import sorted_studies
 from meshpacs.archive.index.writer import SEPARATOR
 from meshpacs.common.errors import LocalFault
@@ -236,9 +237,12 @@ class Search:
             selection = None if selective else self._reader.selection(self._con)
             conditions.append(selection or self._reader.condition())
             selective = selective or selection is not None
+        if self._query.reported is not None:
+            conditions.append((f"{IS_REPORTED} = ?", (self._query.reported,)))
         matches = folding_matcher(self._query)
         rows: list[Row] = []
-        last, reading = ("", ""), f"SELECT {STUDY_COLUMNS} FROM studies t WHERE study = ?"  # noqa: S608
+        last = "", ""
+        reading = f"SELECT {STUDY_COLUMNS}, {IS_REPORTED} FROM studies t WHERE study = ?"  # noqa: S608
         for key, uid, study in sorted_studies(self._con, order, conditions, selective=selective):
             if self._text is not None and study not in self._text.studies:
                 continue
@@ -249,7 +253,8 @@ class Search:
             if len(rows) >= limit or (len(rows) >= order.count and (key, uid) != last):
                 return SearchResult(tuple(rows), truncated=True)
             last = key, uid
-            rows.append(self._row(study, state, record))
+            found = self._row(study, state, record)
+            rows.append(replace(found, reported=True) if row[-1] else found)
         return SearchResult(tuple(rows), truncated=False)
 
     def page(self, after: Position) -> Page:

@@ -36,8 +36,12 @@ def _factor_state(home: Home, of: "User") -> str:
 
 def _result(home: Home, of: "User") -> Output:
     state = _factor_state(home, of)
-    yield Answer({"name": of.name, "role": of.role, "second_factor": state})
+    yield Answer(
+        {"name": of.name, "role": of.role, "second_factor": state, "signs_as": of.signs_as}
+    )
     yield f"{of.name} can sign in as {of.role}{FACTOR[state]}."
+    if of.may_report:
+        yield f"{of.name} signs reports as {of.signs_as}."
 
 
 @click.group()
@@ -75,15 +79,21 @@ def list_(home: Home) -> Output:
     """List the users of the web page."""
     from meshpacs.web.users import read_users
 
-    keys = ("name", "role", "created_us")
+    keys = ("name", "role", "created_us", "signs_as")
     users = [
         {key: getattr(each, key) for key in keys} | {"second_factor": _factor_state(home, each)}
         for each in read_users(home.users_file)
     ]
     yield Answer({"users": users})
-    listing = Table("User", "Role", "Since", "Second factor")
+    listing = Table("User", "Role", "Since", "Second factor", "Signs as")
     for each in users:
-        listing.add_row(each["name"], each["role"], day(each["created_us"]), each["second_factor"])
+        listing.add_row(
+            each["name"],
+            each["role"],
+            day(each["created_us"]),
+            each["second_factor"],
+            each["signs_as"],
+        )
     yield listing or "Nobody can sign in. Add a user with `meshpacs user add NAME`."
 
 
@@ -102,6 +112,9 @@ def list_(home: Home) -> Output:
     is_flag=True,
     help="Forget the user's app, as for a lost phone. The next sign-in sets up another.",
 )
+@click.option(
+    "--signs-as", metavar="FULL_NAME", help='Give the right to report under this name; "" takes it.'
+)
 def change(
     name: str,
     role: str | None,
@@ -109,13 +122,16 @@ def change(
     password: bool,
     second_factor: bool | None,
     reset: bool,
+    signs_as: str | None,
     home: Home,
 ) -> Output:
-    """Give the user NAME another role, password or second factor."""
+    """Give the user NAME another role, password or second factor, or the right to report."""
     from meshpacs.web.users import UserRole, change_user
 
-    if role is None and second_factor is None and not password and not reset:
-        raise click.UsageError("Say what to change: --role or --password, or the second factor.")
+    if role is second_factor is signs_as is None and not password and not reset:
+        raise click.UsageError(
+            "Say what to change: --role or --password, --signs-as, or the second factor."
+        )
     changed = change_user(
         home.users_file,
         name,
@@ -123,6 +139,7 @@ def change(
         password=ask_secret("Password", twice=True) if password else None,
         second_factor=second_factor,
         reset_factor=reset,
+        signs_as=signs_as,
     )
     yield from _result(home, changed)
 
@@ -151,7 +168,8 @@ def filter_(
         meshpacs user filter "Eva Muster" "CT this week" modality=CT period=week
 
     Keys: where (here), period (today, week, year), since, until, modality, description,
-    referrer, and sort (date, patient, description, accession, referrer; descending after a minus).
+    referrer, report (unread, draft, reported), and sort (date, patient, description, accession,
+    referrer; descending after a minus).
     """
     from meshpacs.common.structs import asdict
     from meshpacs.web.page.study_filters import filters_in, keep_filters, kept_filters

@@ -47,7 +47,7 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 WebhookFormat = Literal["auto", "json", "slack", "teams", "discord", "ntfy"]
 LogFormat = Literal["auto", "console", "json"]
 
-Kind = Literal["listen", "address", "members", "titles", "bandwidth", "days", "time"]
+Kind = Literal["listen", "address", "members", "titles", "bandwidth", "days", "time", "lines"]
 """How a typed value is read (`config_change.py`) and checked (`config_checks.py`)."""
 
 
@@ -345,6 +345,11 @@ class Config(Frozen):
         "Bandwidth limits for all relayed connections together, written like copies.limits.",
         kind="bandwidth",
     )] = ("20 Mbit/s",)
+    reports_letterhead: Annotated[tuple[str, ...], Setting(
+        "reports.letterhead", '["Clinic North", "1 Main Street, Northtown"]',
+        "The lines above a printed report. The first is the heading. Empty: the clinic's name.",
+        kind="lines",
+    )] = ()
     retention_years: Annotated[int, Setting(
         "retention.years", "10",
         "For how many years `delete` and `erase` refuse the studies that this clinic owns. For "

@@ -74,6 +74,9 @@ def typed_value(key: str, text: str, members: Iterable[str] = ()) -> Value:
     with naming_key("config.toml", key):
         if kind in ("members", "titles"):
             return read_list(text, names=members)
+        if kind == "lines":
+            lines = read_list(text) if text.startswith("[") else text.splitlines()
+            return tuple(" ".join(line.split()) for line in lines if line.strip())
         if kind == "bandwidth":
             return clean_limits(text)
         if kind == "days":

@@ -77,13 +77,15 @@ class Submissions(Component):
         return replace(signed.report, waits_for=self._context.name_of(owner))
 
     async def problems(self) -> Iterable[Problem]:
-        problem = Problem(
-            Health.DEGRADED,
-            "{clinic} has not accepted a signed report.",
-            "Print it, and send it another way. `meshpacs report list` names the study.",
-        )
         refused = {self.view(e).waits_for for e in await self.store.signed() if e.report.refusal}
-        return [problem.format(clinic=clinic) for clinic in sorted(refused)]
+        return [
+            Problem(
+                Health.DEGRADED,
+                "{clinic} has not accepted a signed report.",
+                "Print it, and send it another way. `meshpacs report list` names the study.",
+            ).format(clinic=clinic)
+            for clinic in sorted(refused)
+        ]
 
     # ------------------------------------------------------------ at the signer's clinic
 

@@ -9,6 +9,14 @@ KeyImages = tuple[tuple[str, int], ...]
 """SOP Instance UIDs, each with a frame number; 0 stands for the whole instance."""
 
 
+class ReportState(StrEnum):
+    """The state of a study in the list."""
+
+    UNREAD = "unread"
+    DRAFT = "draft"
+    REPORTED = "reported"
+
+
 class ReportStatus(StrEnum):
     PRELIMINARY = "preliminary"
     FINAL = "final"

@@ -29,6 +29,7 @@ from meshpacs.web.page.patients import PatientViews
 from meshpacs.web.page.privacy import PrivacyViews
 from meshpacs.web.page.publish import PublishViews
 from meshpacs.web.page.questions import QuestionViews
+from meshpacs.web.page.reports import ReportViews
 from meshpacs.web.page.requests import RequestViews
 from meshpacs.web.page.review import ReviewViews
 from meshpacs.web.page.scheduled import ScheduledViews
@@ -55,8 +56,8 @@ def page_app(
     parts = (
         SignIn, Studies, Images, Transfers, Upload, PatientViews, MeshViews,
         ModalityViews, ConflictViews, SettingViews, PatientCorrectionViews,
-        ViewerTools, ExportViews, AttachViews, ReviewViews,
         SettingsForms, PrivacyViews, AuditViews, MemberViews, QuestionViews,
+        ViewerTools, ExportViews, AttachViews, ReviewViews, ReportViews,
         TimelineViews, ScheduledViews, RequestViews,
         CollectionViews, CaseViews, PublishViews, MigrationViews, FullViewer,
     )  # fmt: skip

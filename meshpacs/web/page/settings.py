@@ -74,6 +74,7 @@ class SettingViews(Views):
             role=role,
             password=password,
             second_factor=second_factor,
+            signs_as=form.get("signs_as"),
             reset_factor="reset_factor" in form,
         )
         await trio.to_thread.run_sync(change)

@@ -110,7 +110,7 @@ def _text(value: Value | bool) -> str:
 
 class ClinicForm(Form):
     name = "clinic"
-    keys = ("name", "dicom.issuer", "retention.years", "retention.birthday")
+    keys = ("name", "dicom.issuer", "reports.letterhead", "retention.years", "retention.birthday")
 
     def facts(self) -> Mapping[str, object]:
         config = self.node.context.config.config

@@ -17,6 +17,8 @@ from meshpacs.common.structs import replace
 from meshpacs.dicom.scp.study_sender import Destination, read_destinations
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.outgoing.gate import LinkVisitor
+from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.reports.study_list import ReportStates
 from meshpacs.node.search.study_search import FoundStudies, search_all_clinics, search_own_archive
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import MemberAnswer, Position, ReaderLimits, Status
@@ -105,8 +107,11 @@ class Studies(Views):
         """The search field, and the studies of this clinic. The others follow by `found`."""
         search, node, caller = _kept_search(request) or Search(), self._node, caller_of(request)
         found, fault = FoundStudies(()), search.fault
+        states = await ReportStates.read(node.reports.store, search.filters.report)
         if fault is None:
-            found = await search_own_archive(node.finder, search.read(), search.order)
+            found = await search_own_archive(
+                node.finder, states.narrowed(search.read()), search.order
+            )
         usual = sorted(await node.finder.modalities() | self._listed_modalities)
         others = {*MODALITIES, search.filters.modality} - {*usual, X_RAY, ""}
         return self._writer.page(
@@ -123,7 +128,7 @@ class Studies(Views):
             refresh_s=max(REFRESH_S, node.member_count() // 2),
             needs_names=node.naming.is_needed,
             has_issuer=bool(node.patients.own_issuer),
-            **self._listed(texts_of(request), search, found, over=search.filters.here),
+            **self._listed(texts_of(request), search, found, states, over=search.filters.here),
         )
 
     @get("/studies/found")
@@ -132,8 +137,15 @@ class Studies(Views):
         search, finder = _kept_search(request) or Search(), self._node.finder
 
         async def work(send: SendEvents) -> None:
+            states = await ReportStates.read(self._node.reports.store, search.filters.report)
+            typed, restricted = (
+                states.narrowed(search.read()),
+                await self._node.gate.withheld(LinkVisitor()),
+            )
+
             async def show(found: FoundStudies) -> None:
-                listed = self._listed(texts_of(request), search, found, over=found.ended)
+                found = await states.confirmed(found, finder, restricted)
+                listed = self._listed(texts_of(request), search, found, states, over=found.ended)
                 parts = {
                     part: self._writer.write(request, f"study_{part}.html", **listed)
                     for part in ("rows", "state", "pager")
@@ -141,10 +153,9 @@ class Studies(Views):
                 await send({"event": "found" if found.ended else "progress", **parts})
 
             if search.filters.here:
-                await show(await search_own_archive(finder, search.read(), search.order))
+                await show(await search_own_archive(finder, typed, search.order))
             else:
-                restricted = await self._node.gate.withheld(LinkVisitor())
-                await search_all_clinics(finder, search.read(), show, search.order, restricted)
+                await search_all_clinics(finder, typed, show, search.order, restricted)
 
         return EventStream(work)
 
@@ -165,9 +176,9 @@ class Studies(Views):
             return ()
 
     def _listed(
-        self, texts: Texts, search: Search, found: FoundStudies, *, over: bool
+        self, texts: Texts, search: Search, found: FoundStudies, states: ReportStates, *, over: bool
     ) -> dict[str, Any]:
-        names = self._node.names()
+        names, found = self._node.names(), states.filtered(found)
         limits = found.limits or ReaderLimits((), (), is_named=False)
         rows = [study_row(self._node, match, names) for match in found.matches]
         self._listed_modalities.update({m for row in rows for m in row.modalities} & {*MODALITIES})
@@ -175,6 +186,7 @@ class Studies(Views):
             "named_only": sorted(names.get(node) or short(node) for node in limits.named_only),
             "blocked_by": sorted(names.get(node) or short(node) for node in limits.blocked_by),
             "rows": rows,
+            "states": {study_uid_of(each): states.of(each) for each in found.matches},
             "found": found,
             "over": over,
             "search": search,

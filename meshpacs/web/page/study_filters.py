@@ -11,6 +11,7 @@ from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_KEPT_FILTERS
 from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import Value, tag_of
+from meshpacs.node.reports.views import ReportState
 from meshpacs.query.order import COLUMNS
 from meshpacs.query.query import Order, Position
 from meshpacs.query.typed_search import TypedSearch, read_search
@@ -43,6 +44,8 @@ class Filters(Frozen):
     referrer: str = ""
     sort: str = "-date"
     """A column, with a minus if it descends."""
+    report: str = ""
+    """A `ReportState`, or empty for any."""
 
     def keys(self, today: date) -> Iterator[tuple[int, Value]]:
         days = PERIODS.get(self.period)
@@ -121,6 +124,8 @@ def search_in(form: Mapping[str, str]) -> Search:
         description=form.get("description", "").strip(),
         referrer=form.get("referrer", "").strip(),
     )
+    if form.get("report") in [*ReportState]:
+        filters = replace(filters, report=form["report"])
     if sort.removeprefix("-") in COLUMNS:
         filters = replace(filters, sort=sort)
     named = " ".join(form.get(part, "").strip() for part in ("family", "given", "born"))
@@ -137,6 +142,7 @@ def filters_in(pairs: Iterable[str]) -> Filters:
     """
     sorts = [*COLUMNS, *(f"-{column}" for column in COLUMNS)]
     choices = {"where": ["here", "mesh"], "period": [*PERIODS, "any"], "sort": sorts}
+    choices["report"] = [*ReportState]
     keys = [*choices, "since", "until", "modality", "description", "referrer"]
     form = {}
     for key, _, value in (pair.partition("=") for pair in pairs):

@@ -5,6 +5,7 @@ from collections.abc import Collection
 
 from tests.campaigns.lifecycle.clinic import Clinic, Result
 from tests.campaigns.lifecycle.images import (
+    REPORT_SERIES,
     Image,
     image_file,
     other_id,
@@ -89,7 +90,7 @@ async def send_with_other_id(world: World, owner: Clinic, study: int) -> None:
 
 async def _store(world: World, clinic: Clinic, images: Collection[Image]) -> None:
     model, acknowledged = world.model, set()
-    for image in images:
+    for image in (each for each in images if each.series != REPORT_SERIES):
         patient = world.patients[image]
         if not await clinic.store(image_file(image, patient)):
             continue

@@ -22,6 +22,7 @@ from tests.campaigns.lifecycle import commands, decisions, faults, readers  # no
 from tests.campaigns.lifecycle.hosts import Simulation
 from tests.campaigns.lifecycle.model import DAY_S
 from tests.campaigns.lifecycle.questions import check_questions
+from tests.campaigns.lifecycle.reports import check_reports, following_reports
 from tests.campaigns.lifecycle.rules import check_rules
 from tests.campaigns.lifecycle.steps import KINDS, STUDIES, DoesNotFitError, Step, draw, read_steps
 from tests.campaigns.lifecycle.world import FOUNDING_S, Rule, Violation, World
@@ -129,11 +130,12 @@ class Runner:
             async with trio.open_nursery() as nursery:
                 world = World(folder, simulation, nursery, self._say, self._s3)
                 await world.start(template, size)
-                for step in steps(world):
-                    await self._take(world, step, history)
-                    if world.violations:
-                        history.violation = world.violations[0]
-                        break
+                with following_reports(world):
+                    for step in steps(world):
+                        await self._take(world, step, history)
+                        if world.violations:
+                            history.violation = world.violations[0]
+                            break
                 await world.stop()
 
         try:
@@ -160,6 +162,7 @@ class Runner:
             await world.end_step()
             await check_rules(world)
             await check_questions(world)
+            await check_reports(world)
         for clinic in world.members.values():
             seen = world.seen[clinic]
             self._say(f"{clinic} shows {seen.shown}, and has files of {sorted(seen.stored)}")

@@ -47,6 +47,7 @@ class Rule(StrEnum):
     QUESTION = "a question is only at its two clinics, once, and goes with its study"
     COPIED = "a study gets its copy, whoever may browse it"
     ALLOWED_HOLDERS = "copies go only to allowed holders"
+    REPORTS = "a report belongs to its study's owner, and a draft ends with its study"
     CACHE = "a cache drops only copies without a lease, of which two others stay"
     STAYS_DECIDED = "decisions stay made"
     OWNER_DECIDES = "an owner can erase and restrict"

@@ -11,6 +11,7 @@ from meshpacs.common.limits import MAX_REPORT_CHARACTERS
 from meshpacs.common.structs import replace
 from meshpacs.node.outgoing.gate import LocalUser
 from meshpacs.node.reports.views import DraftView, ReportSource, ReportStatus
+from tests.deidentification.samples import cleaned
 from tests.node.attachments.test_attachments import PDF
 from tests.node.export.test_exports import run
 from tests.node.whole_nodes import local_mesh
@@ -121,3 +122,11 @@ async def test_an_erasure_leaves_no_byte_of_a_draft(nord):
         await nord.service.reports.save_draft(draft)
     for path in nord.context.home.folder.glob("reports.sqlite*"):
         assert b"Secret" not in path.read_bytes()
+
+
+async def test_deidentification_removes_the_signer_even_from_ticked_words(nord, tmp_path):
+    report = await nord.service.reports.sign("1.1", "Fracture. Joerg WEISS", signer=SIGNER)
+    data = pydicom.dcmread(await validated(nord, report, tmp_path / "out"))
+    left = str(cleaned(data, ticked=("fracture", "joerg", "weiss")))
+    assert "Fracture. X X" in left
+    assert not any(word in left for word in ("Jörg", "Weiß", "Nord"))

@@ -6,7 +6,9 @@ import pytest
 from pydicom import dcmread
 from pydicom.data import get_testdata_file
 
+from meshpacs.cli.main import run as run_command
 from meshpacs.node.core.home import Home
+from meshpacs.web.users import change_user
 from tests.web.page.browser import PASSWORD
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(600)]
@@ -64,3 +66,17 @@ def test_it_hides_its_patients_while_nobody_is_signed_in(node, open_page):
     page.get_by_text("Anna here").wait_for(state="hidden")
     page.get_by_label("Password").press_sequentially(PASSWORD + "\n")
     page.get_by_text("Anna here").wait_for()
+
+
+def test_it_shows_a_signed_report(node, open_page, tmp_path):
+    uid, file = STUDIES[0][1], tmp_path / "report.txt"
+    file.write_text("Lunge unauffällig.\n<b>No</b> fracture.", "utf-8")
+    change_user(Home(node.home).users_file, "staff", signs_as="Dr. Eva Muster")
+    sign = ["report", "sign", uid, str(file), "--user", "staff", "--key-image", f"{uid}.1.1"]
+    assert run_command(["--home", str(node.home), *sign]) == 0
+    page = open_page(node, "/studies", role="viewer")
+    page.set_default_timeout(60_000)
+    page.goto(f"/viewer/viewer?StudyInstanceUIDs={uid}")
+    page.locator("[data-cy=study-browser-thumbnail-no-image]").dispatch_event("dblclick")
+    for text in ("Lunge unauffällig.", "fracture.", "Eva Muster"):
+        page.get_by_text(text).first.wait_for()

@@ -25,7 +25,7 @@ ROUTES = {
         GET /studies  POST /studies  GET /studies/found  POST /studies/page
         POST /studies/filters  POST /studies/emergency  GET /display/{name}
         GET /images/{study}  GET /images/{study}/contents  GET /images/{study}/copies
-        GET /images/{study}/count
+        GET /images/{study}/count  GET /images/{study}/reports
         GET /images/{study}/others  GET /attribute-names  GET /viewer  GET /viewer/{path:path}
         GET /cases  GET /cases/{name}/{study}
         GET /timeline/{study}  GET /patients/{study}  GET /scheduled
@@ -36,7 +36,8 @@ ROUTES = {
     "staff": """
         POST /collections/{name}/labels
         POST /studies/fetch  POST /studies/send  POST /images/{study}/picture/{use}
-        POST /images/{study}/marks
+        POST /images/{study}/marks  GET /images/{study}/reports/print
+        POST /images/{study}/reports/draft  POST /images/{study}/reports/sign
         GET /upload  POST /upload/file  POST /upload/answer  POST /upload/link
         GET /conflicts  POST /conflicts
         GET /export/{study}  POST /export/{study}  GET /attach/{study}  POST /attach/{study}

@@ -84,3 +84,12 @@ viewer.saveMarks = async (study, marks) => {
   await loadAgain(study).catch(() => {}); // they are saved, and the next count finds them
 };
 for (const study of viewer.studies) follow(study);
+
+// The report's code is loaded on demand, so that it never delays the first image.
+const reportButton = view.querySelector("#report-toggle");
+let reportPanel = null;
+reportButton?.addEventListener("click", async () => {
+  const { ReportPanel } = await import("./report_panel.js");
+  (reportPanel ??= new ReportPanel(viewer)).toggle();
+});
+if (location.hash === "#report") firstPicture.then(() => reportPanel || reportButton?.click());

@@ -1,0 +1,144 @@
+"""The reports of a study: the panel beside the viewer, its editor, and the printed letter."""
+
+from datetime import UTC, datetime
+from functools import partial
+from typing import Annotated, Any
+
+import msgspec
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.limits import MAX_REPORT_CHARACTERS
+from meshpacs.common.structs import Frozen, replace
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
+from meshpacs.json_xml.keywords import text_in
+from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.view_json import to_json
+from meshpacs.node.reports.views import DraftView, KeyImages, ReportView
+from meshpacs.query.query import Query
+from meshpacs.web.admin_authentication import read_body
+from meshpacs.web.page.images import check_uid
+from meshpacs.web.page.study_rows import study_row
+from meshpacs.web.page.texts import Texts
+from meshpacs.web.page.view_base import HEADERS, Views, caller_of, get, post, texts_of
+from meshpacs.web.users import User, UserRole, signer_name
+
+BODY_BYTES = 8 * MAX_REPORT_CHARACTERS
+"""JSON needs up to six bytes for a character."""
+
+Token = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{1,32}\Z")]
+
+
+class EditorBody(Frozen):
+    """The state of an editor; see `DraftView`."""
+
+    id: Token
+    editor: Token
+    user: str
+    text: str
+    key_images: KeyImages = ()
+    revision: int = 0
+    seen: tuple[str, ...] = ()
+    """The reports that its panel shows."""
+
+
+class ReportViews(Views):
+    @get("/images/{study}/reports")
+    async def panel(self, request: Request) -> Response:
+        """The signed reports as HTML, and the user's own drafts."""
+        values, user = await self._values(request), self._user(request)
+        drafts = await self._node.reports.store.drafts(values["study"])
+        own = [each for each in drafts if user and each.user == user.name]
+        others = sorted({each.user for each in drafts if each not in own})
+        document = {
+            "html": self._writer.write(request, "report_list.html", others=others, **values),
+            "seen": [each.uid for each in values["reports"]],
+            "is_reported": any(each.status != "preliminary" for each in values["reports"]),
+            "drafts": to_json(own),
+            "signer": user.signs_as if user and user.may_report else "",
+        }
+        return JSONResponse(document, headers=HEADERS)
+
+    @post("/images/{study}/reports/draft", UserRole.STAFF)
+    async def save(self, request: Request) -> Response:
+        draft, _ = await self._read(request)
+        saved = await self._node.reports.save_draft(draft)
+        return JSONResponse({"id": saved.id, "revision": saved.revision}, headers=HEADERS)
+
+    @post("/images/{study}/reports/sign", UserRole.STAFF)
+    async def sign(self, request: Request) -> Response:
+        """Sign the text that the user sees. Its draft goes, unless another tab has changed it."""
+        draft, seen = await self._read(request)
+        report = await self._node.reports.sign(
+            draft.study_uid,
+            draft.text,
+            signer=signer_name(self._user(request)),
+            key=draft.id,
+            key_images=draft.key_images,
+            seen=seen,
+        )
+        await self._node.reports.save_draft(replace(draft, text="", key_images=()))
+        return JSONResponse({"uid": report.uid}, headers=HEADERS)
+
+    @get("/images/{study}/reports/print", UserRole.STAFF)
+    async def letter(self, request: Request) -> Response:
+        """All reports of a study under the letterhead, so that none lacks its addenda."""
+        values, config = await self._values(request), self._node.context.config.config
+        images = await self._key_images(values["study"], values["reports"])
+        self._node.audit.note(Event.EXPORTED, values["study"], detail="printed the report")
+        lines = config.reports_letterhead or (config.name,)
+        return self._writer.page(
+            request, "report_letter.html", letterhead=lines, images=images, **values
+        )
+
+    def _user(self, request: Request) -> User | None:
+        caller = caller_of(request)
+        return self._writer.callers.users.find(caller.name) if caller.session else None
+
+    async def _read(self, request: Request) -> tuple[DraftView, tuple[str, ...]]:
+        """The draft in a request of a user with the right to report, and the reports seen."""
+        signer_name(self._user(request))
+        try:
+            body = msgspec.json.decode(
+                await read_body(request.receive, BODY_BYTES), type=EditorBody
+            )
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise LocalFault("The request has no form.", "Send it from the page.") from error
+        if body.user != caller_of(request).name:  # another one has signed in, in another tab
+            raise LocalFault("You are not signed in.", "Sign in, and try again.")
+        study = check_uid(request.path_params["study"])
+        content = body.text, body.key_images, body.revision, body.editor
+        return DraftView(body.id, study, body.user, *content), body.seen
+
+    async def _values(self, request: Request) -> dict[str, Any]:
+        node, study = self._node, check_uid(request.path_params["study"])
+        reports = await node.reports.of_study(study)
+        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study,)),))
+        found = (await node.finder.find_quickly(query, local_only=True)).matches
+        found = found or (await node.finder.find_quickly(query)).matches
+        rows = [study_row(node, each, node.names()) for each in found]
+        dated = partial(_dated, texts_of(request))
+        return {"study": study, "rows": rows, "reports": reports, "dated": dated}
+
+    async def _key_images(self, study: str, reports: list[ReportView]) -> dict[str, list[str]]:
+        """Series UID, series number and instance number of the available key images, by UID."""
+        if not (uids := frozenset(uid for each in reports for uid, _ in each.key_images)):
+            return {}
+        try:
+            found = await self._node.retrievals.find_metadata(study, instances=uids)
+        except NoHolderFound:
+            return {}
+        keywords = "SeriesInstanceUID", "SeriesNumber", "InstanceNumber"
+        return {
+            text_in(image, "SOPInstanceUID"): [text_in(image, each) for each in keywords]
+            for image in map(msgspec.json.decode, found.documents())
+        }
+
+
+def _dated(texts: Texts, at_us: Micros) -> str:
+    """A time with its day, also if that is today."""
+    at = datetime.fromtimestamp(at_us / SECOND, UTC)
+    return texts.day_time(*f"{at.astimezone():%Y%m%d %H%M}".split()) if at_us else ""

@@ -1,0 +1,96 @@
+"""Writing, signing and printing a report in Chromium, about a study of the other clinic."""
+
+import zlib
+
+import pytest
+from playwright.sync_api import expect
+from pydicom import dcmread
+from pydicom.data import get_testdata_file
+
+from meshpacs.node.core.home import Home
+from meshpacs.web.users import change_user
+from tests.node.reports.test_reports import SIGNER, TEXT
+from tests.web.page.browser import PASSWORD
+
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(300)]
+
+
+@pytest.fixture
+def study(clinics, tmp_path, request):
+    image, uid = (
+        dcmread(get_testdata_file("CT_small.dcm")),
+        f"1.{zlib.crc32(request.node.name.encode())}",
+    )
+    image.StudyInstanceUID, image.SeriesInstanceUID = uid, f"{uid}.1"
+    image.SOPInstanceUID = image.file_meta.MediaStorageSOPInstanceUID = f"{uid}.1.1"
+    image.PatientName, image.PatientBirthDate = "Muster^Anna", "19700101"
+    image.StudyDescription = "CT thorax"
+    image.save_as(tmp_path / uid)
+    clinics[1].import_files(tmp_path / uid)
+    change_user(Home(clinics[0].home).users_file, "staff", signs_as=SIGNER)
+    return f"/images/{uid}"
+
+
+def write(page, text):
+    page.locator("#report-text").fill(text)
+    page.get_by_text("Draft saved").wait_for()
+
+
+def test_a_report_is_written_signed_and_printed(clinics, open_page, study):
+    settings = open_page(clinics[0], "/settings/clinic")
+    settings.get_by_label("Letterhead").fill("Radiology <North>\n1 Main Street, Northtown")
+    settings.get_by_role("button", name="Save").click()
+    page = open_page(clinics[0], study, role="staff")
+    page.on("dialog", lambda dialog: dialog.accept())
+    expect(page.locator("[data-part=state]")).to_be_hidden()
+    assert "report_panel" not in page.evaluate("JSON.stringify(performance.getEntries())")
+    page.locator("#report-toggle").click()
+    page.get_by_label("Your report").press_sequentially("id r")
+    expect(page.locator("#report-text")).to_have_value("id r")
+    expect(page.locator("[data-mode=distance]")).not_to_have_attribute("aria-pressed", "true")
+    page.get_by_role("button", name="Add key image").click()
+    write(page, TEXT)
+    page.reload()
+    page.locator("#report-toggle").click()
+    expect(page.locator("#report-text")).to_have_value(TEXT)
+    page.locator("#report-sign").dblclick()
+    page.get_by_label("Your addendum").fill("No change.")
+    page.locator("#report-sign").click()
+    expect(page.locator(".signed-report h2")).to_have_text(["Report", "Addendum"])
+    page.goto(f"{study}/reports/print")
+    expect(page.locator("h1")).to_have_text("Radiology <North>")
+    expect(page.locator(".report-subject")).to_contain_text("CT thorax")
+    assert page.locator(".report-words").all_text_contents() == [TEXT, "No change."]
+    assert page.locator("figure img").first.evaluate("image => image.naturalWidth")
+
+    owner = open_page(clinics[1], "/studies", role="staff")
+    owner.locator(f"a.reported[href^='{study}']").click()
+    expect(owner.locator(".signed-report").first).to_contain_text(SIGNER)
+    expect(owner.locator("#report-text")).to_be_hidden()
+    for action in ("draft", "sign"):
+        ask = owner.request.post(
+            f"{study}/reports/{action}", headers={"sec-fetch-site": "same-origin"}
+        )
+        assert "no right to report" in ask.text()
+
+
+def test_two_tabs_and_an_ended_session_lose_no_text(clinics, open_page, study):
+    first = open_page(clinics[0], study, role="staff")
+    first.locator("#report-toggle").click()
+    write(first, "begun")
+    second = first.context.new_page()
+    second.goto(f"{study}#report")
+    expect(second.locator("#report-text")).to_have_value("begun")
+    write(first, "left")
+    first.close()
+    second.locator("#report-text").focus()
+    second.context.clear_cookies()
+    second.locator("#report-text").evaluate(
+        "text => { text.value = 'right'; text.dispatchEvent(new Event('input')) }"
+    )
+    second.get_by_label("Password").press_sequentially(PASSWORD + "\n")
+    expect(second.locator("#report-others")).to_contain_text("left")
+    second.reload()
+    expect(second.locator("#report-text")).to_have_value("right")
+    second.get_by_role("button", name="Edit this draft").click()
+    expect(second.locator("#report-text")).to_have_value("left")
