@@ -1,4 +1,4 @@
-"""`serve` runs the process of `meshpacs up`: a node with its HTTP and DICOM servers.
+"""`serve` runs the process of `meshpacs up`: a node with its HTTP, DICOM and HL7 servers.
 
 It also watches the configuration file, obeys signals, tells systemd about the state of the service,
 and returns free memory to the system.
@@ -53,6 +53,8 @@ from meshpacs.node.migration.source import Source
 from meshpacs.node.results.views import Channel
 from meshpacs.node.service import NodeService
 from meshpacs.node.startup import open_node
+from meshpacs.practice_software import waiting
+from meshpacs.practice_software.hl7.server import Hl7Server
 from meshpacs.practice_software.gdt.folder import GdtFolder
 from meshpacs.practice_software.gdt.result_files import send_file
 from meshpacs.practice_software.hl7.result_messages import send_message
@@ -215,7 +217,7 @@ async def _serve_once(
             node.dicom_callers,
             lambda: config.config.trust_host,
         )
-        node.context.checks.add(Report.HEALTH, access.problems)
+        node.context.checks.add(Report.HEALTH, access.problems, partial(waiting.problems, node))
         watchers.start_soon(node.prefetch.run, partial(appointments, worklist, node))
         dicom_server = DicomServer(
             ScpContext(
@@ -230,6 +232,7 @@ async def _serve_once(
                 config.config.issuer,  # like the archive, which has this value until a restart
             )
         )
+        hl7_server = Hl7Server(node, credentials)
         stopping = trio.Event()
         async with trio.open_nursery() as servers:
             http = await servers.start(serve_http, app, config.config.http_listen, stopping)
@@ -237,13 +240,14 @@ async def _serve_once(
             dicom_tls = await servers.start(
                 dicom_server.serve_tls, config.config.dicom_tls_listen, stopping
             )
+            hl7 = await servers.start(hl7_server.serve, stopping)
             watchers.start_soon(node.migration.run, partial(_source, config, registry, tls_keys))
             web = await servers.start(_serve_web, node, page, credentials, stopping, process.web)
             process.web, process.is_ready = {config.started_with.web_listen: web}, True
             await watchers.start(node.context.workers.run, gdt.worker, *_result_senders(node, web))
             collect_seldom()
             starting.cancel()
-            _report_ready(node, http, web, dicom, dicom_tls)
+            _report_ready(node, http, web, dicom, dicom_tls, hl7)
             await node.stopping.wait()
             log.info("stopping")
             notify_systemd("RELOADING=1" if node.restarting else "STOPPING=1")
@@ -276,7 +280,7 @@ def _web_callers(node: NodeService, sessions: Sessions) -> Callers:
 
 def _key_problems(home: Home, config: ConfigFile) -> tuple[Problem, ...]:
     https = needs_tls(config.config.web_listen)
-    listening = bool(config.config.dicom_tls_listen) or https
+    listening = bool(config.config.dicom_tls_listen or config.config.hl7_tls_listen) or https
     return tuple(tls_key_store.credential_problems(home, listening=listening, https=https))
 
 
@@ -358,7 +362,12 @@ def _raise_file_limit() -> None:
 
 
 def _report_ready(
-    node: NodeService, http: str, web: str, dicom: tuple[str, ...], dicom_tls: tuple[str, ...]
+    node: NodeService,
+    http: str,
+    web: str,
+    dicom: tuple[str, ...],
+    dicom_tls: tuple[str, ...],
+    hl7: Mapping[str, list[str]],
 ) -> None:
     """Answer members from now on, and publish the addresses of all servers.
 
@@ -374,11 +383,13 @@ def _report_ready(
         "web": web,
         "dicom": list(dicom),
         "dicom_tls": list(dicom_tls),
+        **hl7,
     }
     home.write_running(facts)
     line = f"ready {json.dumps({'pid': os.getpid(), 'home': str(home.folder), **facts})}"
     if sys.stdout.isatty():
         line = _ready_in_words(node.context.config.config, web, dicom, dicom_tls)
+        line += "".join(f"\n  HL7       {each}" for bound in hl7.values() for each in bound)
     with suppress(OSError):  # at a restart, whoever has read the first line may be gone
         print(line, flush=True)
     log.info("ready", mesh=mesh, http=http, web=web, dicom=list(dicom), dicom_tls=list(dicom_tls))

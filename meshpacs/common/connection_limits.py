@@ -19,13 +19,18 @@ from contextlib import contextmanager, suppress
 import trio
 
 from meshpacs.common import limits
-from meshpacs.common.addresses import subscriber_network, write_address
+from meshpacs.common.addresses import parse_address, subscriber_network, write_address
+from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_ASSOCIATIONS, MAX_UNIDENTIFIED_DICOM_CALLERS
 from meshpacs.common.logger import log
+from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Mutable, field
 
 OVERLOADED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 """Errors of accept(2) when no further socket can be opened; the same as in trio."""
+
+BACKLOG = 64
+"""Connections that the operating system queues until they are accepted."""
 
 PAUSE_S = 0.1
 """Time until the next attempt after such an error; the same as in trio."""
@@ -195,6 +200,34 @@ async def _serve_and_close(
         await serve(stream)
     finally:
         await trio.aclose_forcefully(stream)
+
+
+async def open_listeners(
+    addresses: Sequence[str], service: str, option: str
+) -> list[trio.SocketListener]:
+    """Listen on all addresses, or on none.
+
+    Raises:
+        LocalFault: one cannot be bound; the error names it, and the `option` that sets it.
+    """
+    listeners: list[trio.SocketListener] = []
+    for address in addresses:
+        host, port = parse_address(address, any_port=True)
+        try:
+            listeners += await trio.open_tcp_listeners(port, host=host, backlog=BACKLOG)
+        except OSError as error:
+            for listener in listeners:
+                await trio.aclose_forcefully(listener)
+            raise LocalFault(
+                "{service} cannot be served on {address}: {cause}.",
+                "Stop what uses that port, or choose another with {option}.",
+            ).format(
+                service=service,
+                address=address,
+                cause=phrase(error.strerror or str(error)),
+                option=option,
+            ) from error
+    return listeners
 
 
 def peer_address(stream: trio.SocketStream) -> str:

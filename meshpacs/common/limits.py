@@ -372,6 +372,10 @@ MAX_HL7_DELIMITERS = 50_000
 """Delimiters in one HL7 message: each costs the parser an object. An order has 300."""
 MAX_HL7_LINES = 300_000
 """Lines in one HL7 message. Base64 may be wrapped after 64 characters."""
+MAX_HL7_GROUPS = 100
+"""Patients, orders, examinations or documents in one HL7 message."""
+MAX_HL7_CONNECTIONS = 16
+"""Connections that have sent an HL7 message, and as many that have not yet."""
 MAX_REFUSED_MESSAGES = 1_000
 """Refused messages of practice software that wait for staff. Further ones are only refused."""
 MAX_REFUSED_BYTES = 256 * MIB

@@ -11,14 +11,13 @@ import trio
 
 from meshpacs.common import connection_limits
 from meshpacs.common.addresses import is_loopback, parse_address, subscriber_network, write_address
-from meshpacs.common.errors import LocalFault, MeshError, Unavailable
+from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.limits import (
     MAX_ASSOCIATIONS,
     MAX_ASSOCIATIONS_PER_ADDRESS,
     TLS_HANDSHAKE_TIMEOUT_S,
 )
 from meshpacs.common.logger import log
-from meshpacs.common.phrases import phrase
 from meshpacs.dicom.access_control import RepeatFilter
 from meshpacs.dicom.association_driver import DicomConnection
 from meshpacs.dicom.local_accounts import Account, account_of
@@ -26,9 +25,6 @@ from meshpacs.dicom.scp.acceptor import ScpContext, serve_association
 from meshpacs.dicom.tcp_transport import TcpTransport
 from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
 from meshpacs.dicom.tls_transport import TlsTransport, check_first_byte
-
-BACKLOG = 64
-"""Connections that the operating system queues until they are accepted."""
 
 ABORT_S = 1.0
 """Seconds for sending an A-ABORT or a TLS close_notify; a whole stop may take 5."""
@@ -77,7 +73,7 @@ class DicomServer:
         stop: trio.Event,
         task_status: trio.TaskStatus[tuple[str, ...]],
     ) -> None:
-        listeners = await _open_listeners(addresses, option)
+        listeners = await connection_limits.open_listeners(addresses, "DICOM", option)
         async with trio.open_nursery() as nursery:
             accept = partial(self._callers.accept, connections=nursery)
             await nursery.start(accept, listeners, serve)
@@ -181,24 +177,6 @@ class DicomServer:
         self._admitted[caller] = source
         self._callers.known(caller)
         return True
-
-
-async def _open_listeners(addresses: Sequence[str], option: str) -> list[trio.SocketListener]:
-    listeners: list[trio.SocketListener] = []
-    for address in addresses:
-        host, port = parse_address(address, any_port=True)
-        try:
-            listeners += await trio.open_tcp_listeners(port, host=host, backlog=BACKLOG)
-        except OSError as error:
-            for listener in listeners:
-                await trio.aclose_forcefully(listener)
-            raise LocalFault(
-                "DICOM cannot be served on {address}: {cause}.",
-                "Stop what uses that port, or choose another with {option}.",
-            ).format(
-                address=address, cause=phrase(error.strerror or str(error)), option=option
-            ) from error
-    return listeners
 
 
 def _host(address: str) -> str:

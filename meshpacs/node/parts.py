@@ -427,6 +427,7 @@ class NodeParts:
         services, exchange, audit = self._services, self._exchange, self.audit
         states, unreleased = self.study_states, stores.unreleased
         self.dicom_callers = RecentCallers()
+        self.hl7_senders = RecentCallers()
         self.migration = Migration(
             context, stores.notes, self.ownership, unreleased, audit, self.patient_corrections,
             self.moves, self.dicom_callers,

@@ -8,11 +8,15 @@ import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen, field, replace
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, InvalidValue, save_ordered
+from meshpacs.node.patients.identity import may_be
+from meshpacs.node.patients.person import are_same_at_one_issuer, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.entry_files import remove_entry
 from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder, Source, name_for
+from meshpacs.practice_software.studies import studies_with
 
 
 class Order(Frozen):
@@ -42,7 +46,7 @@ async def known_orders(
     """
     found = [o for o in await node.practice_store.orders_with(numbers) if o.source == source]
     for each in found:
-        if patient and not has_patient_id(each.patient, patient):
+        if patient and not may_be(each.patient.patient_id, patient.patient_id):
             fault = LocalFault(
                 "The order with this number is for another patient.", "Use a new order number."
             )
@@ -50,11 +54,6 @@ async def known_orders(
         if received_s is not None and each.received_s > received_s:
             raise LocalFault("A later message has changed this order.", "Dismiss this one.")
     return found
-
-
-def has_patient_id(one: StudyPatient, other: StudyPatient) -> bool:
-    """Whether two patients have one Patient ID. A missing issuer is no difference."""
-    return one.number == other.number and len({one.issuer, other.issuer} - {""}) < 2
 
 
 async def place_order(
@@ -80,6 +79,11 @@ async def place_order(
         numbers = OrderNumbers(
             numbers.placer or had.placer, numbers.filler or had.filler, numbers.step or had.step
         )
+    if order.study_uid != study_uid:  # the images must not join another patient's study
+        for study in await studies_with(node, STUDY_INSTANCE_UID, order.study_uid):
+            if not are_same_at_one_issuer(patient_in(study.record), entry.patient):
+                fault = LocalFault("Another patient has this Study Instance UID.")
+                raise InvalidValue("study_uid", fault)
     identifiers = Identifiers(
         order.study_uid or study_uid, order.step_id, order.procedure_id, numbers.placer,
         numbers.filler,

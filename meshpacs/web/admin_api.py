@@ -43,6 +43,7 @@ from meshpacs.node.results import routes as results
 from meshpacs.node.s3 import routes as s3
 from meshpacs.node.search import routes as search
 from meshpacs.node.service import NodeService
+from meshpacs.practice_software import routes as practice
 from meshpacs.web import admin_files, admin_node_routes
 from meshpacs.web.admin_authentication import AccessMiddleware
 from meshpacs.web.admin_json import EventStream, FileStream, read_json
@@ -63,6 +64,7 @@ ROUTES = (
     *migration.ROUTES,
     *ownership.ROUTES,
     *patients.ROUTES,
+    *practice.ROUTES,
     *questions.ROUTES,
     *rejections.ROUTES,
     *repair.ROUTES,

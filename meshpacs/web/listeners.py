@@ -48,7 +48,8 @@ def prepare_listeners(home: Home, config: Config, host: str = "") -> None:
         written = config
     running = home.running() or {}
     bound = [running.get("http"), running.get("web")]
-    bound += [each for key in ("mesh", "dicom", "dicom_tls") for each in running.get(key, ())]
+    for key in ("mesh", "dicom", "dicom_tls", "hl7", "hl7_tls"):
+        bound += running.get(key, ())
     own_ports = {_port(each) for each in bound if each}
     servers, before = _addresses(config), _addresses(written)
     for addresses, known in zip(servers, before, strict=True):
@@ -82,7 +83,7 @@ def ensure_certificate(home: Home, config: Config, host: str = "") -> None:
         LocalFault: the host is no name, or the certificate is not from this node's authority.
     """
     also = (parse_address(write_address(host, 1))[0].lower(),) if host else ()
-    if needs_tls(config.web_listen) or config.dicom_tls_listen or also:
+    if needs_tls(config.web_listen) or config.dicom_tls_listen or config.hl7_tls_listen or also:
         credentials = read_credentials(home)
         if credentials is None or not {*also} <= {*map(str.lower, hosts_of(credentials.own))}:
             create_credentials(home, config, also=also, renew=credentials is not None)
@@ -92,8 +93,8 @@ def ensure_certificate(home: Home, config: Config, host: str = "") -> None:
 def _addresses(config: Config) -> tuple[Sequence[str], ...]:
     """The configured addresses of each server."""
     web = (config.web_listen,) if config.web_listen else ()
-    http = (config.http_listen,)
-    return http, web, config.mesh_listen, config.dicom_listen, config.dicom_tls_listen
+    http, hl7 = (config.http_listen,), (config.hl7_listen, config.hl7_tls_listen)
+    return http, web, config.mesh_listen, config.dicom_listen, config.dicom_tls_listen, *hl7
 
 
 def _port(address: str) -> int:

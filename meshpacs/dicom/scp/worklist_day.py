@@ -139,7 +139,8 @@ def as_study(step: worklist_files.Step, node: NodeService) -> Match:
 
 async def timelines_of(examinations: Sequence[Examination], node: NodeService) -> list[Timeline]:
     """The timeline of each patient. No clinic is asked about one who lacks a needed consent."""
-    people, found = [node.patients.person(as_study(each.step, node)) for each in examinations], []
+    people = [node.patients.scheduled_person(as_study(each.step, node)) for each in examinations]
+    found = []
     views = [await node.consents.if_required(each.patient.patient_id) for each in people]
     is_inside = [view is not None and view.consent is None for view in views]
     shared = [each for each, inside in zip(people, is_inside, strict=True) if not inside]

@@ -47,7 +47,7 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 WebhookFormat = Literal["auto", "json", "slack", "teams", "discord", "ntfy"]
 LogFormat = Literal["auto", "console", "json"]
 
-Kind = Literal["listen", "address", "members", "titles", "bandwidth", "days", "time", "lines"]
+Kind = Literal["listen", "address", "networks", "members", "titles", "bandwidth", "days", "time", "lines"]
 """How a typed value is read (`config_change.py`) and checked (`config_checks.py`)."""
 
 
@@ -120,7 +120,7 @@ class Config(Frozen):
         "web.trusted_proxies", '["192.168.1.5"]',
         "The addresses or networks of reverse proxies on other hosts. The audit log takes the "
         "caller's address from their `X-Forwarded-For`, as it does for a proxy on this host.",
-        restart=True,
+        restart=True, kind="networks",
     )] = ()
     web_cors_origins: Annotated[tuple[str, ...], Setting(
         "web.cors_origins", '["https://viewer.example.org"]',
@@ -179,6 +179,27 @@ class Config(Frozen):
         "How many clinics, including this one, must store an image before storage commitment "
         "confirms it. With 2, committed images survive the loss of this host.",
     )] = 1
+    hl7_listen: Annotated[tuple[str, ...], Setting(
+        "hl7.listen", '["0.0.0.0:2575"]', "Where practice software sends HL7 v2 over MLLP.",
+        restart=True, kind="listen",
+    )] = ()
+    hl7_tls_listen: Annotated[tuple[str, ...], Setting(
+        "hl7.tls_listen", '["0.0.0.0:2576"]',
+        "Where it does so with TLS. The node shows the certificate of its web page.",
+        restart=True, kind="listen",
+    )] = ()
+    hl7_hosts: Annotated[tuple[str, ...], Setting(
+        "hl7.hosts", '["192.168.1.10"]',
+        "The IP addresses or networks that may send HL7. This host must be listed, too.",
+        kind="networks",
+    )] = ()
+    hl7_charset: Annotated[str, Setting(
+        "hl7.charset", '"8859/2"',
+        'The character set of messages without MSH-18. "" recognizes UTF-8 and ISO 8859-1.',
+    )] = ""
+    hl7_modality: Annotated[str, Setting(
+        "hl7.modality", '"US"', 'The modality of orders that name none. "" refuses them.',
+    )] = ""
     hl7_send_to: Annotated[str, Setting(
         "hl7.send_to", '"192.168.1.20:2576"',
         'The MLLP receiver that gets links to finished studies, and signed reports; "" for none.',

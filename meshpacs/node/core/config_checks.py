@@ -33,6 +33,7 @@ from meshpacs.node.core.config import (
     mail_server,
     see_example,
 )
+from meshpacs.typed.hl7_charsets import codec_of
 from meshpacs.typed.modalities import read_modality
 from meshpacs.typed.speed_limits import read_limits
 from meshpacs.typed.times import read_time
@@ -102,6 +103,13 @@ def check_config(config: Config, file: str) -> None:
         if not value:
             raise LocalFault("{file}: {key} is empty.", see_example(key)).format(file=file, key=key)
     _check_web(file, config)
+    for key, text, read in (
+        ("hl7.charset", config.hl7_charset, codec_of),
+        ("hl7.modality", config.hl7_modality, read_modality),
+    ):
+        if text:
+            with naming_key(file, key):
+                read(text)
     _check_backup(file, config)
     _check_gdt(file, config)
     _check_notify(file, config)
@@ -140,6 +148,13 @@ def _check_range(file: str, field: str, value: float, lowest: float, highest: fl
 
 def _check_kind(file: str, setting: Setting, texts: tuple[str, ...]) -> None:
     kind, key = setting.kind, setting.key
+    for text in texts if kind == "networks" else ():
+        try:
+            ip_network(text, strict=False)
+        except ValueError:
+            raise LocalFault(
+                "{file}: {key}: {text!r} is no IP address or network.", see_example(key)
+            ).format(file=file, key=key, text=text) from None
     if kind == "members" and len(texts) > MAX_MEMBERS:
         raise LocalFault("{file}: {key} has {n} entries.", 'Use ["*"] for all members.').format(
             file=file, key=key, n=len(texts)
@@ -187,14 +202,6 @@ def _check_archive(config: Config, file: str) -> None:
 
 
 def _check_web(file: str, config: Config) -> None:
-    for proxy in config.web_trusted_proxies:
-        try:
-            ip_network(proxy, strict=False)
-        except ValueError:
-            raise LocalFault(
-                "{file}: web.trusted_proxies: {proxy!r} is no IP address or network.",
-                see_example("web.trusted_proxies"),
-            ).format(file=file, proxy=proxy) from None
     urls = [("web.public_url", config.web_public_url)] if config.web_public_url else []
     origins = [origin for origin in config.web_cors_origins if origin != "*"]
     for key, text in (*urls, *(("web.cors_origins", origin) for origin in origins)):

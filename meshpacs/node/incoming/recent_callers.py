@@ -1,4 +1,4 @@
-"""`RecentCallers`: the AEs that have called lately, so that an administrator can approve them."""
+"""`RecentCallers`: the latest AEs or HL7 senders, so that an administrator can approve them."""
 
 from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import Micros

@@ -18,6 +18,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
     PATIENT_NAME,
     STUDY_INSTANCE_UID,
@@ -123,6 +124,19 @@ class Patients(Component):
     def person(self, match: Match) -> Person:
         """The patient of a study that was found with `PERSON_TAGS`."""
         return self.decisions.person(match)
+
+    def scheduled_person(self, match: Match) -> Person:
+        """The patient of a worklist entry.
+
+        Many modalities drop the issuer of practice software, so that their studies get the
+        clinic's. An issuer that is no clinic's therefore also counts as unknown (see `person.py`).
+        """
+        person = self.person(match)
+        if person.patient.issuer in ("", self._issuer(), *self.issuers().values()):
+            return person
+        bare = self.person(replace(match, record=match.record | {ISSUER_OF_PATIENT_ID: ()}))
+        linked = (*person.linked, bare.patient, *bare.linked)
+        return Person(match, linked, (*person.rejected, *bare.rejected))
 
     async def people_in(self, study_uid: str) -> list[Person]:
         """The patients of a study: normally one."""

@@ -205,7 +205,7 @@ class Prefetcher(Component):
         plans: dict[tuple[str, str], Plan] = {}
         for each in sorted(appointments, key=lambda each: each.start):
             if each.key not in plans and each.key[1]:
-                person, plan = self._patients.person(each.study), known.get(each.key)
+                person, plan = self._patients.scheduled_person(each.study), known.get(each.key)
                 is_same = plan is not None and (plan.appointment, plan.person) == (each, person)
                 plans[each.key] = plan if plan is not None and is_same else Plan(each, person)
         numbers = [number for plan in plans.values() for number in plan.person.numbers]

@@ -18,6 +18,7 @@ from meshpacs.common.ids import SECOND
 from meshpacs.common.phrases import from_stored, joined, to_stored
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import Worker
+from meshpacs.dataset.person_names import are_same_name
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.patients.person import are_same_at_one_issuer
@@ -111,6 +112,7 @@ class Proposal(Frozen):
     name: str
     source: Source
     kind: str
+    """`correction` or `link`."""
     received_s: float
     old: StudyPatient
     """The patient as the studies have them."""
@@ -155,6 +157,11 @@ class PracticeStore(Component):
                 await self._rows(f"DELETE FROM {table} WHERE expires_s < ?", self.now_s())
             await self._store.empty_log()
 
+    async def count_waiting(self) -> int:
+        """The number of refused messages and proposals."""
+        counts = "SELECT count(*) FROM refused UNION ALL SELECT count(*) FROM proposals"
+        return sum(count for (count,) in await self._rows(counts))
+
     async def remove(self, names: Collection[str]) -> None:
         """Remove orders, refused messages and proposals, and overwrite their bytes."""
         if names and self.is_used:
@@ -167,10 +174,10 @@ class PracticeStore(Component):
     async def was_handled(self, digest: bytes) -> bool:
         return bool(await self._rows("SELECT 1 FROM handled WHERE digest = ?", digest))
 
-    async def note_handled(self, digest: bytes) -> None:
+    async def note_handled(self, *digests: bytes) -> None:
         """Remember a message. Call it after its effect, which a crash may therefore repeat."""
-        end_s = self.now_s() + KEPT_S
-        await self._store.execute("REPLACE INTO handled VALUES (?, ?)", digest, end_s)
+        rows = [(each, self.now_s() + KEPT_S) for each in digests]
+        await self._store.execute_many("REPLACE INTO handled VALUES (?, ?)", rows)
 
     # ------------------------------------------------------------ orders
 
@@ -281,11 +288,15 @@ class PracticeStore(Component):
         """
         if not (number := patient.number):
             return set()
+
+        def is_namesake(named: StudyPatient) -> bool:
+            return not named.number and are_same_name(named.patient_name, patient.patient_name)
+
         rows = await self._rows("SELECT name FROM refused WHERE instr(data, ?)", number.encode())
         names = {
             each.name
             for each in await self.refused()
-            if any(named.number == number for named in each.patients)
+            if any(named.number == number or is_namesake(named) for named in each.patients)
             or (not each.patients and (each.name,) in rows)
         }
         for order in await self.orders_of(number):

@@ -16,7 +16,7 @@ from typing import Any
 import hl7
 
 from meshpacs.common import limits
-from meshpacs.common.errors import LocalFault
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.phrases import joined
 from meshpacs.common.structs import Frozen
 from meshpacs.typed.hl7_charsets import UTF_8, codec_of
@@ -44,7 +44,6 @@ class Code(IntEnum):
     TABLE_VALUE_NOT_FOUND = 103
     UNSUPPORTED_MESSAGE_TYPE = 200
     UNSUPPORTED_EVENT_CODE = 201
-    UNSUPPORTED_PROCESSING_ID = 202
     UNSUPPORTED_VERSION_ID = 203
     UNKNOWN_KEY_IDENTIFIER = 204
     APPLICATION_INTERNAL_ERROR = 207
@@ -66,7 +65,7 @@ class Place(Frozen):
 class Refusal(LocalFault):
     """A message cannot be used. The text can quote a patient's data, so it is never logged."""
 
-    def __init__(self, place: Place, code: Code, fault: LocalFault) -> None:
+    def __init__(self, place: Place, code: Code, fault: MeshError) -> None:
         super().__init__(joined(f"{place}:", fault.what), fault.mend)
         self.place, self.code = place, code
 

@@ -26,6 +26,7 @@ from meshpacs.web.page.migration import MigrationViews
 from meshpacs.web.page.modalities import ModalityViews
 from meshpacs.web.page.patient_correction import PatientCorrectionViews
 from meshpacs.web.page.patients import PatientViews
+from meshpacs.web.page.practice import PracticeViews
 from meshpacs.web.page.privacy import PrivacyViews
 from meshpacs.web.page.publish import PublishViews
 from meshpacs.web.page.questions import QuestionViews
@@ -58,7 +59,7 @@ def page_app(
         ModalityViews, ConflictViews, SettingViews, PatientCorrectionViews,
         SettingsForms, PrivacyViews, AuditViews, MemberViews, QuestionViews,
         ViewerTools, ExportViews, AttachViews, ReviewViews, ReportViews,
-        TimelineViews, ScheduledViews, RequestViews,
+        TimelineViews, ScheduledViews, PracticeViews, RequestViews,
         CollectionViews, CaseViews, PublishViews, MigrationViews, FullViewer,
     )  # fmt: skip
 

@@ -102,6 +102,7 @@ class ScheduledViews(Views):
             following=start + PAGE_ROWS if start + PAGE_ROWS < len(of_day) else None,
             missing=sorted({names.get(n) or short(n) for each in timelines for n in each.missing}),
             unusable=found.unusable,
+            messages=await self._node.practice_store.count_waiting(),
             iso_day=_iso_day,
         )
 

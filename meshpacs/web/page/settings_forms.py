@@ -46,6 +46,7 @@ from meshpacs.web.listeners import (
     page_addresses,
     prepare_listeners,
 )
+from meshpacs.web.page.practice import senders
 from meshpacs.web.page.settings import settings_page
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -181,6 +182,14 @@ class NetworkForm(Form):
 def _listening(config: Config) -> dict[str, Sequence[str]]:
     web = (config.web_listen,) if config.web_listen else ()
     return {"web": web, "dicom": config.dicom_listen, "mesh": config.mesh_listen}
+
+
+class PracticeForm(Form):
+    name = "practice"
+    keys = ("hl7.listen", "hl7.tls_listen", "hl7.hosts", "hl7.charset", "hl7.modality")
+
+    def facts(self) -> Mapping[str, object]:
+        return senders(self.node)
 
 
 class ReadersForm(Form):
@@ -354,6 +363,7 @@ class SettingsForms(Views):
             ClinicForm,
             SessionsForm,
             NetworkForm,
+            PracticeForm,
             ReadersForm,
             ReplicationForm,
             BackupForm,

@@ -1,0 +1,85 @@
+"""`meshpacs practice`: the messages of practice software that wait for staff."""
+
+import click
+
+from meshpacs.cli.client import Client
+from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import Json, listed
+from meshpacs.cli.wording import clock, plural
+from meshpacs.node.core.home import Home
+
+COMMANDS = {"Modalities and users": {"practice": "Handle messages of practice software."}}
+
+all_option = click.option("--all", "every", is_flag=True, help="All refused messages.")
+
+
+@click.group()
+def practice() -> None:
+    """Handle messages of practice software."""
+
+
+@node_command(practice, "list")
+def list_waiting(home: Home) -> Output:
+    """List refused messages and hosts, and proposals. Exits with 1 if there are any."""
+    document = Client(home).get("/v1/practice")
+    is_waiting = any(document[key] for key in ("refused", "proposals", "refused_hosts"))
+    yield Answer(document, incomplete=is_waiting)
+    for each in document["refused"]:
+        yield f"{each['name']}: refused {each['kind'] or 'message'} {_origin(each)}"
+        yield from listed([*map(_patient, each["patients"]), each["reason"]])
+    for each in document["proposals"]:
+        yield f"{each['name']}: proposed {each['kind']} {_origin(each)}"
+        yield from listed([f"{k}: {_patient(each[k], each[f'{k}_sex'])}" for k in ("old", "new")])
+    for host in document["refused_hosts"]:
+        yield f"{host} was refused. If it is your practice software, add it to hl7.hosts."
+    if not is_waiting:
+        yield "No message waits for staff."
+
+
+@node_command(practice)
+@click.argument("names", nargs=-1)
+@all_option
+def retry(names: tuple[str, ...], home: Home, *, every: bool) -> Output:
+    """Apply refused messages again. Exits with 1 if one is still refused."""
+    document = _post(home, "/v1/practice/retry", names, every=every)
+    yield Answer(document, incomplete=bool(document["reasons"]))
+    yield f"Applied {plural(document['applied'], 'message')}."
+    yield from (f"Refused again: {reason}" for reason in document["reasons"])
+
+
+@node_command(practice)
+@click.argument("names", nargs=-1)
+@all_option
+def dismiss(names: tuple[str, ...], home: Home, *, every: bool) -> Output:
+    """Delete refused messages or proposals."""
+    document = _post(home, "/v1/practice/dismiss", names, every=every)
+    yield Answer(document)
+    yield f"Dismissed {plural(document['dismissed'], 'message')}."
+
+
+@node_command(practice)
+@click.argument("name")
+def confirm(name: str, home: Home) -> Output:
+    """Correct or link a patient's studies as the proposal NAME says."""
+    document = Client(home).post("/v1/practice/confirm", {"name": name}, answer_s=None)
+    yield Answer(document)
+    done = "linked with" if document["kind"] == "link" else "corrected to"
+    yield f"{_patient(document['old'])} is {done} {_patient(document['new'], document['new_sex'])}."
+
+
+def _post(home: Home, path: str, names: tuple[str, ...], *, every: bool) -> Json:
+    if every == bool(names):
+        raise click.UsageError("Give either names from `meshpacs practice list`, or --all.")
+    client = Client(home)
+    chosen = names or [each["name"] for each in client.get("/v1/practice")["refused"]]
+    return client.post(path, {"names": chosen}, answer_s=None)
+
+
+def _origin(message: Json) -> str:
+    sender = message["source"]["application"] or "an unknown sender"
+    return f"from {sender}, {clock(int(message['received_s'] * 1e6))}"
+
+
+def _patient(patient: Json, sex: str = "") -> str:
+    number = "^^^".join(filter(None, (patient["number"], patient["issuer"])))
+    return ", ".join(filter(None, (patient["patient_name"], patient["birth_date"], sex, number)))

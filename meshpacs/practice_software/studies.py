@@ -1,0 +1,25 @@
+"""Finds the studies that a message of practice software is about. No other clinic is asked."""
+
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, stripped_text, tag_of
+from meshpacs.node.patients.person import PERSON_TAGS, study_uid_of
+from meshpacs.node.service import NodeService
+from meshpacs.query.merge import Match
+from meshpacs.query.query import Query
+
+SEX = tag_of("PatientSex")
+
+
+async def studies_with(node: NodeService, tag: int, value: str) -> list[Match]:
+    """The studies here with exactly this value, once for each patient in them."""
+    if not value:
+        return []
+    tags = PERSON_TAGS | {STUDY_INSTANCE_UID, SEX, tag, tag_of("ModalitiesInStudy")}
+    query = Query(Level.STUDY, ((tag, (value.replace("*", "?"),)),), returns=tuple(sorted(tags)))
+    found = await node.patients.search(query, local_only=True)
+    return [each for each in found.matches if stripped_text(each.record, tag) == value]
+
+
+async def own_studies_with(node: NodeService, tag: int, value: str) -> list[Match]:
+    """Like `studies_with`, without copies: another clinic's numbers mean something else."""
+    found, owns = await studies_with(node, tag, value), node.ownership.owns
+    return await node.context.executor.read(lambda: [m for m in found if owns(study_uid_of(m))])

@@ -1,0 +1,72 @@
+"""The view "Practice software": refused messages, proposals, and the approval of senders."""
+
+from collections.abc import Mapping
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.dataset.person_names import person_name
+from meshpacs.node.service import NodeService
+from meshpacs.practice_software import patient_changes, waiting
+from meshpacs.practice_software.hl7.server import is_listed
+from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
+from meshpacs.web.users import UserRole
+
+SHOWN = 100
+"""Refused messages that are shown, the oldest first, and as many proposals."""
+
+
+def senders(node: NodeService) -> Mapping[str, object]:
+    """The values of `practice_senders.html`: each recent sender, and whether it is listed now."""
+    hosts = node.context.config.config.hl7_hosts
+    return {"senders": [(each, is_listed(each.host, hosts)) for each in node.hl7_senders.all()]}
+
+
+class PracticeViews(Views):
+    """Does what `meshpacs practice` does."""
+
+    @get("/practice", UserRole.STAFF)
+    async def show(self, request: Request, error: LocalFault | None = None) -> Response:
+        view = await waiting.waiting(self._node)
+        return self._writer.page(
+            request,
+            "practice.html",
+            refused=view.refused[:SHOWN],
+            proposals=view.proposals[:SHOWN],
+            further=len(view.refused[SHOWN:]) + len(view.proposals[SHOWN:]),
+            refused_hosts=view.refused_hosts,
+            done=request.query_params.get("done"),
+            error=error,
+            readable=person_name,
+        )
+
+    @post("/practice", UserRole.STAFF)
+    async def decide(self, request: Request) -> Response:
+        """The name of the pressed button is the action, and its value names the messages."""
+        form = await read_form(request)
+        try:
+            if "confirm" in form:
+                done = (await patient_changes.confirm(self._node, form["confirm"])).kind
+            elif "retry" in form:
+                retried = await waiting.retry(self._node, form["retry"].split())
+                done = "refused" if retried.reasons else "applied"
+            else:
+                await waiting.dismiss(self._node, form.get("dismiss", "").split(" "))
+                done = "dismissed"
+        except LocalFault as fault:
+            return await self.show(request, fault)
+        return redirect(request, f"/practice?done={done}")
+
+    @get("/settings/practice/senders", UserRole.ADMINISTRATOR)
+    async def recent_senders(self, request: Request) -> Response:
+        """The part of the settings that refreshes itself."""
+        values = senders(self._node)
+        return self._writer.page(request, "practice_senders.html", status=200, **values)
+
+    @post("/settings/practice/approve", UserRole.ADMINISTRATOR)
+    async def approve(self, request: Request) -> Response:
+        host = (await read_form(request)).get("host", "").partition("%")[0]
+        hosts = dict.fromkeys((*self._node.context.config.config.hl7_hosts, host))
+        await self._node.change_settings({"hl7.hosts": tuple(hosts)})
+        return redirect(request, "/settings/practice?done=saved")
