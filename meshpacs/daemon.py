@@ -232,7 +232,6 @@ async def _serve_once(
                 config.config.issuer,  # like the archive, which has this value until a restart
             )
         )
-        hl7_server = Hl7Server(node, credentials)
         stopping = trio.Event()
         async with trio.open_nursery() as servers:
             http = await servers.start(serve_http, app, config.config.http_listen, stopping)
@@ -240,7 +239,7 @@ async def _serve_once(
             dicom_tls = await servers.start(
                 dicom_server.serve_tls, config.config.dicom_tls_listen, stopping
             )
-            hl7 = await servers.start(hl7_server.serve, stopping)
+            hl7 = await servers.start(Hl7Server(node, credentials).serve, stopping)
             watchers.start_soon(node.migration.run, partial(_source, config, registry, tls_keys))
             web = await servers.start(_serve_web, node, page, credentials, stopping, process.web)
             process.web, process.is_ready = {config.started_with.web_listen: web}, True

@@ -44,7 +44,14 @@ from meshpacs.web.users import read_users
 from meshpacs.web.viewer_package import ViewerFiles
 from tests.node.backup.test_coding import visible_bytes
 from tests.node.migration.old_pacs import OldPacs, attach, migrate
-from tests.node.used_home import PATIENT, add_step, add_work_item, files_in, use_everything
+from tests.node.used_home import (
+    PATIENT,
+    add_step,
+    add_work_item,
+    files_in,
+    refuse_message,
+    use_everything,
+)
 from tests.node.whole_nodes import local_mesh
 
 H = HomeLayout
@@ -204,6 +211,7 @@ FEATURES = {
     H.index: lambda node: intact_images(node.context.archive),
     H.notes: lambda node: node.service.holds.hold("1.2.826.0.1.2", "court"),
     H.performed_steps: lambda node: add_step(node, "1.2"),
+    H.practice: refuse_message,
     H.work_items: lambda node: add_work_item(node, "1.2"),
     H.commitments: lambda node: node.service.commitments.view(),
     H.copies: lambda node: node.service.copies.overview(),

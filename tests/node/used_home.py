@@ -2,6 +2,7 @@
 
 from meshpacs.archive.s3.client import Credentials
 from meshpacs.archive.s3.home_files import BucketAddress, S3Files
+from meshpacs.common.errors import LocalFault
 from meshpacs.common.patient_id import PatientId
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe, write_ae_registry
 from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
@@ -11,6 +12,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.mpps_status import Order, PerformedStep
+from meshpacs.node.worklist.practice_store import Source
 from meshpacs.node.worklist.work_item_rules import REQUIRED
 from meshpacs.web.page.study_filters import Filters, keep_filters
 from meshpacs.web.sharing.shares import NewShare, Shares
@@ -39,6 +41,12 @@ async def add_work_item(node, uid):
     item["00100020"] = {"vr": "LO", "Value": ["ID77A"]}
     await node.service.work_items.add(uid, item, lambda *_: True)
     return await node.service.work_items.get(uid)
+
+
+async def refuse_message(node):
+    store, patient = node.service.practice_store, StudyPatient("ID77A", "", "HiddenA^Erika", "")
+    data, fault = b"PID|||ID77A||HiddenA^Erika", LocalFault("It is wrong.")
+    return await store.refuse(Source("hl7", "RIS"), "ORM^O01", data, fault, (patient,))
 
 
 async def add_step(node, uid):
@@ -86,6 +94,7 @@ async def _decide_about_patients(node):
 async def _run_workflows(node):
     await add_work_item(node, "1.1")
     await add_step(node, "1.1")
+    await refuse_message(node)
     await Shares(node.home.shares_file, node.context.node).add(NewShare(STUDY, 60, "eva", "a"))
     (pacs := OldPacs()).add("1.9", patient="ID77M")
     await attach(node, pacs)

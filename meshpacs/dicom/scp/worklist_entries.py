@@ -314,7 +314,7 @@ def checked_value(field: str, typed: str, now: datetime) -> str:
         "description": lambda: _text(text, phrase("description"), 64),
         "accession": lambda: text and _text(text, phrase("accession number"), 16),
         "referrer": lambda: text and _referrer(text),
-        "issuer": lambda: text and _text(text, "Issuer of Patient ID", 64),
+        "issuer": lambda: text and _text(text, phrase("Issuer of Patient ID"), 64),
     }
     try:
         return readers[field]()

@@ -208,7 +208,9 @@ class Prefetcher(Component):
                 person, plan = self._patients.scheduled_person(each.study), known.get(each.key)
                 is_same = plan is not None and (plan.appointment, plan.person) == (each, person)
                 plans[each.key] = plan if plan is not None and is_same else Plan(each, person)
-        numbers = [number for plan in plans.values() for number in plan.person.numbers]
+        # Consent is given for the issuer of an entry, so not asked again for the ID without it.
+        people = (self._patients.person(plan.appointment.study) for plan in plans.values())
+        numbers = [number for person in people for number in person.numbers]
         restricted = await self._recipients.secret_patients(numbers) if numbers else set()
         self._plans = {k: p for k, p in plans.items() if restricted.isdisjoint(p.person.numbers)}
 

@@ -148,9 +148,17 @@ class Recipients(Component):
     async def secret_patients(self, patient_ids: Collection[PatientId]) -> set[PatientId]:
         """The given Patient IDs that may be restricted, or are this clinic's and lack consent."""
         ids = (await self._restrictions.coverage()).ids
-        found = {p for p in patient_ids if any(may_be(e, p) for e, _ in ids.get(p.number, ()))}
+        # Practice software may have an issuer of its own for this clinic's patients.
+        no_clinics = {each.issuer for each in patient_ids} - {*self._context.issuers().values()}
+        found = {
+            each
+            for each in patient_ids
+            for restricted, _ in ids.get(each.number, ())
+            if may_be(restricted, each) or each.issuer in no_clinics
+        }
         if self._consents.is_required:
-            own = filter(self._restrictions.resolver.is_issued_here, patient_ids)
+            is_own = self._restrictions.resolver.is_issued_here
+            own = (each for each in patient_ids if is_own(each) or each.issuer in no_clinics)
             lacking = (each for each in own if self._consents.of(each) is None)
             await self._context.executor.read(found.update, lacking)
         return found

@@ -17,7 +17,7 @@ import hl7
 
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault, MeshError
-from meshpacs.common.phrases import joined
+from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
 from meshpacs.typed.hl7_charsets import UTF_8, codec_of
 
@@ -27,6 +27,9 @@ ESCAPES = "FSRET"
 
 NULL = '""'
 """The value that deletes what the receiver has, whereas an empty field leaves it."""
+
+BARE = "EVN|NTE|ORC|PD1|PV1|PV2|RGS|TQ1"
+"""Segments that senders write without any field."""
 
 Value = str | Sequence["Value"]
 """A text, or the components of a field, or the subcomponents of a component."""
@@ -66,7 +69,7 @@ class Refusal(LocalFault):
     """A message cannot be used. The text can quote a patient's data, so it is never logged."""
 
     def __init__(self, place: Place, code: Code, fault: MeshError) -> None:
-        super().__init__(joined(f"{place}:", fault.what), fault.mend)
+        super().__init__(phrase("{field}: {cause}", field=place, cause=fault.what), fault.mend)
         self.place, self.code = place, code
 
 
@@ -181,7 +184,7 @@ def _parsed(text: str, codec: str) -> Message:
         fault = LocalFault("The delimiters are not five different punctuation marks.")
         raise Refusal(Place("MSH", 2), Code.DATA_TYPE_ERROR, fault)
     # A line end is text unless a segment follows: senders wrap reports and Base64.
-    end = rf"\n(?=[A-Z][A-Z0-9]{{2}}{re.escape(marks[0])})"
+    end = rf"\n(?=[A-Z][A-Z0-9]{{2}}{re.escape(marks[0])}|(?:{BARE})(?:\n|$))"
     text = re.sub("\r\n?", "\n", text) if text.count("\r") <= limits.MAX_HL7_LINES else text
     if (
         sum(map(text.count, marks)) > limits.MAX_HL7_DELIMITERS

@@ -47,13 +47,17 @@ def missing(place: Place) -> Refusal:
 
 
 def unsupported(found: Found, known: str, code: Code = Code.TABLE_VALUE_NOT_FOUND) -> Refusal:
-    fault = LocalFault("{value!r} is not supported.", "Send one of these: {known}.")
-    return Refusal(found.place, code, fault.format(value=found.text, known=known))
+    fault = LocalFault("{value!r} is not supported.", "Send one of these: {known}.").format(
+        value=found.text, known=known
+    )
+    return Refusal(found.place, code, fault)
 
 
 def too_many(place: Place, most: int) -> Refusal:
-    fault = LocalFault("A message may have at most {n} of these.", "Send several messages.")
-    return Refusal(place, Code.SEGMENT_SEQUENCE_ERROR, fault.format(n=most))
+    fault = LocalFault("A message may have at most {n} of these.", "Send several messages.").format(
+        n=most
+    )
+    return Refusal(place, Code.SEGMENT_SEQUENCE_ERROR, fault)
 
 
 @contextmanager
@@ -136,8 +140,10 @@ def moment_of(found: Found) -> datetime | None:
         with suppress(ValueError, OverflowError, OSError):
             zone = parts[2] if parts[2] and len(parts[1]) > 8 else ""
             return datetime.fromisoformat(f"{digits[:8]}T{digits[8:]}{zone}").astimezone()
-    fault = LocalFault("{text!r} is no date and time.", "Write it like 202701310930.")
-    raise Refusal(found.place, Code.DATA_TYPE_ERROR, fault.format(text=found.text))
+    fault = LocalFault("{text!r} is no date and time.", "Write it like 202701310930.").format(
+        text=found.text
+    )
+    raise Refusal(found.place, Code.DATA_TYPE_ERROR, fault)
 
 
 def numbers_in(orc: Segment, obr: Segment) -> OrderNumbers:

@@ -30,6 +30,9 @@ BOOKING, UNBOOKING = ("S12", "S13", "S14"), ("S15", "S16", "S17", "S26")
 SECTIONS = {"CUS": "US", "OUS": "US", "VUS": "US", "NMS": "NM", "EC": "ECG", "RAD": ""}
 """The modality for the codes of OBR-24 (HL7 table 0074) that are no usual name of one."""
 
+REPEATED = {"application": 5, "facility": 6, "version": 12, "charset": 18}
+"""The fields of MSH that the results of an order repeat."""
+
 GUESSED = ("BMD", "CR", "CT", "DX", "ECG", "MG", "MR", "NM", "OCT", "US", "XA")
 """Modalities that are recognized in a description. Others, such as OP and PA, are also words."""
 
@@ -44,7 +47,7 @@ class _Request(Frozen):
     start: Found
     values: dict[str, Found]
     """By the fields of a worklist entry."""
-    service: str
+    details: dict[str, str]
     study: Found
     procedure_id: str = ""
     step_id: str = ""
@@ -94,7 +97,7 @@ async def _order(node: NodeService, message: Message, request: _Request, name: s
     entry = Entry(**values)
     checked_entry(entry, datetime.now(UTC).astimezone())
     ids = (each if len(each) <= 16 else "" for each in (request.procedure_id, request.step_id))
-    details = {"version": at(header, 12).text, "service": request.service}
+    details = request.details | {key: at(header, field).text for key, field in REPEATED.items()}
     return orders.Order(
         fields.source_of(header), request.numbers, entry, request.study.text, next(ids), next(ids),
         details,
@@ -157,9 +160,10 @@ def _examination(
         "description": first_of(at(obr, 4, 2), at(obr, 44, 2), at(obr, 4, 5), at(obr, 4)),
         "referrer": first_of(name_in(pv1, 8), name_in(obr, 16), name_in(orc, 12)),
     }
-    study, service = fields.study_in(part, ipc), at(obr, 4).text
+    study, namespace = fields.study_in(part, ipc), first_of(at(orc, 2, 2), at(obr, 2, 2))
+    details = {"service": at(obr, 4).text, "placer_namespace": namespace.text}
     return _Request(
-        cancels, numbers, orc.at(2), start, values, service, study, procedure_id, step_id
+        cancels, numbers, orc.at(2), start, values, details, study, procedure_id, step_id
     )
 
 
@@ -181,8 +185,8 @@ def _appointments(message: Message) -> Iterator[_Request]:
             "description": described,
             "referrer": name_in(message.first("PV1"), 8),
         }
-        study = fields.study_in(message)
-        yield _Request(cancels, numbers, sch.at(1), start, values, at(ais, 3).text, study)
+        study, details = fields.study_in(message), {"service": at(ais, 3).text}
+        yield _Request(cancels, numbers, sch.at(1), start, values, details, study)
 
 
 def _modality_in(*found: Found) -> str:

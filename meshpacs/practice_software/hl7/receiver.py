@@ -92,8 +92,9 @@ class Receiver:
 
     async def _parse(self, data: bytes) -> Message:
         if data.endswith(CUT):
-            fault = LocalFault("The message is larger than {n} MiB.", "Send a smaller document.")
-            fault.format(n=limits.MAX_HL7_MESSAGE_BYTES // limits.MIB)
+            fault = LocalFault(
+                "The message is larger than {n} MiB.", "Send a smaller document."
+            ).format(n=limits.MAX_HL7_MESSAGE_BYTES // limits.MIB)
             raise Refusal(Place("MSH"), Code.DATA_TYPE_ERROR, fault)
         charset = self._node.context.config.config.hl7_charset
         return await trio.to_thread.run_sync(codec.parse, data, charset)
