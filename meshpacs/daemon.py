@@ -54,10 +54,10 @@ from meshpacs.node.results.views import Channel
 from meshpacs.node.service import NodeService
 from meshpacs.node.startup import open_node
 from meshpacs.practice_software import waiting
-from meshpacs.practice_software.hl7.server import Hl7Server
 from meshpacs.practice_software.gdt.folder import GdtFolder
 from meshpacs.practice_software.gdt.result_files import send_file
 from meshpacs.practice_software.hl7.result_messages import send_message
+from meshpacs.practice_software.hl7.server import Hl7Server
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.app import web_app
 from meshpacs.web.callers import Callers

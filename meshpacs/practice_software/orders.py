@@ -45,6 +45,7 @@ async def known_orders(
         LocalFault: one is of another patient, or a later message has changed it.
     """
     found = [o for o in await node.practice_store.orders_with(numbers) if o.source == source]
+    found = [each for each in found if each.numbers.of_appointment == numbers.of_appointment]
     for each in found:
         if patient and not may_be(each.patient.patient_id, patient.patient_id):
             fault = LocalFault(
@@ -77,7 +78,10 @@ async def place_order(
         name, study_uid, had = old.name, old.study_uid, old.numbers
         entry = replace(entry, accession=entry.accession or old.accession)
         numbers = OrderNumbers(
-            numbers.placer or had.placer, numbers.filler or had.filler, numbers.step or had.step
+            numbers.placer or had.placer,
+            numbers.filler or had.filler,
+            numbers.step or had.step,
+            had.of_appointment,
         )
     if order.study_uid != study_uid:  # the images must not join another patient's study
         for study in await studies_with(node, STUDY_INSTANCE_UID, order.study_uid):

@@ -47,7 +47,9 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 WebhookFormat = Literal["auto", "json", "slack", "teams", "discord", "ntfy"]
 LogFormat = Literal["auto", "console", "json"]
 
-Kind = Literal["listen", "address", "networks", "members", "titles", "bandwidth", "days", "time", "lines"]
+Kind = Literal[
+    "listen", "address", "networks", "members", "titles", "bandwidth", "days", "time", "lines"
+]
 """How a typed value is read (`config_change.py`) and checked (`config_checks.py`)."""
 
 

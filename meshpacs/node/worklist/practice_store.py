@@ -68,6 +68,8 @@ class OrderNumbers(Frozen):
     filler: str = ""
     step: str = ""
     """Tells the examinations of one order apart."""
+    of_appointment: bool = False
+    """A sender counts its appointments apart from its orders."""
 
     def agree_with(self, other: "OrderNumbers") -> bool:
         pairs = (self.placer, other.placer), (self.filler, other.filler), (self.step, other.step)

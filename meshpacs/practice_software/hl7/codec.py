@@ -79,6 +79,8 @@ class _Syntax(Frozen):
 
     def unescaped(self, text: str) -> str:
         """Resolve escape sequences. Unknown ones stay, as some senders escape no backslash."""
+        if self.delimiters[3] not in text:
+            return text
         mark = re.escape(self.delimiters[3])
         layout = r"\.(?:br|sp|ce|sk|in|ti|fi|nf) ?[+-]?\d{0,9}"
         # One character may be spread over several hexadecimal sequences.

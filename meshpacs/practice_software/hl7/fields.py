@@ -11,7 +11,6 @@ from meshpacs.dicom.scp.worklist_entries import InvalidValue
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.practice_store import OrderNumbers, Source
 from meshpacs.practice_software.hl7.codec import Code, Message, Place, Refusal, Segment, dicom_name
-from meshpacs.query.delivery import is_uid
 
 MOST_CHARACTERS = 200
 """Characters of an identifier or name that are read. Longer ones are too long for DICOM anyway."""
@@ -22,6 +21,7 @@ OF_PID = {"patient_id": 3, "issuer": 3, "patient_name": 5, "birth_date": 7, "sex
 STUDY_CODES = ("113014", "110180")
 """DICOM's codes for a study and for its UID, in OBX-3."""
 
+_UID = re.compile(r"(?=.{,64}$)[0-9]+(\.[0-9]+)+")
 _MOMENT = re.compile(r"(\d{8}(?:\d\d){0,3})(?:\.\d+)?([+-]\d{4}|Z)?", re.ASCII)
 
 
@@ -154,7 +154,7 @@ def study_in(group: Message, ipc: Segment | None = None) -> Found:
     """The Study Instance UID of an order or report, if any. Raises `Refusal` if it is invalid."""
     observed = (at(obx, 5) for obx in group.all("OBX") if is_study_uid(obx))
     found = first_of(at(group.first("ZDS"), 1), at(ipc or group.first("IPC"), 3), *observed)
-    if found.text and not is_uid(found.text):
+    if found.text and not _UID.fullmatch(found.text):
         fault = LocalFault("This is no Study Instance UID.")
         raise Refusal(found.place, Code.DATA_TYPE_ERROR, fault)
     return found

@@ -27,6 +27,9 @@ PLACING, CANCELLING = ("NW", "XO", "XX", "SN"), ("CA", "OC", "DC", "OD")
 BOOKING, UNBOOKING = ("S12", "S13", "S14"), ("S15", "S16", "S17", "S26")
 """Trigger events of SIU."""
 
+UNBOOKED = ("cancelled", "deleted", "dc", "noshow")
+"""States of an appointment (HL7 table 0278)."""
+
 SECTIONS = {"CUS": "US", "OUS": "US", "VUS": "US", "NMS": "NM", "EC": "ECG", "RAD": ""}
 """The modality for the codes of OBR-24 (HL7 table 0074) that are no usual name of one."""
 
@@ -169,11 +172,11 @@ def _examination(
 
 def _appointments(message: Message) -> Iterator[_Request]:
     sch, aig, ail = map(message.first, ("SCH", "AIG", "AIL"))
-    cancels = fields.event_of(message).text in UNBOOKING
+    cancels = fields.event_of(message).text in UNBOOKING or sch.text(25).lower() in UNBOOKED
     # An appointment for an order is that order, and must not make a second entry.
     numbers = OrderNumbers(at(sch, 26).text, at(sch, 27).text)
     if numbers == OrderNumbers():
-        numbers = OrderNumbers(at(sch, 1).text, at(sch, 2).text)
+        numbers = OrderNumbers(at(sch, 1).text, at(sch, 2).text, of_appointment=True)
     for ais in message.all("AIS") or [Segment("AIS")]:
         start = first_of(
             at(ais, 4), at(sch, 11, 4), at(message.first("TQ1"), 7), at(aig, 8), at(ail, 6)

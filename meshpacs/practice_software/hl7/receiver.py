@@ -121,7 +121,7 @@ class Receiver:
 
     async def _keep(self, data: bytes, message: Message, refusal: Refusal) -> None:
         header, own_issuer, study_uid = message.first("MSH"), self._node.patients.own_issuer, ""
-        named = (*message.all("PID"), *message.all("MRG"))
+        named = (*message.all("PID"), *message.all("MRG"))[: 2 * limits.MAX_HL7_GROUPS]
         found = dict.fromkeys(fields.patient_of(each, own_issuer) for each in named)
         patients = tuple(each for each in found if each.number or each.patient_name)
         with suppress(Refusal):

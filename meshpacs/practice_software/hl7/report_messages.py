@@ -37,6 +37,8 @@ STATES = {
 
 TEXTS, CODES = ("TX", "FT", "ST", ""), ("CE", "CWE", "CNE")
 
+NO_SPACES = str.maketrans("", "", " \t\r\n")
+
 
 class _Report(Frozen):
     study_uid: str
@@ -127,7 +129,7 @@ def _is_content(obx: Segment) -> bool:
 
 
 def _pdf(obx: Segment) -> bytes:
-    encoded = "".join((obx.text(5, 5) or obx.text(5, 4) or obx.text(5)).split())
+    encoded = (obx.text(5, 5) or obx.text(5, 4) or obx.text(5)).translate(NO_SPACES)
     try:
         is_hex = obx.text(5, 4).casefold() == "hex"
         data = bytes.fromhex(encoded) if is_hex else b64decode(encoded, validate=True)

@@ -79,6 +79,12 @@ async def test_two_senders_may_use_one_order_number(clinic):
     assert len(clinic.entries()) == 2
 
 
+async def test_an_appointment_is_not_the_order_with_the_same_number(clinic):
+    await clinic.accept(order(), message("SIU^S12", "SCH|P1", BELA, "AIS|1||CT|29990101"))
+    await clinic.accept(message("SIU^S15", "SCH|P1"))
+    assert [each.patient_id for each in clinic.entries()] == ["4711"]
+
+
 async def priors(node):
     worklist = Worklist.of(node.context.home, node.context.config.config)
     (row,) = (await day_json(worklist, node, "2999-01-31"))["examinations"]
