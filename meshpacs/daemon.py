@@ -247,16 +247,21 @@ async def _serve_once(
             collect_seldom()
             starting.cancel()
             _report_ready(node, http, web, dicom, dicom_tls, hl7)
-            await node.stopping.wait()
-            log.info("stopping")
-            notify_systemd("RELOADING=1" if node.restarting else "STOPPING=1")
-            limit = _exit_after(RESTART_STOP_S if node.restarting else STOP_S)
+            limit = await _wait_for_stop(node)
             stopping.set()
         watchers.cancel_scope.cancel()
     log.info("stopped")
     if node.restarting:
         limit.cancel()
     return node.restarting
+
+
+async def _wait_for_stop(node: NodeService) -> threading.Timer:
+    """Wait until the node is to stop, and return the timer that limits the stop."""
+    await node.stopping.wait()
+    log.info("stopping")
+    notify_systemd("RELOADING=1" if node.restarting else "STOPPING=1")
+    return _exit_after(RESTART_STOP_S if node.restarting else STOP_S)
 
 
 def _result_senders(node: NodeService, web: str) -> list[Worker]:

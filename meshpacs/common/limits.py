@@ -374,6 +374,8 @@ MAX_HL7_LINES = 300_000
 """Lines in one HL7 message. Base64 may be wrapped after 64 characters."""
 MAX_HL7_GROUPS = 100
 """Patients, orders, examinations or documents in one HL7 message."""
+MAX_HL7_OBSERVATIONS = 2_000
+"""OBX segments in one HL7 message. A report may have one for each line."""
 MAX_HL7_CONNECTIONS = 16
 """Connections that have sent an HL7 message, and as many that have not yet."""
 MAX_REFUSED_MESSAGES = 1_000

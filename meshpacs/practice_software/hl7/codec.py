@@ -28,6 +28,9 @@ ESCAPES = "FSRET"
 NULL = '""'
 """The value that deletes what the receiver has, whereas an empty field leaves it."""
 
+SHORT_CHARACTERS = 1000
+"""Characters that are read of a value that is no report."""
+
 BARE = "EVN|NTE|ORC|PD1|PV1|PV2|RGS|TQ1"
 """Segments that senders write without any field."""
 
@@ -112,12 +115,17 @@ class Segment(Frozen):
     def at(self, field: int = 0) -> Place:
         return Place(self.name, field, self.sequence)
 
-    def text(self, field: int, component: int = 1, sub: int = 1, *, repetition: int = 1) -> str:
+    def raw(self, field: int, component: int = 1, sub: int = 1, repetition: int = 1) -> str:
         part: Any = self.fields
         for index in (field, repetition - 1, component - 1, sub - 1):
             parts = [part] if isinstance(part, str) else part
             part = parts[index] if index < len(parts) else ""
-        return "" if part == NULL else self.syntax.unescaped(part).strip()
+        return str(part)
+
+    def text(self, field: int, component: int = 1, sub: int = 1, *, repetition: int = 1) -> str:
+        """A short value. It is cut, so that reading a huge one many times takes no time."""
+        raw = self.raw(field, component, sub, repetition)[:SHORT_CHARACTERS]
+        return "" if raw == NULL else self.syntax.unescaped(raw).strip()
 
     def repetitions(self, field: int) -> list[str]:
         """Each repetition as one text, since senders leave `^` and `&` in reports unescaped."""
@@ -125,7 +133,7 @@ class Segment(Frozen):
         return ["" if each == NULL else self.syntax.unescaped(each) for each in found]
 
     def is_null(self, field: int) -> bool:
-        return field < len(self.fields) and str(self.fields[field]) == NULL
+        return self.raw(field) == NULL
 
 
 class Message(Frozen):

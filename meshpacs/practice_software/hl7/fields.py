@@ -15,6 +15,9 @@ from meshpacs.practice_software.hl7.codec import Code, Message, Place, Refusal, 
 MOST_CHARACTERS = 200
 """Characters of an identifier or name that are read. Longer ones are too long for DICOM anyway."""
 
+MOST_IDS = 20
+"""IDs of one patient that are read."""
+
 OF_PID = {"patient_id": 3, "issuer": 3, "patient_name": 5, "birth_date": 7, "sex": 8}
 """The field of PID for each field of a worklist entry."""
 
@@ -93,7 +96,7 @@ def patient_of(segment: Segment, own_issuer: str) -> StudyPatient:
     is_pid = segment.name == "PID"
     ids = []
     for field in (3, 2) if is_pid else (1, 4):
-        for n in range(1, len(segment.repetitions(field)) + 1):
+        for n in range(1, MOST_IDS + 1):
             number, name, universal, kind = (
                 segment.text(field, *part, repetition=n)[:MOST_CHARACTERS]
                 for part in ((1, 1), (4, 1), (4, 2), (5, 1))

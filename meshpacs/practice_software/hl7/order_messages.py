@@ -62,7 +62,7 @@ async def apply_orders(node: NodeService, message: Message, received_s: float | 
     source, patient = fields.source_of(header), fields.patient_of(pid, node.patients.own_issuer)
     named = patient if patient.number else None
     checked = []
-    for request in _requests(message):
+    for request in await trio.to_thread.run_sync(lambda: [*_requests(message)]):
         places = {name: pid.at(field) for name, field in fields.OF_PID.items()}
         places |= {name: found.place for name, found in request.values.items()}
         places |= {"date": request.start.place, "study_uid": request.study.place}

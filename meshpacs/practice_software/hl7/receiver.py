@@ -141,7 +141,8 @@ def _check_structure(message: Message) -> None:
         versions = "2.3, 2.3.1, 2.4, 2.5, 2.5.1"
         raise fields.unsupported(at(header, 12), versions, Code.UNSUPPORTED_VERSION_ID)
     most = dict.fromkeys(("PID", "ORC", "OBR", "IPC", "AIS"), limits.MAX_HL7_GROUPS)
-    most |= {"MSH": 1, "SCH": 1} | ({} if header.text(9) in ("ADT", "ORU") else {"PID": 1})
+    most |= {"MSH": 1, "SCH": 1, "OBX": limits.MAX_HL7_OBSERVATIONS}
+    most |= {} if header.text(9) in ("ADT", "ORU") else {"PID": 1}
     for each in message.segments:
         if each.sequence > most.get(each.name, each.sequence):
             raise fields.too_many(each.at(), most[each.name])

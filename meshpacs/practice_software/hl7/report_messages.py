@@ -129,7 +129,8 @@ def _is_content(obx: Segment) -> bool:
 
 
 def _pdf(obx: Segment) -> bytes:
-    encoded = (obx.text(5, 5) or obx.text(5, 4) or obx.text(5)).translate(NO_SPACES)
+    encoded = obx.syntax.unescaped(obx.raw(5, 5) or obx.raw(5, 4) or obx.raw(5))
+    encoded = encoded.translate(NO_SPACES)
     try:
         is_hex = obx.text(5, 4).casefold() == "hex"
         data = bytes.fromhex(encoded) if is_hex else b64decode(encoded, validate=True)

@@ -25,6 +25,7 @@ async def test_a_refusal_names_its_field_and_waits_once_without_a_patient_in_the
         order(charset="UNICODE UTF-8").encode() + b"\xfc": "AE MSH-18",
         order() + order(): "AE MSH[2]",
         order() + "|" * limits.MAX_HL7_DELIMITERS: "AE MSH",
+        result(*["OBX|"] * (limits.MAX_HL7_OBSERVATIONS + 1)): "AE OBX[2001]",
         order("ZZ"): "AE ORC-1",
         order("NW", ""): "AE ORC-2",
         order("CA"): "AE ORC-2",

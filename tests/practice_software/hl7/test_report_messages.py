@@ -7,7 +7,7 @@ import pytest
 from tests.practice_software.hl7.messages import ANNA, message, order, result, segment
 from tests.web.page.test_patients import BELA
 
-PDF = encodebytes(b"%PDF-1.4\n" + b" " * 200 + b"\n%%EOF\n").decode()
+PDF = encodebytes(b"%PDF-1.4\n" + b" " * 2000 + b"\n%%EOF\n").decode()
 
 
 async def test_a_text_waits_for_its_images_and_is_stored_once(clinic):
