@@ -209,6 +209,7 @@ OF_KINDS = {
     [
         field
         for field, setting in SETTINGS.items()
+        if setting.kind != "lines"  # free text, whose commas and quotes stay
         if isinstance(default := getattr(DEFAULTS, field), tuple)
         or (isinstance(default, str) and LOOKS_TYPED.search(setting.key))
     ],

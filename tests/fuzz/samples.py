@@ -515,7 +515,7 @@ def messages(mesh: SampleMesh) -> list[Message]:
         FoundRows(1, pack(ROWS), more=False, end=("1.2", 7)),
         WantMetadata(1, STUDY, f"{STUDY}.1"),
         FoundMetadata(1, CONTENT, more=True),
-        SubmitReport(STUDY, "1.2.9", "Normal.", "Dr. Eva", "eva", 1, (("1.2.3", 2),), "1.2.8"),
+        SubmitReport(STUDY, "1.2.9", b"Normal.", "Dr. Eva", "eva", 1, (("1.2.3", 2),), "1.2.8"),
         ReportAnswer(stored=True),
         WantAccesses(1, (STUDY,), "4711^^^NORTH", "Eva"),
         FoundAccesses(1, shared=True, entries=b"[]"),

@@ -7,6 +7,7 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json
+from meshpacs.cli.typed_options import LIST
 from meshpacs.cli.wording import clock, labels
 from meshpacs.common.text_files import read_text
 from meshpacs.node.core.home import Home
@@ -47,7 +48,14 @@ def show(study_uid: str, home: Home) -> Output:
 @click.argument("study_uid")
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--user", required=True, metavar="NAME", help="A user with the right to report.")
-@click.option("--key-image", "images", multiple=True, metavar="SOP_UID", help="Mark this image.")
+@click.option(
+    "--key-image",
+    "images",
+    multiple=True,
+    metavar="SOP_UID",
+    callback=LIST,
+    help="An image of the study.",
+)
 def sign(study_uid: str, file: Path, user: str, images: tuple[str, ...], home: Home) -> Output:
     """Sign the text in FILE as a study's report, or as an addendum if it has one.
 

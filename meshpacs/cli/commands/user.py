@@ -128,7 +128,7 @@ def change(
     """Give the user NAME another role, password or second factor, or the right to report."""
     from meshpacs.web.users import UserRole, change_user
 
-    if role is second_factor is signs_as is None and not password and not reset:
+    if (role, second_factor, signs_as) == (None, None, None) and not password and not reset:
         raise click.UsageError(
             "Say what to change: --role or --password, --signs-as, or the second factor."
         )

@@ -467,7 +467,8 @@ class SubmitReport(Message, tag=52):
 
     study_uid: str
     uid: str
-    text: str
+    text: bytes
+    """In UTF-8: it can be longer than a message's strings."""
     signer: str
     user: str
     signed_us: Micros

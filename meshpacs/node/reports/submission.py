@@ -118,7 +118,7 @@ class Submissions(Component):
     async def _submit(self, signed: SignedReport, owner: NodeId) -> ReportAnswer | NoAnswer:
         report, context = signed.report, self._context
         message = SubmitReport(
-            report.study_uid, report.uid, report.text, report.signer, signed.user,
+            report.study_uid, report.uid, report.text.encode(), report.signer, signed.user,
             report.signed_us, report.key_images, report.predecessor,
         )  # fmt: skip
         if owner == context.node:  # it has taken the study over
@@ -147,9 +147,10 @@ class Submissions(Component):
                 await self._gate.open(OtherMember(peer), study_uid, None)
             if await self._access.unreadable(peer, [study_uid], also_absent=True):
                 return ReportAnswer(refused=True)
-            check_size(sent.text, sent.key_images)
+            text = report_text(sent.text.decode(errors="replace"))
+            check_size(text, sent.key_images)
             report = ReportView(
-                sent.uid, study_uid, report_text(sent.text), sent.signer, clinic,
+                sent.uid, study_uid, text, sent.signer, clinic,
                 min(max(sent.signed_us, 0), wall_us()), sent.key_images, sent.predecessor,
             )  # fmt: skip
             if await self.archived.add(report):

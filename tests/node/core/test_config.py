@@ -125,6 +125,7 @@ def test_every_key_of_the_file_takes_effect():
         backup_folder="/media/disk",
         backup_days=("fri",),
         backup_time="18:30",
+        reports_letterhead=("Clinic North", "1 Main Street"),
         retention_years=10,
         retention_birthday=28,
         notify_mail=("technician@example.org",),

@@ -39,6 +39,7 @@ from tests.node.whole_nodes import LocalNode, local_mesh, study
 from tests.waiting import until
 from tests.web.asgi_client import TOKEN, ask
 from tests.web.dicomweb.web_client import web_client
+from tests.web.page.browser import Browser
 from tests.web.sharing.clinic import Clinic
 
 SERIES = f"{STUDY}.1"
@@ -299,6 +300,19 @@ async def test_a_patient_who_is_restricted_during_an_export_stays_off_the_disk(
         (disk := tmp_path / "disk").mkdir()
         written = await nord.service.copies.export_to_disk(disk, "Sued", ignore)
         assert written.studies == len(list(disk.glob("*/*/*.0"))) == 1
+
+
+async def test_a_printed_report_is_restricted_corrected_and_audited(tmp_path):
+    async with clinics(tmp_path) as both:
+        await both.nord.service.reports.sign(STUDY, "No fracture", signer="Eva")
+        await both.correct()
+        await both.nord.service.restrictions.restrict("7")
+        for node in (both.nord, both.sued):
+            browser = Browser(node.service, tmp_path / f"web-{node.name}")
+            await browser.sign_in()
+            letter = (await browser.get(f"/images/{STUDY}/reports/print")).body.decode()
+            assert ("No fracture" in letter) == ("Meier, Anna" in letter) == (node is both.nord)
+        assert await both.audited() == [(ACCESSED, ""), (EXPORT, "")]
 
 
 async def test_a_study_that_nobody_has_is_not_in_the_audit_log(tmp_path):

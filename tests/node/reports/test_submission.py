@@ -6,6 +6,7 @@ import pydicom
 import pytest
 
 from meshpacs.common.errors import MeshError
+from meshpacs.common.limits import MAX_KEY_IMAGES, MAX_REPORT_CHARACTERS
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.protocol.messages import ReportAnswer, SubmitReport, Unsupported
 from meshpacs.node.core.member_requests import request
@@ -50,6 +51,18 @@ async def test_the_signer_gains_no_right_and_a_third_clinic_sees_nothing(three):
     for node in (three.nord, three.sued):
         with pytest.raises(MeshError, match="No clinic shows"):
             await node.service.reports.of_study(STUDY)
+
+
+async def test_the_largest_report_arrives_whole(three):
+    (image,) = three.west.context.archive.study_entries(STUDY)
+    text, marked = (
+        "𠮷" * MAX_REPORT_CHARACTERS,
+        tuple((image.sop_uid, n + 1) for n in range(MAX_KEY_IMAGES)),
+    )
+    await three.sued.service.reports.sign(STUDY, text, signer=SIGNER, key_images=marked)
+    await until(lambda: has_report(three.west))
+    (stored,) = await three.west.service.reports.stored(STUDY)
+    assert (stored.text, stored.key_images) == (text, marked)
 
 
 async def test_the_owners_decisions_reach_the_report(three, tmp_path):
@@ -102,7 +115,9 @@ async def test_reports_wait_for_their_owner_across_a_restart(three, monkeypatch)
 async def test_an_owner_takes_a_report_once_and_only_from_a_reader(three):
     async def submit(study, text="Normal"):
         async with three.sued.context.connections.bulk(three.west.context.node) as link:
-            return await request(link, SubmitReport(study, "1.9", text, "", "", 0), ReportAnswer)
+            return await request(
+                link, SubmitReport(study, "1.9", text.encode(), "", "", 0), ReportAnswer
+            )
 
     for study, text in ((OTHER, "a"), ("1.2.3", "a"), (STUDY, "")):
         assert (await submit(study, text)).refused
