@@ -413,7 +413,7 @@ class NodeParts:
         store = QuestionStore(context, self.access.grants, self.audit)
         rules = QuestionRules(context, self.access, self.ownership, self.recipients, notes)
         arrivals = Arrivals(context, store, self._fetcher, self.audit, self.notifier.send)
-        exchange = QuestionExchange(
+        self._question_exchange = exchange = QuestionExchange(
             context, store, rules, self._confined, self.reports.submissions, arrivals.wake
         )
         self.questions = Questions(
@@ -534,7 +534,7 @@ class NodeParts:
         # First, so that an address in use is reported before anything runs.
         context.listening = await network.listener.listen(context.config.config.mesh_listen)
         await self.access.grants.load()
-        await self.questions.load()
+        await self._question_exchange.start()
         async with trio.open_nursery() as nursery:
             network.nursery = nursery
             nursery.start_soon(context.roster_store.run)

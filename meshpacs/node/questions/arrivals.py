@@ -7,6 +7,7 @@ from math import inf
 
 import trio
 
+from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.common.acting_user import NOBODY, ActingUser, act_for
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
@@ -89,7 +90,16 @@ class Arrivals(Component):
             self._fetches.wake()
 
     async def _fetch_from(self, holders: list[NodeId] | None, uid: str) -> None:
+        archive = self._context.archive
+
+        async def check_space(size: int) -> None:
+            """No member may fill the disk that the modalities need, unless a user waits, too."""
+            free = await self._context.executor.read(archive.free_bytes) - archive.keep_free_bytes
+            if size > free - LOW_DISK_BYTES and handle.fetch.callers == 1:
+                raise LocalFault("The disk is low, so the images come only when they are opened.")
+
         async with self._fetcher.fetch(Selection(uid), holders=holders) as handle:
+            handle.fetch.on_size = check_space
             await handle.fetch.ended.wait()
             if (await handle.end()).partial:
                 raise Unavailable("Not all of its instances are available.")

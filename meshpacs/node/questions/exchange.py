@@ -77,6 +77,14 @@ class QuestionExchange(Component):
         self._context.requests.serve(SendQuestion, self._receive)
         self._context.requests.serve(UpdateQuestion, self._receive_update)
 
+    async def start(self) -> None:
+        """Read the questions. Call it before members are served."""
+        await self._store.load()
+        for each in self._store:
+            self.contact(each.peer)
+            if each.confined and not each.is_sent:  # the table of decisions may have been lost
+                await self._confined.set(each.peer, each.confined, each.confined)
+
     def is_blocked(self, peer: NodeId) -> bool:
         return peer in self._context.own_reader_lists()[1]
 
@@ -121,6 +129,8 @@ class QuestionExchange(Component):
 
         async def tell_all(link: Link) -> None:
             for each in due:
+                if each.is_told and contact.due_s == -inf:  # news must not wait for repetitions
+                    return
                 await self._tell(link, await self.apply_decisions(each.id))
                 contact.unrepeated.discard(each.id)
 
@@ -180,8 +190,11 @@ class QuestionExchange(Component):
                 return QuestionNoted(QuestionRefusal.UNKNOWN)
             if known is None and (refusal := await self._refusal(new)):
                 return QuestionNoted(refusal)
-            await self._confined.set(peer, (known or new).study_uids, message.confined)
-            await self._store.add(new)
+            uids = (known or new).study_uids
+            confined = tuple(uid for uid in uids if uid in message.confined)
+            await self._confined.set(peer, uids, confined)
+            await self._store.add(replace(new, confined=confined))
+            await self._store.change(new.id, partial(replace, confined=confined))
         if known is None:
             self.contact(peer)  # its acknowledgement shows that the grant has begun
         return await self._merge(question.id, message.state, ())

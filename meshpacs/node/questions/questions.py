@@ -64,11 +64,6 @@ class Questions(Component):
         self._context.events.erased.add(self.review_soon)
         self._context.events.restricted.add(self.review_soon)
 
-    async def load(self) -> None:
-        await self._store.load()
-        for each in self._store:
-            self._exchange.contact(each.peer)
-
     async def review_soon(self, _event: object = None) -> None:
         self._review.wake()
 
@@ -316,7 +311,8 @@ def _refusal(refusal: QuestionRefusal, clinic: str) -> str:
             return phrase(
                 "{clinic} cannot receive questions until it updates meshpacs.", clinic=clinic
             )
-    return phrase("{clinic} has lost this question, and gets no answer.", clinic=clinic)
+        case _:
+            return phrase("{clinic} has lost this question, and gets no answer.", clinic=clinic)
 
 
 def _needs_attention(stored: StoredQuestion) -> bool:

@@ -43,7 +43,7 @@ class StoredQuestion(Frozen):
     is_alerted: bool = True
     unfetched: tuple[str, ...] = ()
     confined: tuple[str, ...] = ()
-    """At the sender: the studies without a recorded consent."""
+    """The studies without a recorded consent."""
     consent_of: tuple[str, ...] = ()
     """If the sender has confirmed a consent: the Patient ID that each study had then."""
 

@@ -26,12 +26,10 @@ class ConfinedStudies(Component):
         self, sender: NodeId, study_uids: Iterable[str], confined: Collection[str]
     ) -> None:
         """Store which of these studies their sender confines. One task at a time may call it."""
-        entries, old = (
-            {f"{uid} {sender.hex()}": uid for uid in study_uids},
-            self._table.fact(CONFINED),
-        )
-        new = old.difference(entries).union(e for e, uid in entries.items() if uid in confined)
-        if new != old:
+        wanted = {f"{uid} {sender.hex()}": uid in confined for uid in study_uids}
+        old = self._table.fact(CONFINED)
+        if any((each in old) != wanted[each] for each in wanted):
+            new = old.difference(wanted).union(filter(wanted.get, wanted))
             await trio.to_thread.run_sync(self._table.set_fact, CONFINED, new)
 
     def kept_from(self, member: NodeId | None) -> Collection[str]:

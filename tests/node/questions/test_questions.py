@@ -129,12 +129,16 @@ async def test_under_opt_in_a_study_goes_no_further_until_a_consent(three, is_wi
     if is_withdrawn:
         await west.service.questions.withdraw(question)
     await sued.stop()
+    await west.stop()
+    for file in () if is_withdrawn else sued.home.folder.glob("decisions.sqlite*"):
+        file.unlink()
     await sued.start()
     assert NEW not in await listed(three.nord, *ANNA)
     for to in (LinkVisitor(), CollectionReader(), CopyHolder(three.nord.context.node)):
         assert NEW in await sued.service.gate.withheld(to)
     with pytest.raises(LocalFault, match="may not pass on"):
         await sued.service.questions.send("Nord", (NEW,), TEXT, consent=True)
+    await west.start()
     await west.service.consents.give("Muster-7")
     await west.service.questions.review()
     await until(lambda: NEW not in sued.service.recipients.kept_inside())
@@ -153,12 +157,12 @@ async def test_a_report_stays_with_the_sender_when_the_answering_node_is_off(thr
     with pytest.raises(LocalFault, match="no report"):
         await sued.service.questions.answer(question, report=True)
     await west.stop()
-    await sued.service.reports.sign(NEW, "No tear.", signer="Dora")
+    await sued.service.reports.sign(NEW, text := "No tear." * 500, signer="Dora")
     await sued.service.questions.answer(question, report=True)
     await west.start()
     await reaches(west, "answered")
     await sued.stop()
-    assert [each.text for each in await west.service.questions.reports(question)] == ["No tear."]
+    assert [each.text for each in await west.service.questions.reports(question)] == [text]
     assert NEW not in await listed(three.nord, *ANNA)
 
 
@@ -219,6 +223,14 @@ async def test_a_clinic_that_takes_no_question_is_named(three, monkeypatch):
     await three.nord.service.membership.revoke("Sued")
     await until(lambda: len(questions.clinics()) == 1)
     assert "has left" in (await questions.view(first)).problem
+
+
+async def test_a_question_does_not_fill_the_disk(three, monkeypatch):
+    monkeypatch.setattr("meshpacs.node.questions.arrivals.LOW_DISK_BYTES", 2**60)
+    await three.west.service.questions.send("Sued", (STUDY,), TEXT)
+    await until(lambda: three.sued.service.questions._arrivals.failed)
+    assert "disk is low" in (await shown(three.sued))[0].problem
+    assert not (await three.sued.fetch(STUDY)).already_here
 
 
 async def test_wrong_input_is_refused_with_its_cause(three):
