@@ -89,6 +89,7 @@ TESTS = {
     "Calling without being listed": (
         "test_a_rejection_is_logged_once_with_the_command_that_admits_the_caller",
     ),
+    "False HL7 messages": ("test_a_host_is_refused_until_an_administrator_approves_it",),
     "Garbage": ("test_mutated_input_ends_only_its_own_association",),
     "Silence": ("test_a_silent_peer_is_disconnected_in_every_state",),
     "Many associations": (

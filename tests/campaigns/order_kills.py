@@ -78,4 +78,4 @@ def run(options: argparse.Namespace, context: CampaignContext) -> Outcome:
     return outcome
 
 
-ORDERS = Campaign("orders", "Kills a node while HL7 orders arrive; 2 minutes.", add_options, run)
+ORDERS = Campaign("orders", "Kills a node while HL7 orders arrive; 4 minutes.", add_options, run)

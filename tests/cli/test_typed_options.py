@@ -200,6 +200,7 @@ def test_an_option_gives_the_clean_value_or_the_cause(name, data):
 OF_KINDS = {
     "bandwidth": speeds(),
     "time": times(),
+    "modality": SPELLINGS[typed_options.MODALITY],
     "days": WORKDAYS.map(lambda text: (text, ("mon", "tue", "wed", "thu", "fri"), None)),
 }
 
@@ -222,7 +223,7 @@ def test_a_setting_gives_the_clean_value_or_the_cause(field, data):
     text, clean, cause = data.draw(spellings)
     check(lambda typed: typed_value(setting.key, typed), text, clean, cause)
     if setting.kind in OF_KINDS and not cause:  # and the same if it is written in the file
-        value = toml_value(text if setting.kind == "time" else (text,))
+        value = toml_value(text if isinstance(clean, str) else (text,))
         assert getattr(parse_config(f'name = "N"\n{setting.key} = {value}', ""), field) == clean
 
 

@@ -5,6 +5,7 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, listed
+from meshpacs.cli.typed_options import WORDS
 from meshpacs.cli.wording import clock, plural
 from meshpacs.node.core.home import Home
 
@@ -37,7 +38,7 @@ def list_waiting(home: Home) -> Output:
 
 
 @node_command(practice)
-@click.argument("names", nargs=-1)
+@click.argument("names", nargs=-1, callback=WORDS)
 @all_option
 def retry(names: tuple[str, ...], home: Home, *, every: bool) -> Output:
     """Apply refused messages again. Exits with 1 if one is still refused."""
@@ -48,7 +49,7 @@ def retry(names: tuple[str, ...], home: Home, *, every: bool) -> Output:
 
 
 @node_command(practice)
-@click.argument("names", nargs=-1)
+@click.argument("names", nargs=-1, callback=WORDS)
 @all_option
 def dismiss(names: tuple[str, ...], home: Home, *, every: bool) -> Output:
     """Delete refused messages or proposals."""

@@ -48,7 +48,16 @@ WebhookFormat = Literal["auto", "json", "slack", "teams", "discord", "ntfy"]
 LogFormat = Literal["auto", "console", "json"]
 
 Kind = Literal[
-    "listen", "address", "networks", "members", "titles", "bandwidth", "days", "time", "lines"
+    "listen",
+    "address",
+    "networks",
+    "members",
+    "titles",
+    "bandwidth",
+    "days",
+    "time",
+    "modality",
+    "lines",
 ]
 """How a typed value is read (`config_change.py`) and checked (`config_checks.py`)."""
 
@@ -201,6 +210,7 @@ class Config(Frozen):
     )] = ""
     hl7_modality: Annotated[str, Setting(
         "hl7.modality", '"US"', 'The modality of orders that name none. "" refuses them.',
+        kind="modality",
     )] = ""
     hl7_send_to: Annotated[str, Setting(
         "hl7.send_to", '"192.168.1.20:2576"',

@@ -16,6 +16,7 @@ from meshpacs.node.core.config import DEFAULTS, SETTINGS, Config, Value, see_exa
 from meshpacs.node.core.config_checks import naming_key
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.typed.lists import read_list, read_words
+from meshpacs.typed.modalities import read_modality
 from meshpacs.typed.numbers import read_number
 from meshpacs.typed.speed_limits import clean_limits
 from meshpacs.typed.times import read_time
@@ -79,6 +80,8 @@ def typed_value(key: str, text: str, members: Iterable[str] = ()) -> Value:
             return tuple(" ".join(line.split()) for line in lines if line.strip())
         if kind == "bandwidth":
             return clean_limits(text)
+        if kind == "modality":
+            return text and read_modality(text)
         if kind == "days":
             return read_weekdays(" ".join(read_list(text)))
         if isinstance(default, tuple):

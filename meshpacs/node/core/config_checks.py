@@ -60,6 +60,8 @@ def with_clean_values(config: Config, file: str) -> Config:
                 clean[field] = read_weekdays(" ".join(value))
             elif setting.kind == "time":
                 clean[field] = read_time(value)
+            elif setting.kind == "modality":
+                clean[field] = value and read_modality(value)
     return replace(config, **clean)
 
 
@@ -103,13 +105,9 @@ def check_config(config: Config, file: str) -> None:
         if not value:
             raise LocalFault("{file}: {key} is empty.", see_example(key)).format(file=file, key=key)
     _check_web(file, config)
-    for key, text, read in (
-        ("hl7.charset", config.hl7_charset, codec_of),
-        ("hl7.modality", config.hl7_modality, read_modality),
-    ):
-        if text:
-            with naming_key(file, key):
-                read(text)
+    if config.hl7_charset:
+        with naming_key(file, "hl7.charset"):
+            codec_of(config.hl7_charset)
     _check_backup(file, config)
     _check_gdt(file, config)
     _check_notify(file, config)

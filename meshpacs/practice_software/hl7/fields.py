@@ -150,7 +150,8 @@ def moment_of(found: Found) -> datetime | None:
 
 
 def numbers_in(orc: Segment, obr: Segment) -> OrderNumbers:
-    return OrderNumbers(*(first_of(at(orc, n), at(obr, n)).text for n in (2, 3)))
+    placer, filler = (first_of(at(orc, n), at(obr, n)).text for n in (2, 3))
+    return OrderNumbers(placer, filler)
 
 
 def study_in(group: Message, ipc: Segment | None = None) -> Found:

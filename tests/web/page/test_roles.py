@@ -39,7 +39,7 @@ ROUTES = {
         POST /images/{study}/marks  GET /images/{study}/reports/print
         POST /images/{study}/reports/draft  POST /images/{study}/reports/sign
         GET /upload  POST /upload/file  POST /upload/answer  POST /upload/link
-        GET /conflicts  POST /conflicts
+        GET /conflicts  POST /conflicts  GET /practice  POST /practice
         GET /export/{study}  POST /export/{study}  GET /attach/{study}  POST /attach/{study}
         GET /export/review/{name}  POST /export/review/{name}
         GET /reviews/{name}  POST /reviews/{name}  GET /reviews/{name}/progress
@@ -64,6 +64,8 @@ ROUTES = {
         GET /settings/network  POST /settings/network  GET /settings/authority.pem
         GET /settings/readers  POST /settings/readers
         GET /settings/replication  POST /settings/replication
+        GET /settings/practice  POST /settings/practice
+        GET /settings/practice/senders  POST /settings/practice/approve
         GET /settings/migration  POST /settings/migration
         GET /settings/migration/state  GET /settings/migration/report
         GET /settings/backup  POST /settings/backup
