@@ -11,6 +11,7 @@ from meshpacs.node.backup.backup import back_up
 from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.reports.views import DraftView
 from meshpacs.node.worklist.mpps_status import Order, PerformedStep
 from meshpacs.node.worklist.practice_store import Source
 from meshpacs.node.worklist.work_item_rules import REQUIRED
@@ -65,6 +66,7 @@ async def use_everything(folder, backup) -> tuple[Home, set[str]]:
         await store(node, ct(7, "G"))
         await clinics.prepare(node)
         await node.service.questions.send(clinics.south.name, (STUDY,), "Is HiddenA well?")
+        await node.service.reports.save_draft(DraftView("d", STUDY, "eva", "HiddenA is well."))
         await _run_workflows(node)
         await _use_parts_of_the_daemon(node)
         seen = files_in(home)

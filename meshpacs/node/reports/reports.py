@@ -36,7 +36,10 @@ from meshpacs.query.query import Query
 
 MODALITY = tag_of("Modality")
 
-NO_IMAGES = frozenset({*REPORT_MODALITIES, "PR", "KO"})
+NOTES = frozenset({"PR", "KO"})
+"""Modalities of instances that only refer to others."""
+
+NO_IMAGES = NOTES.union(REPORT_MODALITIES)
 
 DELIVERY_S = 3.0
 """Seconds that a signer waits for the study's owner. Then the report waits by itself."""
@@ -210,4 +213,7 @@ class Reports(Component):
             return images, self._ownership.is_ours(node), node
 
         origin = max(origins, key=rank)
+        restricting = self._ownership.restricting(study_uid) - {self._ownership.owner_of(origin)}
+        if not rank(origin)[0] and (restricting or {e.modality for e in origins[origin]} <= NOTES):
+            raise Withheld  # the images are erased or restricted, and only additions are left
         return StudyOrigin(study_uid, origin, self.submissions.erased_version(study_uid, origin))

@@ -1,5 +1,6 @@
 """A report about the study of another practice goes to that practice, and belongs to it."""
 
+from contextlib import suppress
 from unittest.mock import AsyncMock
 
 import pydicom
@@ -96,6 +97,10 @@ async def test_an_attachment_does_not_keep_a_report_from_the_owner(three):
     await three.sued.service.attachments.attach(STUDY, PDF, "Referral")
     await sign(three.sued)
     await until(lambda: has_report(three.west))
+    assert len(three.sued.service.manifest_store.received(STUDY)) == 1
+    await three.west.service.restrictions.restrict("Muster-7")
+    with suppress(MeshError):
+        await sign(three.sued, "More")
     assert len(three.sued.service.manifest_store.received(STUDY)) == 1
 
 
