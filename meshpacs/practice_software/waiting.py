@@ -67,5 +67,5 @@ async def problems(node: NodeService) -> list[Problem]:
         Health.DEGRADED,
         "Messages of the practice software were refused: {n}.",
         "See why under Scheduled on the page, or with `meshpacs practice list`.",
-    )
-    return [problem.format(n=len(refused))]
+    ).format(n=len(refused))
+    return [problem]
