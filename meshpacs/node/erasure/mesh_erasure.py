@@ -187,11 +187,18 @@ class Erasures(Component):
         return notes
 
     def end_manifests(self, study_uids: Collection[str]) -> int:
-        """Record and return the last own manifest version that is erased. For worker threads."""
-        archive, version = self._context.archive, 0
+        """Record and return the last own manifest version that is erased. For worker threads.
+
+        It exceeds those of stopped erasures. An index that is restored from a backup would else
+        take this erasure for one that it has applied, and the study's instances for new ones.
+        """
+        archive, store, version = self._context.archive, self._store, 0
         for uid in study_uids:
             self._services.manifest_store.signed(uid)
             version = max(version, archive.manifests(uid)[self._context.node][0] + MANIFESTS_AHEAD)
+            for each in store.table.notes.about(store.digest(uid), Act.ERASE):
+                if each.note.by == self._context.node:
+                    version = max(version, each.note.number + 1)
         for uid in study_uids:
             archive.hidden.note_erasure(uid, version)
         return version
