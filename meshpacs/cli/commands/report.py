@@ -59,7 +59,7 @@ def show(study_uid: str, home: Home) -> Output:
 def sign(study_uid: str, file: Path, user: str, images: tuple[str, ...], home: Home) -> Output:
     """Sign the text in FILE as a study's report, or as an addendum if it has one.
 
-        meshpacs report sign 1.2.826.0.1.17 dictated.txt --user "Eva Muster"
+        meshpacs report sign 1.2.826.0.1.17 dictated.txt --user radiologist
 
     A signed report cannot be changed. The same command again signs nothing more.
     """

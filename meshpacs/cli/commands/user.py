@@ -63,7 +63,7 @@ def user() -> None:
 def add(name: str, role: str, *, second_factor: bool, home: Home) -> Output:
     """Add the user NAME, and ask for a password.
 
-        meshpacs user add "Eva Muster" --role staff
+        meshpacs user add reception --role staff
 
     In scripts the password is read from standard input.
     """
@@ -165,7 +165,7 @@ def filter_(
 ) -> Output:
     """List the study list's filters that the user NAME keeps, or keep one as TITLE.
 
-        meshpacs user filter "Eva Muster" "CT this week" modality=CT period=week
+        meshpacs user filter reception "CT this week" modality=CT period=week
 
     Keys: where (here), period (today, week, year), since, until, modality, description,
     referrer, report (unread, draft, reported), and sort (date, patient, description, accession,
