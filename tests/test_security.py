@@ -90,6 +90,10 @@ TESTS = {
         "test_a_rejection_is_logged_once_with_the_command_that_admits_the_caller",
     ),
     "False HL7 messages": ("test_a_host_is_refused_until_an_administrator_approves_it",),
+    "False GDT files": (
+        "test_each_mutated_file_is_applied_or_refused",
+        "test_a_request_to_show_opens_its_workstations_patient_after_a_sign_in",
+    ),
     "Garbage": ("test_mutated_input_ends_only_its_own_association",),
     "Silence": ("test_a_silent_peer_is_disconnected_in_every_state",),
     "Many associations": (

@@ -12,6 +12,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.reports.views import DraftView
+from meshpacs.node.results.views import Channel
 from meshpacs.node.worklist.mpps_status import Order, PerformedStep
 from meshpacs.node.worklist.practice_store import Source
 from meshpacs.node.worklist.work_item_rules import REQUIRED
@@ -115,6 +116,7 @@ async def _use_parts_of_the_daemon(node):
     await service.notifier._write_sent()
     service.activity.note_retrieval(bytes(32), STUDY, prefetch=False)
     await service.activity.worker.catch_up()
+    await service.results.outbox.add(Channel.HL7, "1.2", "", 0)
 
 
 def _use_commands(home, config, folder):

@@ -68,6 +68,29 @@ def confirm(name: str, home: Home) -> Output:
     yield f"{_patient(document['old'])} is {done} {_patient(document['new'], document['new_sex'])}."
 
 
+@node_command(practice)
+@click.option("--send", metavar="ID", help='Send this result now, or "all" that are complete.')
+@click.option("--dismiss", "dismissed", metavar="ID", help='Never send this result, or "all".')
+def results(send: str | None, dismissed: str | None, home: Home) -> Output:
+    """List the results that the practice software has not got. Exits with 1 if any are due."""
+    client, path = Client(home), "/v1/practice/results"
+    if send and dismissed:
+        raise click.UsageError("Use only one of --send and --dismiss.")
+    if chosen := send or dismissed:
+        document = client.post(path, {"result": chosen, "send": bool(send)}, answer_s=None)
+        yield Answer(document)
+        yield f"{'Queued' if send else 'Dismissed'} {plural(document['decided'], 'result')}."
+        return
+    document = client.get(path)
+    yield Answer(document, incomplete=any(e["state"] != "incomplete" for e in document["results"]))
+    for each in document["results"]:
+        yield f"{each['id']}: {each['channel']}, {each['state']}, {clock(each['changed_us'])}"
+        what = f"{'report' if each['report_uid'] else 'images'} of the study {each['study_uid']}"
+        yield from listed([*filter(None, (what, each["reason"]))])
+    if not document["results"]:
+        yield "No result is waiting."
+
+
 def _post(home: Home, path: str, names: tuple[str, ...], *, every: bool) -> Json:
     if every == bool(names):
         raise click.UsageError("Give either names from `meshpacs practice list`, or --all.")

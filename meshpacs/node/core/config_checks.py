@@ -241,14 +241,16 @@ def _check_gdt(file: str, config: Config) -> None:
         ("gdt.results_folder", config.gdt_results_folder),
     ):
         if folder and ("\0" in folder or not Path(folder).is_absolute()):
-            what = "{file}: {key} is not an absolute path."
-            raise LocalFault(what, see_example(key)).format(file=file, key=key)
+            raise LocalFault("{file}: {key} is not an absolute path.", see_example(key)).format(
+                file=file, key=key
+            )
     for device in config.gdt_devices:
         name, _, modality = device.partition("=")
         with naming_key(file, "gdt.devices"):
             if not re.fullmatch(r"[\w-]{1,32}", name.strip()):
-                what = "{text!r} is no short name of a device."
-                raise LocalFault(what, see_example("gdt.devices")).format(text=name)
+                raise LocalFault(
+                    "{text!r} is no short name of a device.", see_example("gdt.devices")
+                ).format(text=name)
             if modality:
                 read_modality(modality)
 

@@ -35,6 +35,7 @@ from meshpacs.node.results.views import (
     ResultView,
 )
 from meshpacs.node.results.watcher import (
+    WRONG_ENTRY,
     channels_on,
     own_study,
     signed_reports,
@@ -188,16 +189,19 @@ class Results(Component):
     async def decide(self, result: str, *, send: bool) -> int:
         """Send or dismiss the result with this id, or with "all" each that is complete.
 
-        Returns their number. Raises `LocalFault` if no unsent result has the id.
+        Returns their number. Images of a wrong worklist entry are sent only by their id.
+        Raises `LocalFault` if no unsent result has the id.
         """
         rows, name = await self.outbox.in_state(*UNSENT), result.strip().lower()
         if name == "all":
             rows = [each for each in rows if each.state is not ResultState.INCOMPLETE]
+            rows = [each for each in rows if not (send and each.reason == WRONG_ENTRY)]
         elif not (rows := [each for each in rows if each.id == name]):
             raise LocalFault("No such result waits.", "It may have been sent meanwhile.")
         for row in rows:
             state = ResultState.WAITING if send else ResultState.DISMISSED
-            await self.outbox.set_state(row, state, self._context.clock.wall())
+            if state is not row.state:
+                await self.outbox.set_state(row, state, self._context.clock.wall())
             self.workers[row.channel].wake()
             if not send:
                 self._audit(row, "dismissed", failed=True)
@@ -208,12 +212,19 @@ class Results(Component):
         rows, found = await self.unsent(), []
         remedy = phrase("See `meshpacs practice results`.")
         if n := sum(each.state is ResultState.REFUSED for each in rows):
-            what = "Results for the practice software were refused: {n}."
-            found.append(Problem(Health.DEGRADED, what, remedy).format(n=n))
+            found.append(
+                Problem(
+                    Health.DEGRADED, "Results for the practice software were refused: {n}.", remedy
+                ).format(n=n)
+            )
         for name in Channel:
             own = [e for e in rows if e.channel is name and e.state is ResultState.WAITING]
             if any(self._context.clock.wall() - each.changed_us > LATE_US for each in own):
-                what = "{name} results have been waiting for more than an hour. {cause}"
-                problem = Problem(Health.DEGRADED, what, remedy)
-                found.append(problem.format(name=name, cause=own[0].reason))
+                found.append(
+                    Problem(
+                        Health.DEGRADED,
+                        "{name} results have been waiting for more than an hour. {cause}",
+                        remedy,
+                    ).format(name=name, cause=own[0].reason)
+                )
         return found

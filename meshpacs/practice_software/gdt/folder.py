@@ -19,7 +19,7 @@ from meshpacs.node.core.checks import Report
 from meshpacs.node.core.config import Config
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
-from meshpacs.practice_software.gdt.records import Extent, extent_of, is_outgoing
+from meshpacs.practice_software.gdt.records import Extent, RecordType, extent_of, first_type
 from meshpacs.practice_software.gdt.requests import GdtRequests, file_name
 from meshpacs.practice_software.gdt.result_files import folder_fault
 
@@ -107,11 +107,18 @@ def _read_all(config: Config) -> tuple[list[_File], list[OSError]]:
     for path in paths:
         if len(files) < limits.MAX_GDT_FILES and file_name(path.name, config.gdt_devices):
             try:
-                if (file := _read(path)) and not is_outgoing(file.data):
+                if (file := _read(path)) and _is_request(file):
                     files.append(file)
             except OSError as error:  # such as a lock of its writer
                 errors.append(error)
     return sorted(files), errors
+
+
+def _is_request(file: _File) -> bool:
+    if kind := first_type(file.data):
+        return kind not in (RecordType.RESULT, RecordType.PATIENT_WANTED)
+    # In a folder that was set by mistake, `backup.001` must not be refused and removed.
+    return file.path.suffix.upper() == ".GDT" and len(file.data) <= limits.MAX_GDT_BYTES
 
 
 def _read(path: Path) -> _File | None:

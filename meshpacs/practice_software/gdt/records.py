@@ -87,10 +87,10 @@ def _trimmed(data: bytes) -> bytes:
     return data.removeprefix(codecs.BOM_UTF8).rstrip(b"\x1a\0")  # DOS ends a file with 1A
 
 
-def is_outgoing(data: bytes) -> bool:
-    """Whether a device has written the file for the practice software."""
-    first = _trimmed(data).lstrip()[7:11].decode("latin-1")
-    return first in (RecordType.RESULT, RecordType.PATIENT_WANTED)
+def first_type(data: bytes) -> str:
+    """The type of a file's first record; empty if it does not begin like GDT."""
+    found = re.match(rb"\s*[0-9]{3}8000([0-9]{4})", _trimmed(data))
+    return found[1].decode() if found else ""
 
 
 def extent_of(data: bytes) -> Extent:

@@ -6,6 +6,7 @@ a repetition, unless the examination has been done meanwhile.
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 
 import trio
@@ -13,17 +14,19 @@ import trio
 from meshpacs.common import limits
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.structs import Component, Frozen, replace
-from meshpacs.dicom.scp.worklist_entries import Entry, InvalidValue
+from meshpacs.common.structs import Component, Frozen, asdict, replace
+from meshpacs.dicom.scp.worklist_entries import Entry, InvalidValue, checked_value
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import OrderNumbers, RefusedMessage, Source, name_for
+from meshpacs.practice_software import patient_changes
 from meshpacs.practice_software.gdt.records import (
     Extent,
     Field,
     Record,
     RecordType,
     extent_of,
+    first_type,
     read_records,
 )
 from meshpacs.practice_software.hl7.codec import dicom_name
@@ -84,9 +87,12 @@ class GdtRequests(Component):
             await self._apply(name, data, written_s)
         except LocalFault as fault:
             self._shown.clear()  # its browser must not get the patient before
-            kind = re.search(rb"8000([0-9]{4})", data[:20])
-            source = Source("gdt", name)
-            return await self._store.refuse(source, kind[1].decode() if kind else "", data, fault)
+            records = []
+            with suppress(LocalFault):
+                records = read_records(data)
+            kind = first_type(data)
+            patients = tuple(_patient_of(each, "").patient for each in records)
+            return await self._store.refuse(Source("gdt", name), kind, data, fault, patients)
         return True
 
     async def _retry(self, refused: RefusedMessage, data: bytes) -> None:
@@ -107,8 +113,11 @@ class GdtRequests(Component):
                     await self._store.note_handled(digest)
             except InvalidValue as fault:
                 field = _FIELDS.get(fault.field, Field.RECORD_TYPE)
-                named = LocalFault("Field {field}: {cause}", fault.mend)
-                faults.append(named.format(field=field, cause=fault.what))
+                faults.append(
+                    LocalFault("Field {field}: {cause}", fault.mend).format(
+                        field=field, cause=fault.what
+                    )
+                )
             except LocalFault as fault:
                 faults.append(fault)
         if faults:
@@ -128,12 +137,19 @@ class GdtRequests(Component):
         _require(record, Field.FAMILY_NAME)
         if kind == RecordType.REQUEST:
             await self._order(name, source, record, entry)
+            return
+        now, given = datetime.now(UTC).astimezone(), asdict(entry).items()
+        values = {field: checked_value(field, text, now) for field, text in given if text}
+        change = patient_changes.PatientChange(source, entry.patient, values, is_merge=False)
+        await patient_changes.update_worklist(self._node, change)
+        await patient_changes.propose(self._node, change)
 
     async def _order(self, name: FileName, source: Source, record: Record, entry: Entry) -> None:
         procedure, today = record[Field.PROCEDURE], datetime.now(UTC).astimezone().date()
         modality = name.modality or _modality(procedure) or _modality(name.device) or "OT"
         entry = replace(entry, modality=modality, description=procedure or name.device)
-        numbers = OrderNumbers(name_for(entry.patient, name.device.upper(), procedure, today)[:16])
+        same = entry.patient_id, entry.birth_date, name.device.upper(), procedure, today
+        numbers = OrderNumbers(name_for(*same)[:16])
         while orders := await self._store.orders_with(numbers):
             if not await self._node.results.outbox.is_answered(orders[0].name):
                 break
@@ -175,6 +191,7 @@ def _patient_of(record: Record, issuer: str) -> Entry:
         # Insurance cards have 00 for an unknown day or month, which DICOM cannot say.
         born = "" if "00" in (born[:2], born[2:4]) else born[4:] + born[2:4] + born[:2]
     return Entry(
+        # The last ^ says that a name with a space is all family name.
         patient_name=dicom_name((family, record[Field.GIVEN_NAME], "", "", "")) + "^",
         patient_id=record[Field.PATIENT_ID],
         issuer=issuer,

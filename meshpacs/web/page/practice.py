@@ -1,4 +1,4 @@
-"""The view "Practice software": refused messages, proposals, and the approval of senders."""
+"""The view "Practice software": waiting messages and results, and the approval of senders."""
 
 from collections.abc import Mapping
 
@@ -7,6 +7,7 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.person_names import person_name
+from meshpacs.node.results.watcher import own_study
 from meshpacs.node.service import NodeService
 from meshpacs.practice_software import patient_changes, waiting
 from meshpacs.practice_software.hl7.server import is_listed
@@ -14,7 +15,7 @@ from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
 SHOWN = 100
-"""Refused messages that are shown, the oldest first, and as many proposals."""
+"""Refused messages that are shown, the oldest first, and as many proposals and results."""
 
 
 def senders(node: NodeService) -> Mapping[str, object]:
@@ -29,12 +30,14 @@ class PracticeViews(Views):
     @get("/practice", UserRole.STAFF)
     async def show(self, request: Request, error: LocalFault | None = None) -> Response:
         view = await waiting.waiting(self._node)
+        results, context = await self._node.results.unsent(), self._node.context
         return self._writer.page(
             request,
             "practice.html",
             refused=view.refused[:SHOWN],
             proposals=view.proposals[:SHOWN],
-            further=len(view.refused[SHOWN:]) + len(view.proposals[SHOWN:]),
+            results=[(e, await own_study(context, e.study_uid)) for e in results[:SHOWN]],
+            further=len(view.refused[SHOWN:]) + len(view.proposals[SHOWN:]) + len(results[SHOWN:]),
             refused_hosts=view.refused_hosts,
             done=request.query_params.get("done"),
             error=error,
@@ -57,6 +60,15 @@ class PracticeViews(Views):
         except LocalFault as fault:
             return await self.show(request, fault)
         return redirect(request, f"/practice?done={done}")
+
+    @post("/practice/results", UserRole.STAFF)
+    async def decide_result(self, request: Request) -> Response:
+        form = await read_form(request)
+        try:
+            await self._node.results.decide(form.get("result", ""), send="send" in form)
+        except LocalFault as fault:
+            return await self.show(request, fault)
+        return redirect(request, "/practice")
 
     @get("/settings/practice/senders", UserRole.ADMINISTRATOR)
     async def recent_senders(self, request: Request) -> Response:

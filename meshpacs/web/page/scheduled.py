@@ -31,6 +31,7 @@ from meshpacs.node.patients.timeline import Timeline
 from meshpacs.node.patients.views import Relation
 from meshpacs.node.prefetch.views import PriorsView
 from meshpacs.node.restrictions.views import ConsentView
+from meshpacs.node.results.views import ResultState
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.mpps_store import PerformedView
 from meshpacs.typed.modalities import MODALITIES, codes_of, unusual_modality
@@ -102,7 +103,8 @@ class ScheduledViews(Views):
             following=start + PAGE_ROWS if start + PAGE_ROWS < len(of_day) else None,
             missing=sorted({names.get(n) or short(n) for each in timelines for n in each.missing}),
             unusable=found.unusable,
-            messages=await self._node.practice_store.count_waiting(),
+            messages=await self._node.practice_store.count_waiting()
+            + len(await self._node.results.outbox.in_state(ResultState.REFUSED)),
             iso_day=_iso_day,
         )
 

@@ -186,7 +186,10 @@ def _listening(config: Config) -> dict[str, Sequence[str]]:
 
 class PracticeForm(Form):
     name = "practice"
-    keys = ("hl7.listen", "hl7.tls_listen", "hl7.hosts", "hl7.charset", "hl7.modality")
+    keys = (
+        *("hl7.listen", "hl7.tls_listen", "hl7.hosts", "hl7.charset", "hl7.modality"),
+        *("hl7.send_to", "hl7.send_tls", "hl7.send_ca", "results.quiet_minutes"),
+    )
 
     def facts(self) -> Mapping[str, object]:
         return senders(self.node)

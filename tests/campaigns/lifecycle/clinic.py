@@ -101,6 +101,7 @@ class Clinic:
             keep_free_mib=16,
             relay_connections=0,
             issuer=self.name.upper(),
+            hl7_send_to="127.0.0.1:1",  # never dialled; see results.py
             copies_least=2,
             copies_space_gib=1,
             sharing_meeting_place="https://images.example.org",

@@ -7,6 +7,7 @@ from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.images import Image
 from tests.campaigns.lifecycle.model import DAY_S
 from tests.campaigns.lifecycle.reading import is_blocked, is_closed, is_open
+from tests.campaigns.lifecycle.results import check_results
 from tests.campaigns.lifecycle.world import Rule, World
 
 WEEK_S = 7 * DAY_S
@@ -24,6 +25,7 @@ async def check_rules(world: World) -> None:
         await _lists_are_obeyed(world, clinic)
         _copies_go_to_allowed_holders(world, clinic)
         await _decisions_stay_made(world, clinic)
+    await check_results(world)
     if world.running:
         await _search_finds_nothing_forbidden(
             world, world.running[world.count % len(world.running)]

@@ -48,6 +48,7 @@ class Rule(StrEnum):
     COPIED = "a study gets its copy, whoever may browse it"
     ALLOWED_HOLDERS = "copies go only to allowed holders"
     REPORTS = "a report belongs to its study's owner, and a draft ends with its study"
+    RESULTS = "practice software gets only results about its clinic's own, visible studies"
     CACHE = "a cache drops only copies without a lease, of which two others stay"
     STAYS_DECIDED = "decisions stay made"
     OWNER_DECIDES = "an owner can erase and restrict"

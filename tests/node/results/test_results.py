@@ -14,6 +14,7 @@ from tests.node.rejections.test_rejections import send
 from tests.node.results.practice import image, practice_at
 from tests.node.whole_nodes import LocalMesh
 from tests.waiting import until
+from tests.web.page.test_patients import browser
 
 ONE, TWO = "1.2.3", "1.2.4"
 TEXT = "a|b^c&d~e\\f\nPID|1||8\n<b>≤ 5 mm"
@@ -110,6 +111,8 @@ async def test_images_of_a_wrong_entry_or_of_two_people_wait_for_a_user(practice
     await practice.store(TWO, 2, PatientID="8", SeriesInstanceUID="1.8")
     await practice.set({"results.quiet_minutes": 0})
     assert (await practice.settle(), practice.messages) == (["refused"] * 2, [])
+    await practice.results.decide("all", send=True)
+    assert (await practice.settle(), practice.messages) == (["refused"] * 2, [])
 
 
 @pytest.mark.parametrize(
@@ -146,6 +149,18 @@ async def test_a_study_that_cannot_be_read_is_retried_and_blocks_no_other(practi
     monkeypatch.setattr(watcher, "signed_reports", read)
     await practice.settle()
     assert sent(practice, "OBR", 25) == ["R", "F"]
+
+
+async def test_staff_see_a_refused_result_as_text_and_send_it_again(practice, tmp_path):
+    person, practice.answer = await browser(practice.node.service, tmp_path), lambda _: "AE"
+    await practice.examine(ONE)
+    assert b"One message of the practice software" in (await person.get("/scheduled")).body
+    shown = (await person.get("/practice")).body.decode()
+    assert "Müller" in shown
+    assert "AE. &lt;b&gt;Who is Eva?" in shown
+    (row,), practice.answer = await practice.results.unsent(), lambda _: "AA"
+    await person.post("/practice/results", {"result": row.id, "send": ""})
+    assert (await practice.settle(), len(practice.messages)) == ([], 1)
 
 
 async def test_a_dismissed_or_superseded_result_is_never_sent(practice):

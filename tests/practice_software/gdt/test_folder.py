@@ -94,13 +94,22 @@ async def test_a_request_can_be_retried_when_the_worklist_has_room(practice, mon
     assert [each.details["file"] for each in await store.orders()] == ["EDV1SONO.GDT"]
 
 
+async def test_patient_data_updates_entries_and_only_proposes_to_correct_studies(practice):
+    await practice.write(CLEAN)
+    await practice.store("1.2.3")
+    (entry,) = await practice.write(gdt_file("6301", f3100="von", f3101="A^B|<b>"))
+    (proposal,) = await practice.node.service.practice_store.proposals()
+    assert entry.patient_name == proposal.new.patient_name == "von A B|<b>^Eva"
+
+
 async def test_only_requests_for_the_listed_devices_are_taken(practice):
     await practice.set({"gdt.devices": ("roe=DX",)})
     await practice.write(CLEAN, "EKG1EDV1.GDT")
     await practice.write(CLEAN, "ROE.txt")
+    await practice.write(b"part of an archive", "ROE.001")
     await practice.write(gdt_file("6310"), "ROEX.GDT")
     assert [each.modality for each in await practice.write(CLEAN, "RoeEdv1.gdt")] == ["DX"]
-    assert names(practice) == ["EKG1EDV1.GDT", "ROE.txt", "ROEX.GDT"]
+    assert names(practice) == ["EKG1EDV1.GDT", "ROE.001", "ROE.txt", "ROEX.GDT"]
 
 
 async def test_results_answer_in_the_manner_of_the_request_and_overwrite_nothing(practice):

@@ -16,7 +16,7 @@ from tests.web.page.browser import Browser
 
 ROUTES = {
     "nobody": """
-        GET /  GET /app-config.js  GET /IHEInvokeImageDisplay
+        GET /  GET /app-config.js  GET /IHEInvokeImageDisplay  GET /gdt/show
         GET /sign-in  POST /sign-in  POST /sign-out  POST /language
         POST /sign-in/code  GET /session
     """,
@@ -40,6 +40,7 @@ ROUTES = {
         POST /images/{study}/reports/draft  POST /images/{study}/reports/sign
         GET /upload  POST /upload/file  POST /upload/answer  POST /upload/link
         GET /conflicts  POST /conflicts  GET /practice  POST /practice
+        POST /practice/results
         GET /export/{study}  POST /export/{study}  GET /attach/{study}  POST /attach/{study}
         GET /export/review/{name}  POST /export/review/{name}
         GET /reviews/{name}  POST /reviews/{name}  GET /reviews/{name}/progress
@@ -71,6 +72,7 @@ ROUTES = {
         GET /settings/backup  POST /settings/backup
         GET /settings/backup/state  POST /settings/backup/start  POST /settings/backup/key
         GET /settings/mail  POST /settings/mail  POST /settings/restart  GET /settings/started
+        GET /settings/gdt  POST /settings/gdt
         GET /settings/viewer  POST /settings/viewer  POST /settings/viewer/remove
         GET /settings/audit  POST /settings/audit  GET /settings/audit.csv
         GET /patients/{study}/accesses
