@@ -6,7 +6,6 @@ its tag, whatever the file claims, and passes only if it has the form of that VR
 
 import re
 from collections.abc import Collection, Iterator
-from datetime import date, timedelta
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -17,7 +16,8 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset import encoding
 from meshpacs.dataset.character_sets import Charset, charset
 from meshpacs.dataset.header_scanner import ITEM_HEAD
-from meshpacs.deidentification import rules
+from meshpacs.deidentification import rules, vocabulary
+from meshpacs.deidentification.dates import AGE, DUMMY_DATE, OLDEST, PatientDates, capped
 from meshpacs.deidentification.free_text import WordFilter
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.deidentification.rules import Action
@@ -28,9 +28,6 @@ TAG = keyword_dict
 
 STANDARD_ROOT = "1.2.840.10008."
 
-OLDEST = 90
-"""Maximum age in years; greater ones are given as this (45 CFR 164.514(b)(2))."""
-
 TEXTS = encoding.DIVIDED | encoding.UNDIVIDED
 NUMBERS = frozenset({"AT", "FD", "FL", "SL", "SS", "SV", "UL", "US", "UV", "OD", "OF", "OL", "OV"})
 
@@ -38,15 +35,18 @@ FORMS = {
     "DS": re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?", re.ASCII),
     "IS": re.compile(r"[+-]?\d+(\.\d*)?", re.ASCII),
     "TM": re.compile(r"([01]\d|2[0-3])(:?[0-5]\d(:?[0-6]\d(\.\d{0,6})?)?)?", re.ASCII),
-    "AS": re.compile(r"\d{1,3}[DWMY]", re.ASCII),
+    "AS": AGE,
 }
 """Values that stay if they have this form, and are emptied otherwise."""
 
 _CODE_STRING = re.compile("[A-Z0-9_ ]{0,16}")
-_DATE = re.compile(r"(\d{4})(\d\d)?(\d\d)?((?:\d\d){0,3}(?:\.\d{1,6})?(?:[+-]\d{4})?)", re.ASCII)
 _OFFSET = re.compile(r"[+-]\d{4}", re.ASCII)
 
 _CODE = rules.tags("CodeValue LongCodeValue CodingSchemeDesignator")
+_STUDY_DATES = ("StudyDate", "SeriesDate", "AcquisitionDate", "ContentDate")
+_EXACT_NUMBERS = rules.tags("FloatingPointValue RationalNumeratorValue RationalDenominatorValue")
+_BIRTH = re.compile(r"birth ?(date|day|year)|(date|year) of birth|\bdob\b|geburts(dat|tag|jahr)")
+_AGE = re.compile(r"\b(age|(patienten|lebens)?alter)\b")
 
 
 class Value(NamedTuple):
@@ -128,11 +128,23 @@ class Cleaner:
     """Cleans the attributes of one instance."""
 
     def __init__(
-        self, source: Attributes, key: bytes, patient: PatientId, ticked: Collection[str]
+        self,
+        source: Attributes,
+        key: bytes,
+        patient: PatientId,
+        ticked: Collection[str],
+        unticked: Collection[str] | None = (),
     ) -> None:
-        self.words = WordFilter(source.own_values(), ticked)
+        """`WordFilter` explains `ticked` and `unticked`."""
         self._pseudonyms = Pseudonyms(key)
-        self._shift = timedelta(self._pseudonyms.days_back(patient))
+        self.dates = PatientDates(
+            self._pseudonyms.days_back(patient),
+            source.text("PatientBirthDate"),
+            next(filter(None, map(source.text, _STUDY_DATES)), ""),
+            source.text("PatientAge"),
+        )
+        self._birth_digits = self.dates.birth_digits()
+        self.words = WordFilter(source.own_values(), ticked, unticked, self.dates.telling_numbers())
         self._is_signed = bool(source.number("PixelRepresentation"))
         self.is_ascii = True
         """Whether all text so far is ASCII. Other text is written as UTF-8."""
@@ -159,7 +171,34 @@ class Cleaner:
                 new[tag] = sequence(tag, items)
             elif encoded := self._element(source, tag, value, action):
                 new[tag] = encoded
+        if not parent and self.dates.age:
+            new |= texts(PatientAge=capped(self.dates.age))
+        if TAG["ConceptNameCodeSequence"] in source:
+            self._hide_birth_and_great_age(source, new)
         return new
+
+    def _hide_birth_and_great_age(self, item: Attributes, new: dict[int, bytes]) -> None:
+        """Replace those `new` values of a content item that its concept name or unit rules out."""
+        value, meaning = _code_in(item, "ConceptNameCodeSequence")
+        is_birth = value in rules.BIRTH_CODES or bool(_BIRTH.search(meaning))
+        is_age = value in rules.AGE_CODES or bool(_AGE.search(meaning))
+        dummies = {"Date": DUMMY_DATE, "DateTime": DUMMY_DATE, "TextValue": "X"} if is_birth else {}
+        if is_age and re.fullmatch(r"0?(9[1-9]|1[01]\d)([.,]\d+)? ?a?", item.text("TextValue")):
+            dummies = {"TextValue": str(OLDEST)}
+        new |= {tag: dummy for tag, dummy in texts(**dummies).items() if tag in new}
+        tag = TAG["MeasuredValueSequence"]
+        measured = (item[tag].items or []) if tag in new else [item]
+        limits = ["0" if is_birth else _exceeded_age(each, is_age=is_age) for each in measured]
+        if not any(limits):
+            return
+        cleaned = [self.clean(each, tag) for each in measured] if tag in new else [new]
+        for elements, limit in zip(cleaned, limits, strict=True):
+            if limit and TAG["NumericValue"] in elements:
+                elements.update(texts(NumericValue=limit))
+                for exact in _EXACT_NUMBERS:
+                    elements.pop(exact, None)
+        if tag in new:
+            new[tag] = sequence(tag, cleaned)
 
     def _element(self, source: Attributes, tag: int, value: Value, action: Action) -> bytes:
         vr = vr_of(tag)
@@ -187,15 +226,21 @@ class Cleaner:
     def _text(self, source: Attributes, tag: int, vr: str, text: str) -> str:
         """Clean one of the values of an attribute."""
         if vr in FORMS:
-            if not FORMS[vr].fullmatch(text):
+            if not FORMS[vr].fullmatch(text) or text.partition(".")[0] in self._birth_digits:
                 return ""
-            is_old = vr == "AS" and text[-1] == "Y" and int(text[:-1]) > OLDEST
-            return f"{OLDEST:03}Y" if is_old else text
+            return capped(text) if vr == "AS" else text
         if vr in {"DA", "DT"}:
-            return self._shifted(text.replace(".", "").replace("-", "") if vr == "DA" else text)
+            if tag in rules.CONSTANT_DATES:
+                return DUMMY_DATE
+            return self.dates.shifted(
+                text.replace(".", "").replace("-", "") if vr == "DA" else text
+            )
         if vr == "UI":
             is_standard = text.startswith(STANDARD_ROOT) and _is_registered(text)
             return text if is_standard or not text else self._pseudonyms.uid(text)
+        if vr == "CS" or tag in _CODE:
+            for digits in self._birth_digits:
+                text = text.replace(digits, "X")
         if vr == "CS":
             if tag not in rules.TYPED_CODE_STRINGS and _CODE_STRING.fullmatch(text):
                 return text
@@ -207,7 +252,7 @@ class Cleaner:
             return text if _OFFSET.fullmatch(text) else ""
         is_code = tag in _CODE or tag == TAG["CodeMeaning"]
         if is_code and source.text("CodingSchemeDesignator") in rules.PUBLIC_SCHEMES:
-            return text if tag in _CODE else self.words.clean(text, "", None)
+            return text if tag in _CODE else self._code_meaning(source, text)
         cleaned = self.words.clean(text, keyword_for_tag(tag))
         return (
             cleaned
@@ -215,16 +260,30 @@ class Cleaner:
             else cleaned.encode("ascii", "replace").decode()
         )
 
-    def _shifted(self, text: str) -> str:
-        """Shift a date, or a date and time, and keep its precision. Empty if it is invalid."""
-        if not (found := _DATE.fullmatch(text)):
-            return ""
-        year, month, day, rest = found.groups()
-        try:
-            shifted = date(int(year), int(month or 7), int(day or 15)) - self._shift
-        except (ValueError, OverflowError):
-            return ""
-        return shifted.isoformat().replace("-", "")[: len(text) - len(rest)] + rest
+    def _code_meaning(self, item: Attributes, text: str) -> str:
+        """The standard's meaning stays whole: `X matter` would name the patient White."""
+        cleaned = self.words.clean(text, "", None)
+        is_whole = cleaned == text or vocabulary.is_code_meaning(
+            item.text("CodingSchemeDesignator"), item.text("CodeValue"), text
+        )
+        return text if is_whole else cleaned
+
+
+def _code_in(item: Attributes, keyword: str) -> tuple[str, str]:
+    """Value and meaning of the code in a sequence, in lower case."""
+    codes = item.get(TAG[keyword])
+    if codes is None or not codes.items:
+        return "", ""
+    return codes.items[0].text("CodeValue").lower(), codes.items[0].text("CodeMeaning").lower()
+
+
+def _exceeded_age(measured: Attributes, *, is_age: bool) -> str:
+    """`OLDEST` in the unit of a measurement, if that is a longer time; else empty."""
+    unit, _ = _code_in(measured, "MeasurementUnitsCodeSequence")
+    in_a_year = rules.UNITS_IN_A_YEAR.get(unit, int(is_age and unit not in {"h", "min", "%"}))
+    limit, numbers = int(OLDEST * in_a_year), measured.text("NumericValue").split("\\")
+    is_over = limit and any(FORMS["DS"].fullmatch(n.strip()) and float(n) > limit for n in numbers)
+    return str(limit) if is_over else ""
 
 
 @lru_cache(maxsize=16_384)

@@ -162,7 +162,8 @@ class Folders:
         """Write a file unless it is there. Returns a note by which the next run knows that."""
         plan, instance = job
         path, series = self._path(plan, instance), plan.series
-        decided = (__version__, sorted(plan.ticked), series.masks, series.is_checked)
+        words = sorted(plan.ticked), sorted(plan.unticked or ())
+        decided = (__version__, words, series.masks, series.is_checked)
         digest = hashlib.sha256(self._key + msgspec.json.encode(decided)).hexdigest()[:16]
 
         def note() -> str:

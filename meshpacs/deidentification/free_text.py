@@ -2,24 +2,53 @@
 
 import re
 from collections.abc import Collection, Iterable
+from functools import lru_cache
 
 from meshpacs.dataset.person_names import spellings
 from meshpacs.dataset.words import split_words, word_spans
+from meshpacs.deidentification import vocabulary
 
-_MONTH = r"(?:jan|feb|m[aä]r|apr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz])[a-z]{0,6}\.?"
+_MONTH = r"""(?: jan(?:uary?|uari|vier)? | j(?:ä|ae)n(?:ner)?
+    | feb(?:r|ruary?|ruari|er|rero|braio)?
+    | mar(?:ch|s|ts|zo|ço)? | m(?:ä|ae?)?rz | mär | apr(?:ile?)? | ma[iy]o?
+    | ju[nl](?:[eyo]|[ih]o?)?
+    | aug(?:ust(?:i|us)?)? | (?:sept?|o[ck]t|nov|de[cz]) (?:(?:i?em|[ou])b(?:er|r[eoa]))?
+    ) (?![^\W\d_]) \.?"""
+
+_DAY = r"(?:(?<![^\W_])\d\d? | (?<!\d)\d\d)"
+"""One digit after a letter is a weighting or a vertebra, as in `T1 MARS`."""
+
+_GREAT = r"(?<!\d)(?<!\d[.,]) (?:0?9[1-9]|1[01]\d) (?:[.,]\d)? (?!\d)"
 
 _NEVER = re.compile(
     rf"""\d{{5,}}
     | (?<![\d.]) \d\d? ([./-])\ ? \d\d? \1\ ? (?:\d\d){{1,2}} (?!\d)
     | \d{{4}} ([./-]) \d\d? \2 \d\d? (?!\d)
-    | (?<!\d) \d\d? (?:\.|st|nd|rd|th)? [ -]? {_MONTH} (?:[ ,-]* (?:\d\d){{1,2}} (?!\d) | \b)
+    | {_DAY} (?:\.|st|nd|rd|th)? (?:\ of|\ de)? [ /_-]? {_MONTH}
+      (?:[ ,/_-]* (?:\d\d){{1,2}} (?!\d))?
+    | (?<!\d) \d\d? \.? [ -]? (?:jan|feb|mar|apr|ma[iy]|ju[nl]|aug|sep|o[ck]t|nov|de[cz])
+      [a-z]{{0,6}} [ .,-]* (?:19|20)\d\d (?!\d)
     | \b {_MONTH} \ \d\d? (?:st|nd|rd|th)? ,?\ \d{{4}}
+    | (?<!\d) (?: \d\d? [ _] \d\d? [ _] (?:19|20)\d\d | (?:19|20)\d\d [ _] \d\d? [ _] \d\d? ) (?!\d)
     | \d{{1,4}} [年년]\ ? \d\d? [月월]\ ? \d\d?
     | (?<![\d.]) (?=(?:\d[ ()/-]{{0,2}}){{8}}) \d{{2,}} (?:[ ()/-]{{1,2}} \d{{2,}})+
     """,
     re.VERBOSE | re.IGNORECASE,
 )
 """Runs of five digits, dates and telephone numbers. Their short parts would pass as words."""
+
+_BIRTH_OR_GREAT_AGE = re.compile(
+    rf"""({_GREAT}) (?= [ _-]{{0,3}} (?: years? | yrs? | y/?o[mf]? | [yj] | j(?:a|ä|ae)hr\w* | ans
+        | años | anni | jaar | (?:th|st|nd|rd|\.)\ ?(?:birthday|geburtstag|lebensjahr\w*|lj) )
+        (?![^\W_]) | [歳岁세] )
+    | (?<![^\W_]) (?:aged?|alter) (?:\ (?:of|von|is))? [ :=_]{{0,3}} ({_GREAT})
+    | \b (ninety [ -]? (?:one|two|three|four|five|six|seven|eight|nine) | [a-zü]{{3,6}}undneunzig)
+    | \b (?:born|dob|d\.o\.b|birth(?:\ ?date)?|geb(?:oren|urtsdatum)?) (?:\.?\ (?:on|in|am|im))?
+      [ .:]{{1,3}} ((?:{_MONTH}\ )? \d{{1,4}} (?:[ ./-]{{1,2}} \d{{1,4}}){{0,2}})
+    """,
+    re.VERBOSE | re.IGNORECASE,
+)
+"""Ages above 90 and birth dates, of anybody. The one group that matches never passes."""
 
 _RUNS = re.compile(r"\d+|\D+")
 _CONTROLS = re.compile("[\0-\x08\x0b\x0e-\x1f\x7f-\x9f]")
@@ -33,32 +62,46 @@ LONGEST_WORD = 64
 class WordFilter:
     """Cleans the texts of one instance, and collects the words that a person can tick."""
 
-    def __init__(self, own: Iterable[str], ticked: Collection[str]) -> None:
-        """`own` are the patient's names and IDs, `ticked` folded words."""
+    def __init__(
+        self,
+        own: Iterable[str],
+        ticked: Collection[str],
+        unticked: Collection[str] | None = (),
+        numbers: Collection[str] = (),
+    ) -> None:
+        """`own` are the patient's names and IDs, and `numbers` tell the patient's age.
+
+        `ticked` words pass. So do those of the vocabulary unless they are `unticked`, where None
+        stands for all. All words are folded.
+        """
         forms = (form for value in own for form in spellings(value))
         self._own = {word for form in forms for word in split_words(form)}
         self._own |= {re.sub("(?<=[aou])e", "", word) for word in self._own if len(word) > 4}
-        self._ticked = ticked
+        self._ticked, self._unticked, self._numbers = ticked, unticked, numbers
         self.found: dict[str, tuple[str, str]] = {}
         """For each word that needs a tick: an attribute's keyword, and the text around it."""
 
     def clean(self, text: str, keyword: str, known: Collection[str] | None = ()) -> str:
         """The text as it may leave. `known` words need no tick; None stands for all words."""
         text = _CONTROLS.sub(" ", text)
-        never = {at for found in _NEVER.finditer(text) for at in range(*found.span())}
-        text = _replaced(
-            text,
-            (
+        # An X in a value that other patients have whole would tell this one's name or age.
+        if not vocabulary.is_device(keyword, text):
+            numbers = () if keyword in vocabulary.WRITTEN_BY_DEVICES else self._numbers
+            spans = (
                 (start, end)
-                for start, end, word in word_spans(text)
-                if self.is_own(word) or not never.isdisjoint(range(start, end))
-            ),
-        )
+                for start, end, word, never_passes, _ in _words_of(keyword, text)
+                if never_passes
+                or self.is_own(word)
+                or (numbers and word.rstrip("mfwa") in numbers)  # as in 93F
+            )
+            text = _replaced(text, spans)
         if known is None:
             return text
         unticked = []
-        for start, end, word in word_spans(text):
-            if (len(word) <= 2 and word.isascii()) or word in known:
+        for start, end, word, _, is_term in _words_of(keyword, text):
+            if vocabulary.is_short(word) or word in known:
+                continue
+            if is_term and self._unticked is not None and word not in self._unticked:
                 continue
             if word not in self.found and len(word) <= LONGEST_WORD:
                 around = text[max(start - EXAMPLE_CHARACTERS, 0) : end + EXAMPLE_CHARACTERS]
@@ -77,6 +120,27 @@ class WordFilter:
             )
             for run in _RUNS.findall(word)
         )
+
+
+_Words = tuple[tuple[int, int, str, bool, bool], ...]
+
+
+def _words_of(keyword: str, text: str) -> _Words:
+    """For each word: start, end, folded form, whether it never passes, and whether it is known."""
+    is_short = len(text) <= 128  # such values repeat in each instance of a series
+    return (_read_words if is_short else _read_words.__wrapped__)(keyword, text)
+
+
+@lru_cache(maxsize=2048)
+def _read_words(keyword: str, text: str) -> _Words:
+    spans = [found.span() for found in _NEVER.finditer(text)]
+    spans += [found.span(found.lastindex or 0) for found in _BIRTH_OR_GREAT_AGE.finditer(text)]
+    never = {at for span in spans for at in range(*span)}
+    terms = vocabulary.known_words(keyword, text)
+    return tuple(
+        (start, end, word, not never.isdisjoint(range(start, end)), word in terms)
+        for start, end, word in word_spans(text)
+    )
 
 
 def _replaced(text: str, spans: Iterable[tuple[int, int]]) -> str:

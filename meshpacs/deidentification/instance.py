@@ -57,7 +57,7 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
     """
     source, pixels, why = _read(data, job, check)
     patient = PatientId(source.text("PatientID"), source.text("IssuerOfPatientID"))
-    cleaner = Cleaner(source, bytes(KEY_BYTES), patient, ())
+    cleaner = Cleaner(source, bytes(KEY_BYTES), patient, (), () if job.has_vocabulary else None)
     picture = None
     if why is None:
         cleaner.clean(source)
@@ -96,7 +96,7 @@ def clean(data: bytes, job: Cleaning, check: CheckSize) -> bytes:
     if why is not None or (pixels and _may_have_text(source, pixels) and not job.is_checked):
         raise Refused(Reason.LEFT_OUT, "An instance is not as it was reviewed.", "Review it again.")
     pseudonyms = Pseudonyms(job.key)
-    cleaner = Cleaner(source, job.key, job.patient, job.ticked)
+    cleaner = Cleaner(source, job.key, job.patient, job.ticked, job.unticked)
     pseudonym = pseudonyms.patient(job.patient)
     uids = {
         keyword: pseudonyms.uid(source.text(keyword))

@@ -35,6 +35,7 @@ class Inspection(Frozen, tag=True):
     """Transfer syntax of the data set."""
     codec: str
     """The codec for text that its declared character set does not have."""
+    has_vocabulary: bool = True
 
 
 class Cleaning(Frozen, tag=True):
@@ -48,6 +49,8 @@ class Cleaning(Frozen, tag=True):
     masks: tuple[Box, ...] = ()
     is_checked: bool = False
     """Whether OCR or a person has looked for text in the pixels."""
+    unticked: frozenset[str] | None = frozenset()
+    """Words that the vocabulary may not pass; None for all."""
 
 
 class TextSearch(Frozen, tag=True):

@@ -98,7 +98,7 @@ class Review:
             await trio.Path(self.file).touch(0o600)
         except OSError as error:
             raise disk_fault(error, self.file.parent) from error
-        await self.do(lambda con: con.executescript(store.SCHEMA))
+        await self.do(store.create)
 
     async def do(self, work: Callable[[sqlite3.Connection], T]) -> T:
         """Run work in a thread, in one transaction. What it deletes is overwritten."""
@@ -121,11 +121,13 @@ class Review:
         stamps = {name: stamp + extras for name, stamp in stamps.items()}
         unseen = await self.do(lambda con: store.unseen(con, scope, stamps))
         self.done += len(stamps) - len(unseen)
+        has_vocabulary = bool(unseen) and await self.do(store.has_vocabulary)
 
         async def inspect(name: bytes) -> tuple[bytes, str, Findings]:
             try:
                 syntax, data = await read(name)
-                answer = await self._workers.pool.run(Inspection(syntax, self._workers.codec), data)
+                job = Inspection(syntax, self._workers.codec, has_vocabulary)
+                answer = await self._workers.pool.run(job, data)
                 found = msgspec.msgpack.decode(answer, type=Findings)
             except Refused as refusal:
                 found = Findings(REFUSALS.get(refusal.reason, Why.UNREADABLE))
@@ -218,8 +220,9 @@ class Review:
         assert plan.series.why is None
         series, (syntax, data) = plan.series, await read(name)
         job = Cleaning(
-            syntax, self._workers.codec, key, patient, plan.ticked, series.masks, series.is_checked
-        )
+            syntax, self._workers.codec, key, patient, plan.ticked, series.masks, series.is_checked,
+            unticked=plan.unticked,
+        )  # fmt: skip
         return await self._workers.pool.run(job, data)
 
 

@@ -45,6 +45,25 @@ OWN = tags("""
 """)
 """The patient's names and IDs, and a report's signers, at any depth. No text keeps their words."""
 
+CONSTANT_DATES = tags("""
+    ContextGroupVersion ContextGroupLocalVersion TemplateVersion TemplateLocalVersion
+    DateOfLastCalibration DateTimeOfLastCalibration DateOfLastDetectorCalibration CalibrationDate
+    CalibrationDateTime DateOfGainCalibration DateOfManufacture DateOfInstallation ExpiryDate
+    ProductExpirationDateTime EffectiveDateTime InformationIssueDateTime ProcedureCreationDate
+    ProcedureExpirationDate ProcedureLastModifiedDate HangingProtocolCreationDateTime
+    EthicsCommitteeApprovalEffectivenessStartDate EthicsCommitteeApprovalEffectivenessEndDate
+""")
+"""Dates that are public, or the same for many patients. Shifted, they would tell the shift."""
+
+BIRTH_CODES = frozenset({"121031", "21112-8", "184099003"})
+"""Concept names of a report's item with a birth date, in DCM, LN and SCT."""
+
+AGE_CODES = frozenset({"121033", "30525-0", "21612-7", "397669002", "424144002"})
+"""Concept names of a report's item with an age, in DCM, LN and SCT."""
+
+UNITS_IN_A_YEAR = {"a": 1, "yr": 1, "y": 1, "mo": 12, "wk": 365.25 / 7, "d": 365.25}
+"""The units of an age: those of UCUM, and what devices write for years."""
+
 BINARY = tags("""
     RedPaletteColorLookupTableData GreenPaletteColorLookupTableData BluePaletteColorLookupTableData
     AlphaPaletteColorLookupTableData SegmentedRedPaletteColorLookupTableData

@@ -39,6 +39,8 @@ CREATE TABLE IF NOT EXISTS pictures (
     PRIMARY KEY (series, number));
 CREATE TABLE IF NOT EXISTS frequent (word TEXT PRIMARY KEY);
 CREATE TABLE IF NOT EXISTS ticks (word TEXT PRIMARY KEY, is_ticked);
+-- Words that a person has taken out of the vocabulary, too.
+CREATE TABLE IF NOT EXISTS unticked (word TEXT PRIMARY KEY REFERENCES ticks ON DELETE CASCADE);
 CREATE TABLE IF NOT EXISTS choices (series TEXT PRIMARY KEY, choice BLOB);
 """
 
@@ -74,6 +76,20 @@ class Plan(NamedTuple):
     patient: PatientId
     ticked: frozenset[str]
     instances: list[Instance]
+    unticked: frozenset[str] | None
+    """Words that the vocabulary may not pass; None for all."""
+
+
+def create(con: Connection) -> None:
+    """Create the tables, unless they exist."""
+    if not con.execute("SELECT 1 FROM sqlite_master").fetchone():
+        con.execute("PRAGMA user_version = 1")
+    con.executescript(SCHEMA)
+
+
+def has_vocabulary(con: Connection) -> bool:
+    """Whether known words need no tick. In a review of 0.3.0, a missing tick was a decision."""
+    return bool(con.execute("PRAGMA user_version").fetchone()[0])
 
 
 def setting(con: Connection, name: str, default: Any = None) -> Any:
@@ -230,7 +246,26 @@ def plan(con: Connection, series: SeriesView) -> Plan:
         msgspec.json.decode(row[0], type=PatientId),
         frozenset(word for (word,) in ticked),
         [Instance(*each) for each in con.execute(query, key)],
+        _unticked(con) if has_vocabulary(con) else None,
     )
+
+
+def _unticked(con: Connection) -> frozenset[str]:
+    return frozenset(word for (word,) in con.execute("SELECT word FROM unticked"))
+
+
+def _tick(con: Connection, decisions: Decisions) -> None:
+    for texts, statement in (
+        (
+            decisions.not_ticked,
+            "INSERT INTO ticks VALUES (?, 0) ON CONFLICT DO UPDATE SET is_ticked = 0",
+        ),
+        (decisions.tick, "DELETE FROM unticked WHERE word = ?"),
+        (decisions.tick, "REPLACE INTO ticks VALUES (?, 1)"),
+        (decisions.untick, "REPLACE INTO ticks VALUES (?, 0)"),
+        (decisions.untick, "REPLACE INTO unticked VALUES (?)"),
+    ):
+        con.executemany(statement, ((word,) for text in texts for word in split_words(text)))
 
 
 def decide(con: Connection, decisions: Decisions) -> None:
@@ -239,9 +274,7 @@ def decide(con: Connection, decisions: Decisions) -> None:
     Raises:
         LocalFault: a series is unknown, or a mask is outside its image or one too many.
     """
-    for texts, is_ticked in ((decisions.tick, True), (decisions.untick, False)):
-        rows = ((word, is_ticked) for text in texts for word in split_words(text))
-        con.executemany("REPLACE INTO ticks VALUES (?, ?)", rows)
+    _tick(con, decisions)
     known = {each.id: each for each in all_series(con) if can_be_taken(each)}
     choices: dict[str, _Choice] = {}
 

@@ -88,3 +88,5 @@ class Decisions(Frozen, forbid_unknown_fields=True):
     take_back: tuple[str, ...] = ()
     looked_at: tuple[str, ...] = ()
     not_looked_at: tuple[str, ...] = ()
+    not_ticked: tuple[str, ...] = ()
+    """Words whose box is empty. Unlike with `untick`, they stay where they need no tick."""

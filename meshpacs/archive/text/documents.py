@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from meshpacs.common.limits import MAX_DOCUMENT_CHARACTERS
+from meshpacs.dataset.ages import age_at
 from meshpacs.dataset.attributes import NUMBER, NUMBER_VRS
 from meshpacs.query.text import number_in
 
@@ -36,6 +37,8 @@ KINDS = dict.fromkeys((*NUMBER_VRS, "AS"), Kind.NUMBER) | {
 REPLACED = frozenset({"04000550", "04000561"})
 """Modified and Original Attributes Sequence. Their values may be another patient's."""
 
+AGE, BIRTH_DATE, STUDY_DATE = "00101010", "00100030", "00080020"
+
 MOST_NUMBERS = 8
 """Of more numbers or times in one attribute, only the least and the greatest are kept."""
 
@@ -51,6 +54,8 @@ def make_document(instances: Iterable[bytes], codec: str) -> Document:
     for instance in instances:
         attributes = _INSTANCE.decode(instance)
         new = {n: msgspec.json.decode(a) for n, a in attributes.items() if a != previous.get(n)}
+        if not previous and (age := _derived_age(new)):
+            new[AGE] = {"vr": "AS", "Value": [age]}
         previous = attributes
         for tag, kind, value in _values(new, codec):
             values = found.setdefault((tag, kind), {})
@@ -69,6 +74,15 @@ def make_document(instances: Iterable[bytes], codec: str) -> Document:
                 kept.append(text)
         document.append((tag, kind, kept))
     return document
+
+
+def _derived_age(data_set: dict[str, Any]) -> str:
+    """The age that follows from the birth date; empty if Patient's Age has one."""
+    age, born, day = (
+        str((data_set.get(tag, {}).get("Value") or [""])[0])
+        for tag in (AGE, BIRTH_DATE, STUDY_DATE)
+    )
+    return "" if number_in(age) else age_at(born, day)
 
 
 def _sorted(kind: Kind, values: Iterable[str]) -> list[str]:

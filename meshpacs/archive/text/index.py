@@ -33,7 +33,7 @@ from meshpacs.query.text import parse_text
 
 FILE = "text.sqlite"
 
-VERSION = 2
+VERSION = 3
 """The file's version. Raise it when the schema, the documents or their tokens change."""
 
 SCHEMA = f"""

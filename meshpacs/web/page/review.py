@@ -84,7 +84,7 @@ class ReviewViews(Views):
         removed = masks("".join(values("remove")).split())
         decisions = Decisions(
             tick=values("tick"),
-            untick=tuple(set(values("shown")) - set(values("tick"))),
+            not_ticked=tuple(set(values("shown")) - set(values("tick"))),
             add_masks=() if removed else masks(values("box")),
             remove_masks=removed,
             leave_out=values("leave_out"),

@@ -1,0 +1,84 @@
+"""`PatientDates`: shifts dates, and hides those that tell the shift, the birth or a great age."""
+
+import re
+from datetime import date, timedelta
+
+from meshpacs.dataset.ages import age_at, day_in
+
+OLDEST = 90
+"""Maximum age in years; greater ones are given as this (45 CFR 164.514(b)(2))."""
+
+DUMMY_DATE = "19000101"
+"""Replaces a date that must not be shifted. Many attributes may not be empty."""
+
+AGE = re.compile(r"\d{1,3}[DWMY]", re.ASCII)
+
+_DATE = re.compile(r"(\d{4})(\d\d)?(\d\d)?((?:\d\d){0,3}(?:\.\d{1,6})?(?:[+-]\d{4})?)", re.ASCII)
+
+_REAL_YEARS = range(1905, 2099)
+"""Dates outside are placeholders, such as 1899-12-30, 1904-01-01 and 9999-12-31."""
+
+_EPOCHS = {date(1969, 12, 31), date(1970, 1, 1), date(1980, 1, 1)}
+"""What clocks say that were never set. Others begin on 1 January of any year."""
+
+
+def capped(age: str) -> str:
+    """A valid value with the VR AS, at most `OLDEST` years."""
+    return f"{OLDEST:03}Y" if age[-1] == "Y" and int(age[:-1]) > OLDEST else age
+
+
+class PatientDates:
+    """The dates and the age in one instance."""
+
+    def __init__(self, days_back: int, birth_date: str, study_date: str, age: str) -> None:
+        self._shift = timedelta(days_back)
+        self._born, self._study = day_in(birth_date), day_in(study_date)
+        derived = age_at(birth_date, study_date)
+        is_stated = AGE.fullmatch(age) and (int(age[:-1]) or not derived)  # 000Y means unknown
+        self.age = age if is_stated else derived
+        """The stated age, or else the one that follows from the birth date; not capped."""
+
+    def telling_numbers(self) -> set[str]:
+        """The year of birth and an age above `OLDEST`, as words that no prose may keep."""
+        numbers = {str(self._born.year)} if self._born else set()
+        if self.age and capped(self.age) != self.age:
+            numbers |= {self.age[:-1], self.age[:-1].lstrip("0")}
+        return numbers
+
+    def birth_digits(self) -> set[str]:
+        """The birth date as a number or code would have it, in the usual orders."""
+        if self._born is None:
+            return set()
+        year, month, day = self._born.isoformat().split("-")
+        return {year + month + day, day + month + year, month + day + year}
+
+    def shifted(self, text: str) -> str:
+        """Shift a date, or a date and time, and keep its precision. Empty if it is invalid."""
+        if not (found := _DATE.fullmatch(text)):
+            return ""
+        year, month, day, rest = found.groups()
+        try:
+            real = date(int(year), int(month or 7), int(day or 15))
+        except ValueError:
+            return ""
+        digits = len(text) - len(rest)
+        if self._tells_birth(real):
+            return DUMMY_DATE[:digits]
+        if self._is_placeholder(real):
+            return DUMMY_DATE[:digits] + rest
+        return (real - self._shift).isoformat().replace("-", "")[:digits] + rest
+
+    def _tells_birth(self, day: date) -> bool:
+        """A study on the day of birth keeps its dates: the age tells as much."""
+        if day == self._born:
+            return day != self._study
+        if self._study is None or day.year not in _REAL_YEARS:
+            return False
+        return self._study.year in _REAL_YEARS and self._study.year - day.year > OLDEST
+
+    def _is_placeholder(self, day: date) -> bool:
+        if day.year not in _REAL_YEARS:
+            return True
+        if self._study and day != self._study and (day.month, day.day) == (1, 1):
+            return abs((self._study - day).days) > 10 * 365 or day in _EPOCHS
+        return day in _EPOCHS
