@@ -514,7 +514,11 @@ MAX_WAITING_COLLECTIONS = 10
 MAX_COLLECTION_MEMBERS = 100
 MAX_COLLECTION_STUDIES = 10_000
 """Studies of one source in a collection, with withdrawn ones. Their release, at 120 bytes each,
-must fit into a frame."""
+must fit into a frame, with a withdrawal of 46 bytes each."""
+MAX_OLDER_RELEASE_BYTES = 32 * KIB
+"""A release for a reader with 0.3.0, which decodes no more."""
+MAX_DEFINITION_BYTES = 64 * KIB
+"""The signed definition of a collection."""
 MAX_LABEL_KEYS = 200
 """Different keys in one collection. Each is a column of its exports."""
 MAX_LABEL_KEY_CHARACTERS = 64

@@ -30,6 +30,10 @@ SECRET = "secret"  # noqa: S105
 Secret = Annotated[T, SECRET]
 """The type of a field that neither `repr` nor a log shows."""
 
+LONG = "long"
+Long = Annotated[T, LONG]
+"""A field that only the frame limits, although the codec has a lower limit for its name."""
+
 OMITTED_IF_NONE = "omitted if None"
 OmittedIfNone = Annotated[T | None, OMITTED_IF_NONE]
 """The type of a class's last fields, if they are sent only up to the last value (PROTOCOL 3.4)."""
@@ -73,7 +77,7 @@ def field_values(value: object) -> dict[str, Any] | None:
 
 @cache
 def marked_fields(cls: type, mark: str) -> frozenset[str]:
-    """Return the names of a class's fields that are `SECRET`, or `OMITTED_IF_NONE`."""
+    """Return the names of a class's fields that are `SECRET`, `LONG` or `OMITTED_IF_NONE`."""
     return frozenset(
         name
         for base in cls.__mro__

@@ -24,7 +24,7 @@ from msgspec.structs import astuple
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId, QueryId
-from meshpacs.common.structs import OMITTED_IF_NONE, Frozen, marked_fields
+from meshpacs.common.structs import LONG, OMITTED_IF_NONE, Frozen, marked_fields
 from meshpacs.dataset.attributes import Record, Value
 from meshpacs.mesh.protocol.messages import MESSAGES, Chunk, Message
 from meshpacs.query.query import Query, beyond_limits
@@ -223,7 +223,8 @@ def _class_reader(cls: type) -> Reader:
     kinds = _field_types(cls)
     needed = len(kinds) - len(getattr(cls, "__struct_defaults__", ()))
     names = tuple(kinds)
-    readers = tuple(_reader(kind, name) for name, kind in kinds.items())
+    long = marked_fields(cls, LONG)
+    readers = tuple(_reader(kind, "" if name in long else name) for name, kind in kinds.items())
 
     def read(raw: object) -> object:
         if type(raw) is not tuple:

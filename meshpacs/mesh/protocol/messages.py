@@ -998,6 +998,9 @@ class OpenCollection(Message, tag=41):
     """After `BEHIND`: the receiver's own release, which it has lost."""
     accepted: bool = False
     """The sender has accepted the community, and not declined it since."""
+    base: OmittedIfNone[bytes] = None
+    """The digest of the receiver's release that the sender has, without its withdrawal; empty for
+    none. 0.3.0 omits it, and reads no withdrawals."""
 
 
 class CollectionStatus(IntEnum):
@@ -1022,6 +1025,8 @@ class CollectionState(Message, tag=173):
     """The current release, for a reader that has not applied it."""
     key: Secret[bytes] = b""
     """The project's key, for another source of the project."""
+    withdrawal: OmittedIfNone[bytes] = None
+    """Instead of `release`, for a reader that lacks only this."""
 
 
 class FindCases(Message, tag=43):

@@ -1,5 +1,6 @@
 """`Collection`: a second archive, which no search, retrieval or copy of the clinic knows."""
 
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from collections.abc import Collection as Some
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -89,6 +90,7 @@ class Collection:
         """The digest of each source's release whose withdrawals are carried out here."""
         self.complete: dict[str, Digest] = {}
         """The roots of the studies that are known to be here as they were released."""
+        self.failed_fetches = Counter[str]()
         self.changing = trio.Lock()
         self.releasing = trio.Lock()
         self.asking = trio.Lock()
@@ -189,9 +191,11 @@ class Collection:
     async def open_on(self, link: Link, *, news: bool = False) -> CollectionState:
         """Open the collection at the other end of a link."""
         applied, is_ended = self.applied.get(link.peer, b""), self.state.is_ended
+        known = self.releases.get(link.peer)
         opening = partial(
-            OpenCollection, self.signed, applied, news, is_ended, accepted=self.takes_part
-        )
+            OpenCollection, self.signed, applied, news, is_ended,
+            accepted=self.takes_part, base=known.base_digest if known else b"",
+        )  # fmt: skip
         with trio.move_on_after(3 * STALL_S):
             answer = await request(link, opening(), CollectionState)
             if answer.status == CollectionStatus.BEHIND and link.peer in self.releases:
@@ -205,7 +209,7 @@ class Collection:
         """A link over which a source serves what it has released, and nothing else."""
         async with self.dial(source) as link:
             answer = await self.open_on(link)
-            if answer.release:
+            if answer.release or answer.withdrawal:
                 self.worker.wake()
             if answer.status != CollectionStatus.OPEN:
                 raise Unavailable("It does not take part in the collection.")

@@ -1,4 +1,4 @@
-"""The signed documents of a collection: its definition, and each source's releases (PROTOCOL 16).
+"""The signed documents of a collection: its definition, releases and withdrawals (PROTOCOL 16).
 
 Each has the keys of its signer, so it can be verified without a node, as in an exported data set.
 """
@@ -10,8 +10,12 @@ from typing import TypeVar
 
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
-from meshpacs.common.limits import MAX_COLLECTION_MEMBERS, MAX_COLLECTION_TEXT_CHARACTERS
-from meshpacs.common.structs import Frozen
+from meshpacs.common.limits import (
+    MAX_COLLECTION_MEMBERS,
+    MAX_COLLECTION_TEXT_CHARACTERS,
+    MAX_DEFINITION_BYTES,
+)
+from meshpacs.common.structs import Frozen, Long, OmittedIfNone, replace
 from meshpacs.mesh.membership.keys import Identity, StatementChain, read_chain, verify
 from meshpacs.mesh.protocol.codec import pack, unpack
 
@@ -109,29 +113,63 @@ class Release(Frozen):
     """Readers delete only these, never an absent study: the source may have been restored."""
 
 
+class Withdrawal(Frozen):
+    """All studies that a source has withdrawn from a release. It replaces earlier withdrawals."""
+
+    release: Digest
+    number: int
+    """A source numbers its releases and withdrawals in one sequence."""
+    at_us: int
+    withdrawn: tuple[str, ...]
+
+
 class Signed(Frozen):
-    body: bytes
+    body: Long[bytes]
     signature: bytes
     chain: StatementChain
     mesh: MeshId
+    withdrawal: OmittedIfNone[bytes] = None
+    """With a release: its newest withdrawal, which has a signature of its own."""
 
 
 class SignedRelease(Frozen):
-    """A verified release."""
+    """A verified release, with its newest withdrawal."""
 
     packed: bytes
+    """Both documents, as they are stored and exported."""
     source: NodeId
+    base: Release
+    """The release as it was signed."""
+    base_digest: Digest
     release: Release
+    """The release as the withdrawal leaves it."""
+    digest: bytes
+    """The digest of the newer document, which a reader's receipt names."""
+    withdrawal: bytes = b""
 
-    @property
-    def digest(self) -> bytes:
-        return sha256(self.packed).digest()
+    def with_withdrawal(self, packed: bytes) -> "SignedRelease":
+        """Apply a signed withdrawal. Raises `PeerFault` unless it is one of this release."""
+        base, (signer, withdrawal) = self.base, _read(Withdrawal, unpack(Signed, packed))
+        if (signer, withdrawal.release) != (self.source, self.base_digest):
+            raise PeerFault("A withdrawal is of another clinic or release.")
+        gone = {*base.withdrawn, *withdrawal.withdrawn}
+        release = Release(
+            base.collection, withdrawal.number, withdrawal.at_us, base.clinic,
+            tuple(each for each in base.offered if each.study_uid not in gone), tuple(sorted(gone)),
+        )  # fmt: skip
+        both = pack(replace(unpack(Signed, self.packed), withdrawal=packed))
+        digest = sha256(packed).digest()
+        return replace(self, packed=both, release=release, digest=digest, withdrawal=packed)
 
 
-CONTEXTS: dict[type, bytes] = {Definition: b"meshpacs/collection/1", Release: b"meshpacs/release/1"}
+CONTEXTS: dict[type, bytes] = {
+    Definition: b"meshpacs/collection/1",
+    Release: b"meshpacs/release/1",
+    Withdrawal: b"meshpacs/withdrawal/1",
+}
 
 
-def sign(document: Definition | Release, identity: Identity, mesh: MeshId) -> bytes:
+def sign(document: Definition | Release | Withdrawal, identity: Identity, mesh: MeshId) -> bytes:
     body = pack(document)
     signature = identity.sign(CONTEXTS[type(document)], mesh, body)
     return pack(Signed(body, signature, identity.chain, mesh))
@@ -143,7 +181,9 @@ def read_definition(packed: bytes) -> tuple[str, Definition]:
     Raises:
         PeerFault: it is invalid, or not signed by its creator.
     """
-    signer, definition = _read(Definition, packed)
+    if len(packed) > MAX_DEFINITION_BYTES:
+        raise PeerFault("A collection's definition is too long.")
+    signer, definition = _read(Definition, unpack(Signed, packed))
     if signer != definition.creator:
         raise PeerFault("A collection's definition is not signed by its creator.")
     try:
@@ -155,11 +195,15 @@ def read_definition(packed: bytes) -> tuple[str, Definition]:
 
 def read_release(packed: bytes) -> SignedRelease:
     """Verify a release. Raises `PeerFault` if it is unreadable, or its signature is wrong."""
-    return SignedRelease(packed, *_read(Release, packed))
-
-
-def _read(kind: type[T], packed: bytes) -> tuple[NodeId, T]:
     signed = unpack(Signed, packed)
+    source, release = _read(Release, signed)
+    alone = pack(replace(signed, withdrawal=None)) if signed.withdrawal else packed
+    digest = Digest(sha256(alone).digest())
+    found = SignedRelease(alone, source, release, digest, release, digest)
+    return found.with_withdrawal(signed.withdrawal) if signed.withdrawal else found
+
+
+def _read(kind: type[T], signed: Signed) -> tuple[NodeId, T]:
     keys = read_chain(signed.chain)
     if not verify(keys.signing, CONTEXTS[kind], signed.mesh, signed.body, signed.signature):
         raise PeerFault(f"The signature of a {kind.__name__.lower()} is wrong.")

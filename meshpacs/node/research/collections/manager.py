@@ -61,7 +61,7 @@ class Collections(Registry):
         context = self._context = shared.context
         self._reviews = reviews
         self.opt_outs = cohorts.opt_outs
-        self.sources = Sources(self, cohorts, reviews)
+        self.sources = Sources(self, cohorts, reviews, exchange.store)
         self.readers = Readers(self)
         self.counts = Counts(self, cohorts)
         self.sent = SentStudies(self, cohorts, exchange)

@@ -84,14 +84,20 @@ class Readers:
         else:
             reason = answer.reason[:MAX_COLLECTION_TEXT_CHARACTERS]
             answers[source.hex()] = Answer(answer.status.name.lower(), reason)
-            if answer.release and answer.status != CollectionStatus.BEHIND:
+            if (answer.release or answer.withdrawal) and answer.status != CollectionStatus.BEHIND:
                 try:
-                    self._take_release(collection, source, answer.release)
+                    self._take_release(collection, source, answer)
                 except PeerFault as fault:
                     self._context.connections.report_fault(source, fault.what)
 
-    def _take_release(self, collection: Collection, source: NodeId, packed: bytes) -> None:
-        signed, known = read_release(packed), collection.releases.get(source)
+    def _take_release(
+        self, collection: Collection, source: NodeId, answer: CollectionState
+    ) -> None:
+        known = collection.releases.get(source)
+        if known and answer.withdrawal:
+            signed = known.with_withdrawal(answer.withdrawal)
+        else:
+            signed = read_release(answer.release)
         if (signed.source, signed.release.collection) != (source, collection.id):
             raise PeerFault("It has sent a release of another clinic or collection.")
         if known is None or signed.release.number > known.release.number:
@@ -132,8 +138,11 @@ class Readers:
         collection.failure = ""
 
         async def fetch_from(source: NodeId) -> None:
-            failures = 0
-            for uid, (holder, study) in collection.offered.items():
+            failures, failed = 0, collection.failed_fetches
+            # Those that have failed come last, or a few of them would hold up all others.
+            for uid, (holder, study) in sorted(
+                collection.offered.items(), key=lambda each: failed[each[0]]
+            ):
                 if collection.worker.is_woken or failures == FAILURES:
                     return
                 if holder == source and collection.complete.get(uid) != study.root:
@@ -142,6 +151,7 @@ class Readers:
                         failures = 0
                     except MeshError as fault:
                         collection.failure, failures = fault.what, failures + 1
+                        failed[uid] += 1
 
         async with trio.open_nursery() as nursery:
             for source in collection.releases:

@@ -12,6 +12,7 @@ from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_WAITING_COLLECTIONS
 from meshpacs.common.members import Role
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S, IDLE_S, answer_requests
 from meshpacs.mesh.protocol.messages import CollectionState, CollectionStatus, OpenCollection
 from meshpacs.mesh.transport.link import Link
@@ -149,6 +150,12 @@ class CollectionServer:
                 if all(each.withdrawn for each in state.offers.values()):
                     collection.worker.wake()  # to end the note about this reader
         async with collection.changing:  # a release is sent once it is durable
+            if message.base is None:
+                await self._sources.signer.restate(collection)
             own = collection.releases.get(context.node)
-        release = own.packed if own is not None and own.digest != message.applied else b""
-        return CollectionState(STATUSES[state.decision], state.reason, release)
+        answer = CollectionState(STATUSES[state.decision], state.reason)
+        if own is None or own.release.number == state.issued.get(message.applied.hex()):
+            return answer
+        if own.withdrawal and own.base_digest == message.base:
+            return replace(answer, withdrawal=own.withdrawal)
+        return replace(answer, release=own.packed)

@@ -4,6 +4,7 @@ import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from collections.abc import Collection as Some
 from functools import partial
+from weakref import WeakKeyDictionary
 
 import msgspec
 import trio
@@ -12,7 +13,6 @@ from meshpacs.common.errors import LocalFault, MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import study_root
 from meshpacs.common.limits import MAX_COLLECTION_STUDIES, MAX_COLLECTION_TEXT_CHARACTERS
-from meshpacs.common.structs import replace
 from meshpacs.common.workers import Bug, fault_of, logged
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.node.audit.messages import Event
@@ -21,12 +21,15 @@ from meshpacs.node.outgoing.gate import AnyOf, CollectionReader
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.research.collections.cohorts import Cohorts, keyed
 from meshpacs.node.research.collections.collection_archive import Collection
-from meshpacs.node.research.collections.documents import OfferedStudy, Release, read_release, sign
+from meshpacs.node.research.collections.documents import OfferedStudy, read_release
+from meshpacs.node.research.collections.originals import Originals
 from meshpacs.node.research.collections.readers import ask_all
 from meshpacs.node.research.collections.registry import Registry
+from meshpacs.node.research.collections.signer import Signer, next_number
 from meshpacs.node.research.collections.state import Offer, Work
 from meshpacs.node.research.reviews.reviews import Reviews, Subject
 from meshpacs.node.restrictions.recipients import No
+from meshpacs.node.signed_notes.store import NoteStore
 
 REMOVE_S = 2.0
 
@@ -38,15 +41,25 @@ def review_name(collection: Collection) -> str:
     return f"collection-{collection.id}"
 
 
+def _placeholder(study_uid: str) -> OfferedStudy:
+    """A study of which only the UID is known. In a release it is as long as a real one."""
+    return OfferedStudy(study_uid, Digest(bytes(32)), 0, " " * 16)
+
+
 class Sources:
     """The operations of a source's administrator, and the automatic withdrawals."""
 
-    def __init__(self, registry: Registry, cohorts: Cohorts, reviews: Reviews) -> None:
+    def __init__(
+        self, registry: Registry, cohorts: Cohorts, reviews: Reviews, notes: NoteStore
+    ) -> None:
         self._registry = registry
         self._context = registry.shared.context
         self._audit = registry.shared.audit
         self._reviews = reviews
+        self._notes = notes
+        self._originals = WeakKeyDictionary[Collection, Originals]()
         self.cohorts = cohorts
+        self.signer = Signer(self._context)
 
     def _note(self, collection: Collection, what: str, event: Event, study_uid: str = "") -> None:
         self._audit.note(
@@ -190,6 +203,9 @@ class Sources:
             raise LocalFault(
                 "Nothing was released: all studies are left out.", "The review says why."
             )
+        if review and (pseudonyms := collection.pseudonyms):  # before hours of work
+            uids = (pseudonyms.uid(each.study_uid) for each in review.series if not each.why)
+            self.signer.check_readable(collection, map(_placeholder, uids))
         self._check_idle(collection)
         await self._begin(collection, "releasing")
 
@@ -298,10 +314,11 @@ class Sources:
                     raise LocalFault(
                         "Nothing was released: all studies are left out.", "The review says why."
                     )
+                self.signer.check_readable(collection, (each.study for each in offers.values()))
                 state = collection.state
                 state.offers |= offers
                 state.decision, state.reason = "accepted", ""
-                await self._sign(collection)
+                await self.signer.sign_release(collection)
             await self._forget_written(collection)
         for original in filter(None, (each.original for each in offers.values())):
             self._note(collection, "released, pseudonymised", Event.EXPORTED, original.study_uid)
@@ -342,7 +359,8 @@ class Sources:
             return None
         if former is not None and former.is_blocked:
             return None
-        await self.withdraw(collection, [uid] if collection.definition.community else [])
+        if collection.definition.community:
+            await self.withdraw(collection, [uid])
         await collection.remove_study(uid)
 
         async def store(file: bytes) -> None:
@@ -370,40 +388,21 @@ class Sources:
         )  # fmt: skip
         return Offer(study, original, collection.state.prepared.get(source_uid, 0))
 
-    async def _sign(self, collection: Collection) -> None:
-        """Sign a release of the present offers. Readers get it even if the disk is full."""
-        context, state = self._context, collection.state
-        offers, number = sorted(state.offers.items()), self._next_number(collection)
-        release = Release(
-            collection.id, number, context.clock.wall(), context.config.config.name,
-            tuple(each.study for _, each in offers if not each.withdrawn),
-            tuple(uid for uid, each in offers if each.withdrawn),
-        )  # fmt: skip
-        signed = read_release(sign(release, context.stored_identity.identity, context.roster.mesh))
-        state.issued[signed.digest.hex()] = number
-        collection.use_releases([signed])
-        collection.has_news = True
-        await collection.save()
-        collection.worker.wake()
-
-    def _next_number(self, collection: Collection) -> int:
-        return max(collection.state.issued.values(), default=0) + 1
-
     # ------------------------------------------------------------ withdrawals
 
     async def withdraw(self, collection: Collection, study_uids: Iterable[str]) -> int:
         """Tell the readers to delete these released studies. Returns how many were offered."""
         async with collection.changing:
-            known = collection.state.offers
+            known, number = collection.state.offers, next_number(collection)
             offers = [known[uid] for uid in study_uids if uid in known and not known[uid].withdrawn]
             for offer in offers:
-                offer.withdrawn = self._next_number(collection)
+                offer.withdrawn = number
                 source_uid = offer.original.study_uid if offer.original else ""
                 self._note(collection, "withdrawn", Event.CHANGED, source_uid)
             unsaved = None
             try:
                 if offers:
-                    await self._sign(collection)
+                    await self.signer.sign_withdrawal(collection)
             except MeshError as fault:  # the files go also if the disk is full
                 unsaved = fault
             for offer in offers:
@@ -419,16 +418,15 @@ class Sources:
             for find in (self._changed, self._excluded):
                 ended = await self._context.executor.read(find, collection, offers)
                 await self.withdraw(collection, ended)
+        async with collection.changing:
+            # 0.3.0 could sign nothing more after a release of over 300 studies had failed.
+            number, known = next_number(collection), collection.state.offers
+            if any(e.withdrawn == number and u in collection.offered for u, e in known.items()):
+                await self.signer.sign_withdrawal(collection)
 
     def _changed(self, collection: Collection, offers: dict[str, Offer]) -> list[str]:
-        cohorts, key, archive = self.cohorts, collection.state.key, self._context.archive
-        if key and any(each.original is None for each in offers.values()):
-            for uid in archive.study_uids():
-                offer = offers.get(Pseudonyms(key).uid(uid))
-                if offer and offer.original is None and (now := cohorts.original(uid, key)):
-                    # Nobody knows which erasures are older than the release.
-                    offer.original = replace(now, notes=frozenset())
-        return [u for u, e in offers.items() if e.original and cohorts.has_changed(e.original, key)]
+        new = Originals(self._context, self.cohorts, self._notes)
+        return self._originals.setdefault(collection, new).changed(offers, collection.state.key)
 
     def _excluded(self, collection: Collection, offers: dict[str, Offer]) -> list[str]:
         cohorts = self.cohorts
@@ -466,7 +464,7 @@ class Sources:
             if newer.digest.hex() in state.issued:
                 return
             state.issued[newer.digest.hex()] = newer.release.number
-            number = self._next_number(collection)
+            number = next_number(collection)
             for study in newer.release.offered:
                 offer = state.offers.setdefault(study.study_uid, Offer(study, None))
                 if offer.withdrawn:  # the receipt for `newer` does not confirm that
@@ -474,11 +472,10 @@ class Sources:
                 else:
                     offer.study = study
             for uid in newer.release.withdrawn:
-                nothing = OfferedStudy(uid, Digest(bytes(32)), 0, "")
-                offer = state.offers.setdefault(uid, Offer(nothing, None))
+                offer = state.offers.setdefault(uid, Offer(_placeholder(uid), None))
                 if not offer.withdrawn:
                     offer.withdrawn, offer.is_blocked = newer.release.number, True
             state.decision = "accepted" if state.decision == "waiting" else state.decision
-            await self._sign(collection)
+            await self.signer.sign_release(collection)
         if state.decision == "declined":
             await self.withdraw(collection, list(state.offers))
