@@ -28,6 +28,7 @@ from rich.table import Table
 
 from benchmarks import (
     browsers,
+    collection,
     copies,
     deidentify,
     dicom,
@@ -61,6 +62,7 @@ BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
     "practices": study_list.bench_practices,
     "text": text.bench,
     "deidentify": deidentify.bench,
+    "collection": collection.bench,
     "memory": startup_memory.bench_memory,
     "erasures": erasures.bench,
     "copies": copies.bench,

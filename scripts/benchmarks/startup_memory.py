@@ -164,9 +164,9 @@ def _read_uncached(path: Path) -> float:
     return watch.s
 
 
-def resident_mb(node: NodeProcess) -> float:
-    """The resident memory of a node."""
+def resident_mb(node: NodeProcess, field: str = "VmRSS") -> float:
+    """The resident memory of a node; with `VmHWM`, its peak."""
     for line in Path(f"/proc/{node.pid}/status").read_text(encoding="utf-8").splitlines():
-        if line.startswith("VmRSS:"):
+        if line.startswith(f"{field}:"):
             return int(line.split()[1]) * 1024 / 1e6
     raise Unmeasurable("The node has ended.")

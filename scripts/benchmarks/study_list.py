@@ -60,7 +60,7 @@ def bench(context: BenchmarkContext) -> list[Figure]:
         for number, archive in enumerate(archives):
             fill_index(archive, number * NODE_STUDIES, studies)
         with mesh(folder, CLINICS, partial(_prepare, archives)) as nodes:
-            user = _User(nodes[0])
+            user = User(nodes[0])
             user.ask("/studies", {"sort": "-date"})  # warms up
 
             def rounds(path: str, form: dict[str, str]) -> list[_Listed]:
@@ -120,7 +120,7 @@ def bench_practices(context: BenchmarkContext) -> list[Figure]:
         context.temporary_folder_in_memory("practices") as folder,
         mesh(folder, 2, prepare) as nodes,
     ):
-        user = _User(nodes[0])
+        user = User(nodes[0])
         separate(is_on=True)
         for match in nodes[1].ask("/v1/find", {"scope": "local", "limit": grants})["matches"]:
             keys = [f"{k}={match['attributes'][k]}" for k in ("PatientName", "PatientBirthDate")]
@@ -197,7 +197,7 @@ def _whole(pages: Sequence[_Listed]) -> tuple[float, ...]:
     return tuple(each.whole_ms for each in pages)
 
 
-class _User:
+class User:
     """Sends the requests of a browser."""
 
     def __init__(self, node: NodeProcess) -> None:
@@ -206,9 +206,9 @@ class _User:
             urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor()
         )
         self._opener.addheaders = [("Sec-Fetch-Site", "same-origin")]
-        self._read("/sign-in", {"name": "bench", "password": PASSWORD})
+        self.read("/sign-in", {"name": "bench", "password": PASSWORD})
 
-    def _read(self, path: str, form: dict[str, str] | None = None) -> str:
+    def read(self, path: str, form: dict[str, str] | None = None) -> str:
         body = urlencode(form).encode() if form else None
         with self._opener.open(self._address + path, body, timeout=60) as answer:
             return str(answer.read().decode())
@@ -216,9 +216,9 @@ class _User:
     def ask(self, path: str, form: dict[str, str]) -> _Listed:
         """Send a form, and wait for the studies of all clinics."""
         with Stopwatch() as first:
-            page = self._read(path, form)
+            page = self.read(path, form)
         with Stopwatch() as rest:
-            last = json.loads(self._read(_value(page, 'data-more="')).splitlines()[-1])
+            last = json.loads(self.read(_value(page, 'data-more="')).splitlines()[-1])
         if last["event"] != "found" or '<div class="notice">' in last["state"]:
             raise Unmeasurable(f"The answer to {form} is not complete.")
         after = {"after": _value(last["pager"], 'name="after" value="')}
