@@ -88,6 +88,7 @@ async def place_order(
             if not are_same_at_one_issuer(patient_in(study.record), entry.patient):
                 fault = LocalFault("Another patient has this Study Instance UID.")
                 raise InvalidValue("study_uid", fault)
+    await node.restrictions.resolver.note_ordered(entry.patient.patient_id)
     identifiers = Identifiers(
         order.study_uid or study_uid, order.step_id, order.procedure_id, numbers.placer,
         numbers.filler,

@@ -85,7 +85,8 @@ class CoveredStudies(Component):
             return self._coverage[1]
 
     def _compute(self, now: ObjectionList) -> Coverage:
-        found = self._resolver.of([each.patient for each in now.patients], self._is_released)
+        patients = [each.patient for each in now.patients]
+        found = self._resolver.of(patients, self._is_released, have_objected=True)
         found.notes, lifted = list(self._noted()), now.lifted
         for each in found.notes:
             if each.signed.note.by != self._context.node or each.patient not in lifted:

@@ -2,11 +2,15 @@
 
 A study is a patient's if its Patient ID is the patient's or linked to it, if it had such an ID
 before a correction, or if it has none and staff have confirmed the patient. All Issuers of Patient
-ID that this clinic has ever had count as one.
+ID that this clinic has ever had count as one. For an objection, so do those of its practice
+software: some modalities copy them from the worklist, and others drop them.
 """
 
 from collections.abc import Callable, Collection, Iterator
+from functools import partial
 from itertools import product
+
+import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index.patient_studies import PatientStudy, StudyPatients
@@ -19,7 +23,7 @@ from meshpacs.node.core.init_join import is_default_issuer
 from meshpacs.node.ownership.owners import Ownership
 from meshpacs.node.patients.linked_patients import PatientLinks
 from meshpacs.node.patients.person import patient_in
-from meshpacs.node.restrictions.table import ISSUERS, DecisionTable
+from meshpacs.node.restrictions.table import ISSUERS, PRACTICE_ISSUERS, DecisionTable
 from meshpacs.node.signed_notes.store import NoteStore
 
 
@@ -103,7 +107,7 @@ class PatientStudies(Component):
 
     def state(self) -> object:
         """A value that changes with all that answers depend on, except the index."""
-        return self.ownership_state(), self._links.all()
+        return self.ownership_state(), self._links.all(), self._table.fact(PRACTICE_ISSUERS)
 
     # ------------------------------------------------------------ Patient IDs
 
@@ -130,6 +134,19 @@ class PatientStudies(Component):
         """A Patient ID with its issuer; one of this clinic with each issuer that it has had."""
         own = self._issuers() if self.is_issued_here(patient_id) else ()
         return [replace(patient_id, issuer=e) for e in sorted({patient_id.issuer, *own} - {""})]
+
+    async def note_ordered(self, patient_id: PatientId) -> None:
+        """Remember the issuer of an order durably, unless it is a clinic's."""
+        issuer, clinics = patient_id.issuer, self._context.issuers().values()
+        if issuer not in clinics and not self.is_issued_here(patient_id):
+            note = partial(self._table.set_fact, PRACTICE_ISSUERS, [issuer], add=True)
+            await trio.to_thread.run_sync(note)
+
+    def _practice_spellings(self, patient_id: PatientId) -> list[PatientId]:
+        """A Patient ID of this clinic or its practice software, with each issuer of either."""
+        practice = self._table.fact(PRACTICE_ISSUERS)
+        issuers = sorted((practice | self._issuers()) - {""}) if practice else []
+        return [replace(patient_id, issuer=e) for e in issuers if patient_id.issuer in issuers]
 
     def person(self, patient_id: PatientId) -> list[PatientId]:
         """A Patient ID, and all that are the same person's."""
@@ -158,16 +175,26 @@ class PatientStudies(Component):
     # ------------------------------------------------------------ studies
 
     def of(
-        self, patients: Collection[PatientId], is_released: Callable[[str], bool] = lambda _: False
+        self,
+        patients: Collection[PatientId],
+        is_released: Callable[[str], bool] = lambda _: False,
+        *,
+        have_objected: bool = False,
     ) -> Coverage:
         """The studies of these patients. A Patient ID without an issuer stands for any.
 
         The former Patient IDs of a study do not count if it `is_released`.
         """
         found = Coverage()
+
+        def add_id(patient_id: PatientId, patient: PatientId) -> None:
+            others = self._practice_spellings(patient_id) if have_objected else ()
+            for each in (patient_id, *others):
+                found.add_id(each, patient)
+
         for patient in patients:
             for each in (patient, *(self.spellings(patient) if patient.issuer else ())):
-                found.add_id(each, patient)
+                add_id(each, patient)
         numbers = set(found.ids)
         studies = list(self._studies(numbers))
         # Links have issuers. Another clinic's patient with this Patient ID is somebody else.
@@ -176,7 +203,7 @@ class PatientStudies(Component):
         for patient_id, covering in [(each, found.covering(each)) for each in sorted(linking)]:
             for each, patient in product(self.person(patient_id), covering):
                 if each.number != patient_id.number or each not in self.spellings(patient_id):
-                    found.add_id(each, patient)
+                    add_id(each, patient)
                 for uid in self._links.linked_studies(each):
                     linked = PatientStudy(uid, each, former=False, received=False, origins=())
                     studies.append((linked, self._ownership.owns(uid)))

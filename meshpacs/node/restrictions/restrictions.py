@@ -84,7 +84,11 @@ class Restrictions(Objections):
         secret = await self._gate.withheld(LinkVisitor())
         # Another owner may use another Patient ID. Only UIDs that were no secret are sent.
         known = await self._context.executor.read(
-            lambda: [uid for uid in self.resolver.of([stored]).studies if uid not in secret]
+            lambda: [
+                uid
+                for uid in self.resolver.of([stored], have_objected=True).studies
+                if uid not in secret
+            ]
         )
         await self.add([stored], is_withdrawal=is_withdrawal)
         entries = [each for each in self.entries() if each.patient == stored]

@@ -55,6 +55,9 @@ UNRELEASED = "decisions WHERE about = 'study' AND purpose = 'care' AND allowed =
 ISSUERS = "issuers"
 """The fact with all Issuers of Patient ID that this clinic has had."""
 
+PRACTICE_ISSUERS = "practice issuers"
+"""The fact with the other issuers under which practice software has ordered examinations."""
+
 CONFINED = "confined"
 """The fact with the studies of `confined.py`: each is a UID, a space and its sender's id."""
 

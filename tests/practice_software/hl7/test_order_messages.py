@@ -9,6 +9,9 @@ from meshpacs.dataset.attributes import first_text
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.worklist_day import day_json
 from meshpacs.dicom.scp.worklist_entries import Entry, read_entries, save_entry
+from meshpacs.node.prefetch import prefetcher
+from tests.node.prefetch.test_prefetcher import Clinics
+from tests.node.whole_nodes import uids
 from tests.practice_software.hl7.messages import ANNA, message, order
 from tests.web.page.test_patients import ANNA as STORED
 
@@ -113,3 +116,33 @@ async def test_another_practice_is_asked_only_about_a_patient_who_may_be_named(c
     assert ("1.2" in await priors(clinic.node)) == (decision == "none")
     (patient,) = (each.patient for each in clinic.entries())
     assert bool(await clinic.node.naming.name([patient])) == (decision == "none")
+
+
+@pytest.mark.parametrize("issuer", ["NORD", "PRAXIS"])
+async def test_a_restriction_covers_the_issuers_of_the_clinic_and_of_its_orders(clinic, issuer):
+    restrictions = clinic.node.restrictions
+    await clinic.add_study("1.1")
+    await restrictions.restrict(f"4711^^^{issuer}")
+    await clinic.accept(order())
+    await clinic.add_study("1.2", person=STORED | {"IssuerOfPatientID": "PRAXIS"})
+    await clinic.add_study("1.3", person=STORED | {"IssuerOfPatientID": "OF-A-CD"})
+    assert (await restrictions.coverage()).studies.keys() == {"1.1", "1.2"}
+    await restrictions.lift(f"4711^^^{issuer}")
+    assert not (await restrictions.coverage()).studies
+
+
+@pytest.mark.expensive
+async def test_an_order_is_no_consent_and_is_prefetched_once_there_is_one(clinic, monkeypatch):
+    monkeypatch.setattr(prefetcher, "LOW_DISK_BYTES", 0)
+    sued = await clinic.mesh.member("Sued", clinic.local, issuer="SUED")
+    await clinic.add_study("1.1", person=STORED | {"IssuerOfPatientID": "PRAXIS"}, at=sued)
+    await clinic.add_study("1.2")
+    both = Clinics(clinic.local, sued)
+    async with both.prefetching(**{"readers.consent": "opt-in"}):
+        await clinic.accept(order(obr={27: ""}))
+        assert not await both.priors()
+        assert await clinic.node.consents.all() == []
+        assert uids(await sued.find()) == ["1.1"]
+        await clinic.node.consents.give("4711^^^PRAXIS")
+        await both.settled()
+    assert await both.here() == ["1.1", "1.2"]
