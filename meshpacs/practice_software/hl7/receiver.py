@@ -86,6 +86,11 @@ class Receiver:
         charset = self._node.context.config.config.hl7_charset
         return _acknowledgement(message.first("MSH"), refusal, charset)
 
+    async def refused_reports(self) -> list[RefusedMessage]:
+        """The waiting ORU and MDM messages, with one that is just being refused."""
+        async with self._one:
+            return [e for e in await self._store.refused() if e.kind.startswith(("ORU", "MDM"))]
+
     async def _retry(self, refused: RefusedMessage, data: bytes) -> None:
         async with self._one:
             await self._apply_once(await self._parse(data), refused.received_s)

@@ -154,7 +154,7 @@ async def _study_of(node: NodeService, pid: Segment, part: Message) -> str:
     keys = await _study_keys(node, part)
     place, fault = (
         keys[0][1].place,
-        LocalFault("This clinic has no such study.", "Try again when its images have arrived."),
+        LocalFault("This clinic has no such study.", "The report waits for its images."),
     )
     for tag, key in keys:
         found = await own_studies_with(node, tag, key.text)

@@ -22,6 +22,7 @@ from meshpacs.dicom.tcp_transport import TcpTransport
 from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
 from meshpacs.dicom.tls_transport import TlsTransport
 from meshpacs.node.service import NodeService
+from meshpacs.practice_software.hl7.early_reports import EarlyReports
 from meshpacs.practice_software.hl7.mllp import START, FrameReader, framed
 from meshpacs.practice_software.hl7.receiver import Receiver
 
@@ -69,6 +70,8 @@ class Hl7Server:
                     accept = partial(self._limiter.accept, connections=nursery)
                     await nursery.start(accept, listeners, serve)
                     bound[name] = [write_address(*e.socket.getsockname()[:2]) for e in listeners]
+            early = EarlyReports(self._node, self._receiver)
+            await nursery.start(self._node.context.workers.run, early.worker)
             task_status.started(bound)
             await stop.wait()
             nursery.cancel_scope.cancel()

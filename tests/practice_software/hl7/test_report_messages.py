@@ -4,17 +4,27 @@ from base64 import encodebytes
 
 import pytest
 
+from meshpacs.practice_software.hl7.early_reports import EarlyReports
 from tests.practice_software.hl7.messages import ANNA, message, order, result, segment
 from tests.web.page.test_patients import BELA
 
 PDF = encodebytes(b"%PDF-1.4\n" + b" " * 2000 + b"\n%%EOF\n").decode()
 
 
-async def test_a_text_waits_for_its_images_and_is_stored_once(clinic):
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_text_waits_for_its_images_and_is_stored_once(clinic, nursery, restarts):
+    worker = EarlyReports(clinic.node, clinic.receiver).worker
+    if not restarts:
+        await nursery.start(worker.run)
+        await worker.catch_up()
+    assert await clinic.send(result(obr={18: "A2"})) == "AE OBR-18"
     lines = r"OBX|1|FT|^Findings||a\F\b <i>\.br\Müller & Co~end", "OBX|2|NM|^Size||4|mm"
     assert await clinic.send(result(*lines)) == "AE OBR-18"
     await clinic.add_study()
-    await clinic.store.retry((await clinic.store.refused())[0].name)
+    if restarts:
+        await nursery.start(worker.run)
+    await worker.catch_up()
+    assert len(await clinic.node.reports.stored("1.1")) == await clinic.store.count_waiting() == 1
     await clinic.accept(result(*lines))
     (report,) = await clinic.node.reports.stored("1.1")
     assert report.text == "Findings:\na|b <i>\nMüller & Co\nend\n\nSize:\n4 mm"
