@@ -16,7 +16,7 @@ MOST_CHARACTERS = 200
 """Characters of an identifier or name that are read. Longer ones are too long for DICOM anyway."""
 
 MOST_IDS = 20
-"""IDs of one patient that are read."""
+"""IDs or names of one patient that are read."""
 
 OF_PID = {"patient_id": 3, "issuer": 3, "patient_name": 5, "birth_date": 7, "sex": 8}
 """The field of PID for each field of a worklist entry."""
@@ -91,7 +91,7 @@ def patient_of(segment: Segment, own_issuer: str) -> StudyPatient:
     """The patient of a PID, or the former one of an MRG.
 
     Of several IDs, the one of this clinic's issuer counts, then a medical record number or
-    internal ID (HL7 table 0203), then the first.
+    internal ID (HL7 table 0203), then one without a type, then the first.
     """
     is_pid = segment.name == "PID"
     ids = []
@@ -102,7 +102,7 @@ def patient_of(segment: Segment, own_issuer: str) -> StudyPatient:
                 for part in ((1, 1), (4, 1), (4, 2), (5, 1))
             )
             issuer = name or universal
-            rank = not (issuer and issuer == own_issuer), kind not in ("", "MR", "PI")
+            rank = not (issuer and issuer == own_issuer), kind not in ("MR", "PI"), bool(kind)
             ids += [(rank, number, issuer)] if number else []
     _, number, issuer = min(ids, key=lambda each: each[0], default=((), "", ""))
     born = at(segment, 7).text if is_pid else ""
@@ -129,8 +129,14 @@ def patient_values(pid: Segment, own_issuer: str) -> dict[str, Found]:
 
 
 def name_in(segment: Segment, field: int, start: int = 2) -> Found:
-    """A DICOM name from five components. Those of a doctor (XCN) follow an ID."""
-    name = dicom_name(at(segment, field, start + n).text for n in range(5))
+    """A DICOM name from five components. Those of a doctor (XCN) follow an ID.
+
+    Of a patient's names the legal one counts, as a maiden name or an alias may come first.
+    """
+    legal = (n for n in range(1, MOST_IDS + 1) if segment.text(field, 7, repetition=n) == "L")
+    chosen = next(legal, 1) if start == 1 else 1
+    parts = (segment.text(field, start + n, repetition=chosen) for n in range(5))
+    name = dicom_name(each[:MOST_CHARACTERS] for each in parts)
     return Found(name, segment.at(field))
 
 

@@ -54,6 +54,8 @@ class _Request(Frozen):
     study: Found
     procedure_id: str = ""
     step_id: str = ""
+    only_changes: bool = False
+    """Whether it does not say that the examination is to be done."""
 
 
 async def apply_orders(node: NodeService, message: Message, received_s: float | None) -> None:
@@ -68,6 +70,8 @@ async def apply_orders(node: NodeService, message: Message, received_s: float | 
         places |= {"date": request.start.place, "study_uid": request.study.place}
         with fields.located(request.place, Code.UNKNOWN_KEY_IDENTIFIER, places):
             known = await orders.known_orders(node, source, request.numbers, named, received_s)
+            if request.only_changes and known and all(each.cancelled for each in known):
+                raise LocalFault("This order was cancelled.", "Place it again with ORC-1 NW.")
             name = known[0].name if known else ""
             order = None if request.cancels else await _order(node, message, request, name)
         checked.append((request, places, order))
@@ -90,7 +94,9 @@ async def _order(node: NodeService, message: Message, request: _Request, name: s
     values |= {key: found.text for key, found in sent.items() if found.text}
     if start := fields.moment_of(request.start):
         values |= {"date": f"{start:%Y%m%d}", "time": f"{start:%H%M}"}
-    values["modality"] = values["modality"] or node.context.config.config.hl7_modality
+    usual = node.context.config.config.hl7_modality
+    if not values["modality"] or (usual and codes_of(usual)[0] in codes_of(values["modality"])):
+        values["modality"] = usual  # XR can mean CR or DX
     if not values["modality"]:
         fault = LocalFault("The modality is missing.", "Send it, or set hl7.modality.")
         raise Refusal(sent["modality"].place, Code.REQUIRED_FIELD_MISSING, fault)
@@ -132,7 +138,8 @@ def _orders(message: Message) -> Iterator[_Request]:
         cancels = control in CANCELLING or orc.text(5) in ("CA", "DC")
         if control not in (known := (*PLACING, *CANCELLING, "SC")):
             raise fields.unsupported(at(orc, 1), ", ".join(known))
-        if cancels or control != "SC":  # other states of an order come from MPPS
+        is_due = orc.text(5) == "SC" or (control != "SC" and orc.text(5) != "CM")
+        if cancels or is_due:  # the progress of an examination comes from MPPS
             for part in group.groups("OBR") or [group]:
                 for ipc in part.all("IPC") or [Segment("IPC")]:
                     yield _examination(message.first("PV1"), group, part, ipc, cancels=cancels)
@@ -159,15 +166,16 @@ def _examination(
     values = {
         "accession": accession,
         "modality": Found(code, modality.place),
-        "station": at(ipc, 9),
+        "station": Found(ipc.text(9) if len(ipc.text(9)) <= 16 else "", ipc.at(9)),
         "description": first_of(at(obr, 4, 2), at(obr, 44, 2), at(obr, 4, 5), at(obr, 4)),
         "referrer": first_of(name_in(pv1, 8), name_in(obr, 16), name_in(orc, 12)),
     }
     study, namespace = fields.study_in(part, ipc), first_of(at(orc, 2, 2), at(obr, 2, 2))
     details = {"service": at(obr, 4).text, "placer_namespace": namespace.text}
     return _Request(
-        cancels, numbers, orc.at(2), start, values, details, study, procedure_id, step_id
-    )
+        cancels, numbers, orc.at(2), start, values, details, study, procedure_id, step_id,
+        only_changes=not cancels and orc.text(1) in ("XO", "XX") and orc.text(5) != "SC",
+    )  # fmt: skip
 
 
 def _appointments(message: Message) -> Iterator[_Request]:

@@ -48,6 +48,9 @@ REJECTED = (
 )  # fmt: skip
 """The conditions that are answered with AR. AE means an error in the content."""
 
+ON_SUCCESS = ("AL", "SU")
+"""The values of MSH-15 and MSH-16 that ask for a positive acknowledgement (HL7 table 0155)."""
+
 CUT = END
 """Ends the stored beginning of a message that was too large. No whole message has this byte."""
 
@@ -154,21 +157,25 @@ def _check_structure(message: Message) -> None:
 
 
 def _acknowledgement(header: Segment, refusal: Refusal | None, default_charset: str) -> bytes:
-    """An ACK of the original mode, in the version and character set of the message."""
+    """The one ACK of a message, in its version and character set.
+
+    It is a commit acknowledgement if the sender asks for that, and expects no other after success.
+    """
+    mode = "C" if header.text(15) in ON_SUCCESS and header.text(16) not in ON_SUCCESS else "A"
     version = header.text(12) if VERSIONS.fullmatch(header.text(12)) else "2.5.1"
     charset, control_id = header.text(18) or default_charset, at(header, 10).text
     try:
         codec_of(charset)
     except LocalFault:
         charset = UTF_8
-    segments: list[codec.Fields] = [("MSA", {1: "AA", 2: control_id})]
+    segments: list[codec.Fields] = [("MSA", {1: f"{mode}A", 2: control_id})]
     if refusal:
         place, code, text = refusal.place, refusal.code, str(refusal)
         location = place.segment, str(place.sequence), str(place.field or "")
         condition = str(code), code.name.replace("_", " ").capitalize(), "HL70357"
         error: dict[int, codec.Value] = {2: location, 3: condition, 4: "E", 8: text[:250]}
         segments = [
-            ("MSA", {1: "AR" if code in REJECTED else "AE", 2: control_id, 3: text[:80]}),
+            ("MSA", {1: mode + ("R" if code in REJECTED else "E"), 2: control_id, 3: text[:80]}),
             ("ERR", error if version >= "2.5" else {1: (*location, condition)}),
         ]
     names = {n: [at(header, n, part).text for part in (1, 2, 3)] for n in (3, 4, 5, 6)}

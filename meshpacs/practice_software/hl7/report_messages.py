@@ -4,7 +4,7 @@ The message must name the study and its patient. A report is never assigned by t
 """
 
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 
 from meshpacs.common import limits
@@ -36,6 +36,9 @@ STATES = {
 """By the status of a result or document (HL7 tables 0123 and 0271)."""
 
 TEXTS, CODES = ("TX", "FT", "ST", ""), ("CE", "CWE", "CNE")
+
+PDF_STARTS = ("JVBERi0", "255044462")
+"""`%PDF-` in Base64 and in hexadecimal digits."""
 
 NO_SPACES = str.maketrans("", "", " \t\r\n")
 
@@ -95,16 +98,13 @@ def _results(patient: Message) -> Iterator[Message]:
 
 def _contents(part: Message) -> list[tuple[Place, str | bytes]]:
     """The PDF documents of a report, and its text."""
-    contents: list[tuple[Place, str | bytes]] = []
     lines: list[str] = []
     heading, observed = "", [each for each in part.all("OBX") if _is_content(each)]
-    has_sections = len({each.text(3, 2) for each in observed if each.text(2) != "ED"}) > 1
+    contents: list[tuple[Place, str | bytes]] = [*_pdfs(e for e in observed if e.text(2) == "ED")]
+    observed = [each for each in observed if each.text(2) != "ED"]
+    has_sections = len({each.text(3, 2) for each in observed}) > 1
     for obx in observed:
-        if (kind := obx.text(2)) == "ED":
-            if len(contents) >= limits.MAX_HL7_GROUPS:
-                raise fields.too_many(obx.at(), limits.MAX_HL7_GROUPS)
-            contents.append((obx.at(5), _pdf(obx)))
-            continue
+        kind = obx.text(2)
         if (has_sections or kind not in TEXTS) and heading != (heading := obx.text(3, 2)):
             lines += ["", heading and f"{heading}:"]
         values = obx.repetitions(5) or [""]
@@ -128,12 +128,27 @@ def _is_content(obx: Segment) -> bool:
     return not is_uid and obx.text(2) not in ("RP", "HD") and obx.text(11) not in ("D", "W")
 
 
-def _pdf(obx: Segment) -> bytes:
-    encoded = obx.syntax.unescaped(obx.raw(5, 5) or obx.raw(5, 4) or obx.raw(5))
-    encoded = encoded.translate(NO_SPACES)
+def _pdfs(observed: Iterable[Segment]) -> Iterator[tuple[Place, bytes]]:
+    """The documents in these OBX. Senders spread one over several, as OBX-5 may have only 64 K."""
+    documents: list[tuple[Segment, list[str]]] = []
+    for obx in observed:
+        piece = obx.syntax.unescaped(obx.raw(5, 5) or obx.raw(5, 4) or obx.raw(5))
+        piece = piece.translate(NO_SPACES)
+        kinds = {(e.text(3), e.text(5, 3)) for e in (obx, documents[-1][0])} if documents else ()
+        if len(kinds) != 1 or piece.startswith(PDF_STARTS):
+            if len(documents) >= limits.MAX_HL7_GROUPS:
+                raise fields.too_many(obx.at(), limits.MAX_HL7_GROUPS)
+            documents.append((obx, []))
+        documents[-1][1].append(piece)
+    return ((obx.at(5), _pdf(obx, pieces)) for obx, pieces in documents)
+
+
+def _pdf(obx: Segment, pieces: list[str]) -> bytes:
+    is_hex = obx.text(5, 4).casefold() == "hex"
+    if any(len(each) % 4 for each in pieces):  # otherwise each may have its own padding
+        pieces = ["".join(pieces)]
     try:
-        is_hex = obx.text(5, 4).casefold() == "hex"
-        data = bytes.fromhex(encoded) if is_hex else b64decode(encoded, validate=True)
+        data = b"".join(bytes.fromhex(e) if is_hex else b64decode(e, validate=True) for e in pieces)
     except ValueError:
         data = b""
     if b"%PDF-" not in data[:1024] or b"%%EOF" not in data[-2048:]:

@@ -146,3 +146,21 @@ async def test_an_order_is_no_consent_and_is_prefetched_once_there_is_one(clinic
         await clinic.node.consents.give("4711^^^PRAXIS")
         await both.settled()
     assert await both.here() == ["1.1", "1.2"]
+
+
+async def test_only_an_examination_that_is_to_be_done_gets_an_entry(clinic):
+    def with_status(code, status):
+        return message("ORM^O01", ANNA, f"ORC|{code}|P1|||{status}", "OBR||||^CT head")
+
+    await clinic.accept(with_status("XO", "CM"), order(), order("CA"), with_status("XO", "CA"))
+    assert (await clinic.send(order("XO")), clinic.entries()) == ("AE ORC-2", [])
+    await clinic.accept(with_status("SC", "SC"))
+    assert [each.description for each in clinic.entries()] == ["CT head"]
+
+
+async def test_of_several_values_the_entry_gets_the_one_that_a_modality_needs(clinic):
+    await clinic.node.change_settings({"hl7.modality": "DX"})
+    pid = "PID|||X9^^^KV~4711^^^PRAXIS^PI||Alt^Anna^^^^^M~Muster^Anna^^^^^L"
+    await clinic.accept(order("NW", "P1", "IPC|||||XR||||The room on the left", pid=pid))
+    found = [(e.patient_id, e.patient_name, e.modality, e.station) for e in clinic.entries()]
+    assert found == [("4711", "Muster^Anna", "DX", "")]

@@ -52,6 +52,14 @@ async def test_the_error_segment_is_that_of_the_version(clinic):
     assert (new.first("ERR").repetitions(2), new.first("MSA").text(2)) == (["ORC^1^1"], "7")
 
 
+async def test_a_sender_that_asks_only_for_a_commit_acknowledgement_gets_one(clinic):
+    for modes, code, expected in (
+        ("AL|NE", "NW", "CA"), ("AL|NE", "ZZ", "CE ORC-1"), ("AL|AL", "NW", "AA"),
+        ("NE|AL", "NW", "AA"),
+    ):  # fmt: skip
+        assert await clinic.send(order(code).replace("2.5.1||||", f"2.5.1|||{modes}")) == expected
+
+
 async def test_old_messages_that_come_again_change_nothing(clinic):
     placed = order()
     await clinic.accept(placed, order("XO", obr={4: "^Hip"}), placed)

@@ -69,3 +69,12 @@ async def test_messages_apply_to_no_study_of_another_clinic_and_to_no_erased_one
     assert await clinic.send(result()) == "AE OBR-18"
     await clinic.accept(message("ADT^A08", ANNA.replace("Muster", "Neu")))
     assert await clinic.store.proposals() == []
+
+
+async def test_a_pdf_may_be_spread_over_several_observations(clinic):
+    await clinic.add_study()
+    padded = [encodebytes(each).decode() for each in (b"%PDF-1.5\n ", b"\n%%EOF\n")]
+    pieces = [f"OBX||ED|||^AP^PDF^Base64^{each}" for each in (PDF[:99], PDF[99:], *padded)]
+    assert await clinic.send(result(*pieces[:3])) == "AE OBX[3]-5"
+    await clinic.accept(result(*pieces))
+    assert [each.is_pdf for each in await clinic.node.reports.stored("1.1")] == [True, True]
