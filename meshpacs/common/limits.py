@@ -366,11 +366,13 @@ MAX_GDT_FILES = 200
 """GDT files that are read at once, and workstations whose requests to show wait."""
 MAX_RESULT_REASON_CHARACTERS = 300
 """The part that is kept of a receiver's reason for refusing a result."""
-MAX_HL7_MESSAGE_BYTES = 16 * MIB
-"""One HL7 message, which is enough for a PDF of 11 MiB."""
+MAX_HL7_MESSAGE_BYTES = 8 * MIB
+"""One HL7 message, which is enough for a PDF of 5.5 MiB. It is in memory up to eight times."""
+MAX_HL7_TEXT_BYTES = MIB
+"""One HL7 message without its documents. Only one larger message is received at a time."""
 MAX_HL7_DELIMITERS = 50_000
 """Delimiters in one HL7 message: each costs the parser an object. An order has 300."""
-MAX_HL7_LINES = 300_000
+MAX_HL7_LINES = 150_000
 """Lines in one HL7 message. Base64 may be wrapped after 64 characters."""
 MAX_HL7_GROUPS = 100
 """Patients, orders, examinations or documents in one HL7 message."""

@@ -2,10 +2,13 @@
 
 The library `hl7` parses their structure. Its escaping is not used: it logs the text of fields,
 reads hexadecimal data as ISO 8859-1 in any message, and expands repeat counts without a limit.
+
+A message is parsed as *narrow* text, which has a character for each byte of its UTF-8. Otherwise
+one emoji would make Python use four bytes for each character of an embedded document.
 """
 
 import re
-from codecs import BOM_UTF8
+from codecs import BOM_UTF8, iterdecode
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -76,12 +79,23 @@ class Refusal(LocalFault):
         self.place, self.code = place, code
 
 
+def _narrow(data: bytes, codec: str) -> str:
+    """Decode in pieces, into narrow text. Raises `UnicodeDecodeError`."""
+    pieces = (data[at : at + limits.MIB] for at in range(0, len(data), limits.MIB))
+    return "".join(each.encode().decode("latin-1") for each in iterdecode(pieces, codec))
+
+
+def _wide(narrow: str) -> str:
+    """The real text, without a last character that was cut."""
+    return narrow.encode("latin-1").decode(errors="ignore")
+
+
 class _Syntax(Frozen):
     delimiters: str = DELIMITERS
     codec: str = "utf-8"
 
     def unescaped(self, text: str) -> str:
-        """Resolve escape sequences. Unknown ones stay, as some senders escape no backslash."""
+        """Resolve escapes in narrow text. Unknown ones stay: some senders escape no backslash."""
         if self.delimiters[3] not in text:
             return text
         mark = re.escape(self.delimiters[3])
@@ -94,8 +108,8 @@ class _Syntax(Frozen):
         if (name := found[1]) is None:
             data = bytes.fromhex(found[0].replace(self.delimiters[3], "").replace("X", ""))
             with suppress(UnicodeDecodeError):
-                return data.decode(self.codec)
-            return data.decode("latin-1")
+                return _narrow(data, self.codec)
+            return _narrow(data, "latin-1")
         if name in ESCAPES:
             return self.delimiters[ESCAPES.index(name)]
         return {".br": "\n", ".sp": "\n", ".ce": "\n", ".sk": " "}.get(name[:3], "")
@@ -116,6 +130,7 @@ class Segment(Frozen):
         return Place(self.name, field, self.sequence)
 
     def raw(self, field: int, component: int = 1, sub: int = 1, repetition: int = 1) -> str:
+        """A value as narrow text, with its escape sequences."""
         part: Any = self.fields
         for index in (field, repetition - 1, component - 1, sub - 1):
             parts = [part] if isinstance(part, str) else part
@@ -125,12 +140,12 @@ class Segment(Frozen):
     def text(self, field: int, component: int = 1, sub: int = 1, *, repetition: int = 1) -> str:
         """A short value. It is cut, so that reading a huge one many times takes no time."""
         raw = self.raw(field, component, sub, repetition)[:SHORT_CHARACTERS]
-        return "" if raw == NULL else self.syntax.unescaped(raw).strip()
+        return "" if raw == NULL else _wide(self.syntax.unescaped(raw)).strip()
 
     def repetitions(self, field: int) -> list[str]:
         """Each repetition as one text, since senders leave `^` and `&` in reports unescaped."""
         found = map(str, self.fields[field]) if field < len(self.fields) else ()
-        return ["" if each == NULL else self.syntax.unescaped(each) for each in found]
+        return ["" if each == NULL else _wide(self.syntax.unescaped(each)) for each in found]
 
     def is_null(self, field: int) -> bool:
         return self.raw(field) == NULL
@@ -168,9 +183,9 @@ def parse(data: bytes, default_charset: str = "") -> Message:
         raise Refusal(Place("MSH", 18), Code.TABLE_VALUE_NOT_FOUND, fault) from fault
     if not charset or (codec == "cp1252" and not data.isascii()):
         with suppress(UnicodeDecodeError):  # real text in ISO 8859-1 is no valid UTF-8
-            return _parsed(data.decode(), "utf-8")
+            return _parsed(data, "utf-8")
     try:
-        return _parsed(data.decode(codec), codec)
+        return _parsed(data, codec)
     except UnicodeDecodeError as error:
         wrong = LocalFault(
             "The message is not in the character set {charset}.",
@@ -182,10 +197,18 @@ def parse(data: bytes, default_charset: str = "") -> Message:
 def parse_header(data: bytes) -> Segment:
     """The MSH segment, also of a message whose rest is unreadable. Raises as `parse` does."""
     line, *_ = data[:4096].removeprefix(BOM_UTF8).lstrip().splitlines() or [b""]
-    return _parsed(line.decode("latin-1"), "latin-1").first("MSH")
+    return _parsed(line, "latin-1").first("MSH")
 
 
-def _parsed(text: str, codec: str) -> Message:
+def too_much_text(place: Place) -> Refusal:
+    fault = LocalFault("The message has too much text.", "Send documents as ED, in Base64.")
+    return Refusal(place, Code.DATA_TYPE_ERROR, fault)
+
+
+def _parsed(data: bytes, codec: str) -> Message:
+    if len(data.translate(None, bytes(range(128)))) > limits.MAX_HL7_TEXT_BYTES:
+        raise too_much_text(Place("MSH"))
+    text = _narrow(data, codec)
     marks = text[3:8]
     if not text.startswith("MSH"):
         fault = LocalFault("The message does not begin with MSH.", "Send single HL7 v2 messages.")
@@ -195,17 +218,18 @@ def _parsed(text: str, codec: str) -> Message:
         raise Refusal(Place("MSH", 2), Code.DATA_TYPE_ERROR, fault)
     # A line end is text unless a segment follows: senders wrap reports and Base64.
     end = rf"\n(?=[A-Z][A-Z0-9]{{2}}{re.escape(marks[0])}|(?:{BARE})(?:\n|$))"
-    text = re.sub("\r\n?", "\n", text) if text.count("\r") <= limits.MAX_HL7_LINES else text
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
     if (
         sum(map(text.count, marks)) > limits.MAX_HL7_DELIMITERS
-        or sum(map(text.count, "\r\n")) > limits.MAX_HL7_LINES
+        or text.count("\n") > limits.MAX_HL7_LINES
     ):
         fault = LocalFault("The message has too many fields or lines.")
         raise Refusal(Place("MSH"), Code.DATA_TYPE_ERROR, fault)
-    lines = [line.rstrip("\n") for line in re.split(end, text)]
+    # A last segment keeps the library from stripping bytes of UTF-8 that it takes for spaces.
+    text = "\r".join([*(line.rstrip("\n") for line in re.split(end, text)), "END"])
     syntax, counts, segments = _Syntax(marks, codec), dict[str, int](), []
-    for line, fields in zip(lines, hl7.parse("\r".join(lines)), strict=True):
-        name = line[:3]
+    for fields in [*hl7.parse(text)][:-1]:
+        name = str(fields[0])[:3]
         counts[name] = counts.get(name, 0) + 1
         segments.append(Segment(name, counts[name], fields, syntax))
     return Message(segments)

@@ -27,6 +27,11 @@ class FrameReader:
         self._is_whole = True
         self.in_frame = False
 
+    @property
+    def size(self) -> int:
+        """The bytes that are held of an unfinished frame."""
+        return len(self._data)
+
     def feed(self, chunk: bytes) -> list[Frame]:
         """The frames that end in this chunk."""
         *ended, rest = chunk.split(END)

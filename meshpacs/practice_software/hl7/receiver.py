@@ -78,7 +78,8 @@ class Receiver:
                 if await self._store.is_refused(name := name_for(data)):
                     await self._store.remove([name])
             except Refusal as error:
-                refusal = error
+                # The traceback would keep the message in memory, in a reference cycle.
+                refusal = error.with_traceback(None)
             except Exception as error:  # noqa: BLE001 - a full disk, say; the sender must know
                 log_fault("hl7", fault := fault_of(error), "hl7_message_failed")
                 refusal = Refusal(Place("MSH"), Code.APPLICATION_INTERNAL_ERROR, fault)
@@ -151,7 +152,11 @@ def _check_structure(message: Message) -> None:
     most = dict.fromkeys(("PID", "ORC", "OBR", "IPC", "AIS"), limits.MAX_HL7_GROUPS)
     most |= {"MSH": 1, "SCH": 1, "OBX": limits.MAX_HL7_OBSERVATIONS}
     most |= {} if header.text(9) in ("ADT", "ORU") else {"PID": 1}
+    text_bytes = 0
     for each in message.segments:
+        text_bytes += 0 if (each.name, each.text(2)) == ("OBX", "ED") else len(str(each.fields))
+        if text_bytes > limits.MAX_HL7_TEXT_BYTES:
+            raise codec.too_much_text(each.at())
         if each.sequence > most.get(each.name, each.sequence):
             raise fields.too_many(each.at(), most[each.name])
 

@@ -3,8 +3,9 @@
 Senders keep a connection open for days, so an idle one is closed only when there are too many.
 """
 
+from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from ipaddress import ip_address, ip_network
 from math import inf
@@ -46,6 +47,8 @@ class Hl7Server:
         self._node, self._credentials = node, credentials
         self._receiver = Receiver(node)
         self._limiter = ConnectionLimiter(limits.MAX_HL7_CONNECTIONS, limits.MAX_HL7_CONNECTIONS)
+        self._large = trio.Lock()
+        """Held while a large message is in memory. TCP makes the senders of others wait."""
         self._failures = RepeatFilter()
 
     async def serve(
@@ -113,21 +116,30 @@ class Hl7Server:
         self, transport: TcpTransport, host: str, note_use: Callable[[], None]
     ) -> None:
         reader, buffer, is_mllp = FrameReader(), memoryview(bytearray(64 * 1024)), False
-        with trio.CancelScope() as silence:
+        is_large = False
+        with trio.CancelScope() as silence, ExitStack() as turn:
             while (size := await transport.recv_into(buffer)) and self._admits(host):
                 chunk = bytes(buffer[:size])
                 if not is_mllp and (begin := chunk.lstrip(b"\0\r\n ")):
                     if not begin.startswith(START):  # nor may a web page post a frame here
                         raise PeerFault("It sends no MLLP frames, or TLS to the port without TLS.")
                     is_mllp = True
-                for frame in reader.feed(chunk):
+                frames = deque(reader.feed(chunk))
+                while frames:  # emptied, so that an idle connection holds no message
                     silence.deadline = inf
                     note_use()
                     self._node.hl7_senders.note("", host)
-                    answer = await self._receiver.answer(frame, host)
+                    answer = await self._receiver.answer(frames.popleft(), host)
                     unsent = memoryview(framed(answer) if answer else b"")
                     silence.relative_deadline = SILENCE_S
                     while unsent:
                         unsent = unsent[await transport.send(unsent) :]
+                was_large, is_large = is_large, reader.size > limits.MAX_HL7_TEXT_BYTES
+                if not is_large:
+                    turn.close()
+                elif not was_large:
+                    silence.deadline = inf
+                    await self._large.acquire()
+                    turn.callback(self._large.release)
                 silence.relative_deadline = SILENCE_S if reader.in_frame else inf
                 await trio.lowlevel.checkpoint()

@@ -1,5 +1,6 @@
 """Each message has its effect once, or is refused with its reason, and waits."""
 
+import tracemalloc
 from random import Random
 
 import pytest
@@ -26,6 +27,8 @@ async def test_a_refusal_names_its_field_and_waits_once_without_a_patient_in_the
         order() + order(): "AE MSH[2]",
         order() + "|" * limits.MAX_HL7_DELIMITERS: "AE MSH",
         result(*["OBX|"] * (limits.MAX_HL7_OBSERVATIONS + 1)): "AE OBX[2001]",
+        result("OBX|1|TX|||" + "x" * limits.MAX_HL7_TEXT_BYTES): "AE OBX",
+        result("OBX|1|ED|||" + "ü" * limits.MAX_HL7_TEXT_BYTES): "AE MSH",
         order("ZZ"): "AE ORC-1",
         order("NW", ""): "AE ORC-2",
         order("CA"): "AE ORC-2",
@@ -107,7 +110,24 @@ async def test_a_retry_keeps_the_order_of_messages_and_undoes_no_later_one(clini
 async def test_the_beginning_of_a_message_that_is_too_large_is_never_applied(clinic):
     sent = order("NW", "P1", "NTE|||" + "x" * limits.MAX_HL7_MESSAGE_BYTES, control="7")
     assert (await clinic.ack(sent)).first("MSA").text(2) == "7"
-    assert "larger than 16 MiB" in (await retry_all(clinic)).reasons[0]
+    assert "larger than 8 MiB" in (await retry_all(clinic)).reasons[0]
+
+
+async def test_a_wide_character_does_not_multiply_the_memory_for_a_document(clinic):
+    sent = result("OBX|1|ED|||^^PDF^Base64^😀" + "A" * 4 * limits.MIB).encode()
+    tracemalloc.start()
+    try:
+        assert await clinic.send(sent) == "AE OBX-5"
+        held, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 8 * len(sent)
+    assert held < 2 * len(sent)
+
+
+async def test_a_message_may_end_in_a_byte_that_looks_like_a_space(clinic):
+    await clinic.accept(message("ORM^O01", ANNA, "ORC|NW|1", "OBR||||^CT estremità"))
+    assert clinic.entries()[0].description == "CT estremità"
 
 
 async def test_waiting_messages_are_limited_and_expire(clinic, monkeypatch):

@@ -4,12 +4,14 @@ import socket
 import ssl
 import subprocess
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
 
 from meshpacs.common.addresses import parse_address
+from meshpacs.common.limits import MAX_HL7_TEXT_BYTES
 from meshpacs.dicom.tls_key_store import create_credentials, read_credentials
 from meshpacs.node.core.home import Home
 from meshpacs.practice_software.hl7.server import Hl7Server
@@ -57,6 +59,20 @@ async def test_a_host_is_refused_until_an_administrator_approves_it(tmp_path):
         assert "MSA|AA" in await send(bound["hl7"])
         assert await send(bound["hl7"], first=b"POST / HTTP/1.1\r\n\r\n") == ""
         assert b"no MLLP frames" in (await person.get("/settings/practice/senders")).body
+
+
+async def test_large_messages_take_turns_also_after_one_that_broke_off(tmp_path):
+    large = order("NW", "P1", "OBX|1|ED|||" + "A" * 2 * MAX_HL7_TEXT_BYTES)
+
+    def work(address):
+        connect = partial(socket.create_connection, parse_address(address), 30)
+        with connect() as broken:
+            broken.sendall(b"\x0b" + large.encode())
+        with connect() as first, connect() as second:
+            return ["MSA|AA" in exchange(each, large) for each in (first, second, first)]
+
+    async with serving(tmp_path, hl7_listen=ANY_PORT, hl7_hosts=("127.0.0.1",)) as (_, bound):
+        assert await trio.to_thread.run_sync(work, bound["hl7"][0]) == [True] * 3
 
 
 async def test_the_port_for_tls_takes_only_tls(tmp_path):
