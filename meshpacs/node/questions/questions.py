@@ -124,7 +124,10 @@ class Questions(Component):
             )
         person, *others = [await self._patients.person_of(uid) for uid in uids]
         if not all(person.has(each.study) for each in others):
-            raise LocalFault("These are studies of several patients.", "Ask about each separately.")
+            raise LocalFault(
+                "These are studies of several patients.",
+                "Ask about each separately, or first confirm that they are the same patient.",
+            )
         unique = context.node, peer, uids, content, urgent, key or secrets.token_hex()
         question_id = hashlib.sha256(repr(unique).encode()).digest()[:ID_BYTES]
         now_s, user = context.clock.wall_s(), _user()
