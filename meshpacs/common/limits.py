@@ -369,7 +369,7 @@ MAX_RESULT_REASON_CHARACTERS = 300
 MAX_HL7_MESSAGE_BYTES = 8 * MIB
 """One HL7 message, which is enough for a PDF of 5.5 MiB. It is in memory up to eight times."""
 MAX_HL7_TEXT_BYTES = MIB
-"""One HL7 message without its documents. Only one larger message is received at a time."""
+"""One HL7 message without its documents."""
 MAX_HL7_DELIMITERS = 50_000
 """Delimiters in one HL7 message: each costs the parser an object. An order has 300."""
 MAX_HL7_LINES = 150_000

@@ -173,7 +173,7 @@ def parse(data: bytes, default_charset: str = "") -> Message:
     Raises:
         Refusal: it is malformed, too complex, or not in its character set.
     """
-    data = data.removeprefix(BOM_UTF8).strip()
+    data = data.removeprefix(BOM_UTF8)
     declared = parse_header(data).text(18)
     # ASCII is the default of HL7, so senders declare it whatever they send.
     charset = default_charset if declared.upper() in ("", "ASCII") else declared
@@ -208,7 +208,7 @@ def too_much_text(place: Place) -> Refusal:
 def _parsed(data: bytes, codec: str) -> Message:
     if len(data.translate(None, bytes(range(128)))) > limits.MAX_HL7_TEXT_BYTES:
         raise too_much_text(Place("MSH"))
-    text = _narrow(data, codec)
+    text = _narrow(data.strip(), codec)
     marks = text[3:8]
     if not text.startswith("MSH"):
         fault = LocalFault("The message does not begin with MSH.", "Send single HL7 v2 messages.")

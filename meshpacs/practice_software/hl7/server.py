@@ -27,6 +27,9 @@ from meshpacs.practice_software.hl7.early_reports import EarlyReports
 from meshpacs.practice_software.hl7.mllp import START, FrameReader, framed
 from meshpacs.practice_software.hl7.receiver import Receiver
 
+LARGE_BYTES = 128 * 1024
+"""Only one message above this size is received at a time."""
+
 SILENCE_S = 60.0
 """Seconds for which a sender may pause within a message, or not read its acknowledgement."""
 
@@ -134,7 +137,7 @@ class Hl7Server:
                     silence.relative_deadline = SILENCE_S
                     while unsent:
                         unsent = unsent[await transport.send(unsent) :]
-                was_large, is_large = is_large, reader.size > limits.MAX_HL7_TEXT_BYTES
+                was_large, is_large = is_large, reader.size > LARGE_BYTES
                 if not is_large:
                     turn.close()
                 elif not was_large:

@@ -11,10 +11,9 @@ import pytest
 import trio
 
 from meshpacs.common.addresses import parse_address
-from meshpacs.common.limits import MAX_HL7_TEXT_BYTES
 from meshpacs.dicom.tls_key_store import create_credentials, read_credentials
 from meshpacs.node.core.home import Home
-from meshpacs.practice_software.hl7.server import Hl7Server
+from meshpacs.practice_software.hl7.server import LARGE_BYTES, Hl7Server
 from meshpacs.web.users import UserRole
 from testbed.nodes import single_node
 from tests.node.whole_nodes import local_mesh
@@ -62,7 +61,7 @@ async def test_a_host_is_refused_until_an_administrator_approves_it(tmp_path):
 
 
 async def test_large_messages_take_turns_also_after_one_that_broke_off(tmp_path):
-    large = order("NW", "P1", "OBX|1|ED|||" + "A" * 2 * MAX_HL7_TEXT_BYTES)
+    large = order("NW", "P1", "OBX|1|ED|||" + "A" * 2 * LARGE_BYTES)
 
     def work(address):
         connect = partial(socket.create_connection, parse_address(address), 30)
