@@ -138,3 +138,11 @@ def review_lines(view: Json) -> Lines:
     yield f"Masks: in {masked} of {len(view['series'])} series."
     for key in view["warnings"]:
         yield warning(labels("review")[key])
+        if key == "vendor_values":
+            from meshpacs.cli.review_tables import missing_text
+
+            lacking = [each for each in view["series"] if each["missing"] and not each["why"]]
+            names = "{id} {modality} {description} ({series_uid})"
+            yield from listed(
+                [f"{names.format_map(e)}. {missing_text(e)}" for e in lacking], err=True
+            )

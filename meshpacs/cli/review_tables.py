@@ -16,6 +16,7 @@ from html import escape
 from pathlib import Path
 
 from meshpacs.cli.output import Json
+from meshpacs.cli.wording import labels
 from meshpacs.common.disk import disk_faults, write_durably
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.table_files import at_line, read_table, set_aside
@@ -154,6 +155,13 @@ def _digest(content: bytes) -> bytes:
     return hashlib.sha256(content).hexdigest().encode()
 
 
+def missing_text(series: Json) -> str:
+    """What converters will lack in a series; empty if nothing."""
+    texts = labels("review")
+    what = ", ".join(texts[f"missing_{each}"] for each in series.get("missing", ()))
+    return what and texts["missing"].format(what=what)
+
+
 def _section(series: Json, paths: Sequence[str]) -> str:
     size = f'width="{series["columns"]}" height="{series["rows"]}"'
     masks = "".join(
@@ -167,7 +175,8 @@ def _section(series: Json, paths: Sequence[str]) -> str:
     title = escape(" · ".join(filter(None, map(series.get, ("id", "modality", "description")))))
     waits = " (left out until it is looked at)" * (series["why"] == "may_have_text")
     field = f'<label>masks <input value="{_masks(series)}"></label>'
-    return f"<section><h2>{title}{waits}</h2>{field}<div>{pictures}</div></section>"
+    missing = f"<p>{escape(text)}</p>" if (text := missing_text(series)) else ""
+    return f"<section><h2>{title}{waits}</h2>{missing}{field}<div>{pictures}</div></section>"
 
 
 def _csv(head: str, rows: Iterable[Sequence[object]]) -> bytes:

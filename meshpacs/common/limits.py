@@ -279,6 +279,15 @@ MAX_ANIMATED_PIXELS = 64_000_000
 
 # ---------------------------------------------------------------- exports and attachments
 
+MAX_VENDOR_HEADER_BYTES = 2 * MIB
+"""A private value that is de-identified, also after unpacking. A larger one is dropped."""
+
+CACHED_VENDOR_HEADERS = 8
+"""Long private values whose de-identified form a process remembers."""
+
+CACHED_VENDOR_ENTRIES = 512
+"""The same for short private values, and for entries of CSA headers."""
+
 REVIEW_BATCH = 64
 """Instances whose findings are in memory together, and are inspected again after a crash."""
 

@@ -5,30 +5,34 @@ its tag, whatever the file claims, and passes only if it has the form of that VR
 """
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from functools import lru_cache
-from typing import NamedTuple
 
-from pydicom.datadict import dictionary_has_tag, keyword_dict, keyword_for_tag
+from pydicom.datadict import dictionary_has_tag, keyword_for_tag
 from pydicom.uid import UID
 
 from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset import encoding
-from meshpacs.dataset.character_sets import Charset, charset
-from meshpacs.dataset.header_scanner import ITEM_HEAD
 from meshpacs.deidentification import rules, vocabulary
 from meshpacs.deidentification.dates import AGE, DUMMY_DATE, OLDEST, PatientDates, capped
+from meshpacs.deidentification.elements import (
+    TAG,
+    TEXTS,
+    Attributes,
+    Value,
+    code,
+    element,
+    sequence,
+    texts,
+)
 from meshpacs.deidentification.free_text import WordFilter
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.deidentification.rules import Action
-from meshpacs.transcoding.element_reader import Element, ElementReader, Kind
-from meshpacs.transcoding.element_writer import in_byte_order, vr_of
-
-TAG = keyword_dict
+from meshpacs.deidentification.vendors.private import PARSED_TEXTS, VendorValues, parsed_start
+from meshpacs.transcoding.element_writer import vr_of
 
 STANDARD_ROOT = "1.2.840.10008."
 
-TEXTS = encoding.DIVIDED | encoding.UNDIVIDED
 NUMBERS = frozenset({"AT", "FD", "FL", "SL", "SS", "SV", "UL", "US", "UV", "OD", "OF", "OL", "OV"})
 
 FORMS = {
@@ -49,81 +53,6 @@ _BIRTH = re.compile(r"birth ?(date|day|year)|(date|year) of birth|\bdob\b|geburt
 _AGE = re.compile(r"\b(age|(patienten|lebens)?alter)\b")
 
 
-class Value(NamedTuple):
-    """An attribute that was read."""
-
-    vr: str
-    raw: bytes | memoryview
-    """The value's bytes, in little endian."""
-    items: "list[Attributes] | None" = None
-    is_compressed: bool = False
-
-
-class Attributes(dict[int, Value]):
-    """A data set or an item that was read."""
-
-    charset: Charset
-
-    def text(self, key: int | str) -> str:
-        """The value of a tag or keyword as text; empty if it is absent."""
-        value = self.get(TAG[key] if isinstance(key, str) else key)
-        if value is None:
-            return ""
-        return self.charset.text(bytes(value.raw), name=value.vr == "PN").strip(encoding.PADDING)
-
-    def number(self, keyword: str, default: int = 0) -> int:
-        """The value of an attribute with the VR US or IS."""
-        value = self.get(TAG[keyword])
-        if value is not None and value.vr not in TEXTS and value.raw:
-            return int.from_bytes(value.raw[:2], "little")
-        text = self.text(keyword)
-        return int(text) if re.fullmatch(r"[+-]?[0-9]{1,12}", text) else default
-
-    def own_values(self) -> Iterator[str]:
-        """The patient's names and IDs, and the names of a report's signers."""
-        for tag, value in self.items():
-            if tag in rules.OWN:
-                text = self.text(tag)
-                is_id = value.vr != "PN" or text == self.text("PatientID")
-                has_prefix = is_id and re.search("[0-9]", text)  # as in LUNG-0815
-                yield " ".join(re.findall(r"[^\W_]*\d[^\W_]*", text)) if has_prefix else text
-            for item in value.items or ():
-                yield from item.own_values()
-
-
-def read_attributes(data: bytes | bytearray, syntax: str, default_codec: str) -> Attributes:
-    """Read a data set that is not deflated. Private and unknown sequences are skipped.
-
-    Raises:
-        Refused: it is malformed.
-    """
-    reader = ElementReader(data, syntax)
-
-    def read(elements: Iterator[Element], outer: Charset) -> Attributes:
-        found = Attributes()
-        found.charset = outer
-        for element in elements:
-            tag, raw = element.tag, element.value
-            known = vr_of(tag)
-            vr = known if element.vr in {b"", b"UN"} else element.vr.decode()
-            if known == "SQ" and element.kind is not Kind.FRAGMENTS:
-                if raw[:4] in (b"", ITEM_HEAD):
-                    items = [read(item.elements, found.charset) for item in reader.items(element)]
-                    found[tag] = Value("SQ", b"", items)
-            elif element.kind is not Kind.VALUE:
-                reader.skip(element)
-                found[tag] = Value(vr, b"", is_compressed=True)
-            else:
-                is_wide = tag == TAG["PixelData"] and found.number("BitsAllocated") == 32
-                unit = b"OL" if is_wide else element.vr
-                found[tag] = Value(vr, in_byte_order(unit, raw, element.order, "<"))
-                if tag == TAG["SpecificCharacterSet"]:
-                    found.charset = charset(encoding.character_set_terms(bytes(raw)), default_codec)
-        return found
-
-    return read(reader.elements(), charset((), default_codec))
-
-
 class Cleaner:
     """Cleans the attributes of one instance."""
 
@@ -136,6 +65,7 @@ class Cleaner:
         unticked: Collection[str] | None = (),
     ) -> None:
         """`WordFilter` explains `ticked` and `unticked`."""
+        self.vendor = VendorValues(source)
         self._pseudonyms = Pseudonyms(key)
         self.dates = PatientDates(
             self._pseudonyms.days_back(patient),
@@ -151,10 +81,9 @@ class Cleaner:
 
     def clean(self, source: Attributes, parent: int = 0) -> dict[int, bytes]:
         """The new elements of a data set or item, in explicit VR little endian."""
-        new: dict[int, bytes] = {}
+        new = self.vendor.clean(source, self.clean, self.dates.shifted) if source.listed else {}
         for tag, value in source.items():
             if tag >> 16 & 1:
-                new |= _safe_private(source, tag, value)
                 continue
             action = _action(tag)
             if tag in rules.EMPTY_IN_REQUEST and parent == TAG["ReferencedRequestSequence"]:
@@ -248,6 +177,8 @@ class Cleaner:
             if known is None and not _CODE_STRING.fullmatch(text):
                 known = ()
             return re.sub("[^A-Za-z0-9 ]", "_", self.words.clean(text, keyword_for_tag(tag), known))
+        if tag in PARSED_TEXTS and (start := parsed_start(tag, text)):
+            return start + self.words.clean(text[len(start) :], keyword_for_tag(tag))
         if tag == TAG["TimezoneOffsetFromUTC"]:
             return text if _OFFSET.fullmatch(text) else ""
         is_code = tag in _CODE or tag == TAG["CodeMeaning"]
@@ -300,49 +231,3 @@ def _is_registered(uid: str) -> bool:
     return bool(re.fullmatch(r"(\.[0-9]{1,4}){1,10}", uid[len(STANDARD_ROOT) - 1 :])) and (
         len(uid) <= 34 or bool(UID(uid).keyword)
     )
-
-
-def _safe_private(source: Attributes, tag: int, value: Value) -> dict[int, bytes]:
-    """A private attribute with its creator, if it is on the list and is a number."""
-    creator_tag = tag & 0xFFFF_0000 | tag >> 8 & 0xFF
-    if tag & 0xFFFF < 0x1000 or creator_tag not in source:
-        return {}
-    creator = source.text(creator_tag)
-    vr = rules.SAFE_PRIVATE.get((tag >> 16, creator), {}).get(tag & 0xFF)
-    if vr is None or value.vr not in {vr, "UN"} or not value.raw:
-        return {}
-    if vr in FORMS and not all(
-        FORMS[vr].fullmatch(n.strip()) for n in source.text(tag).split("\\")
-    ):
-        return {}
-    return {
-        creator_tag: element(creator_tag, "LO", creator.encode()),
-        tag: element(tag, vr, value.raw),
-    }
-
-
-def element(tag: int, vr: str, raw: bytes | memoryview) -> bytes:
-    """An encoded element. A value that is too long for its VR becomes UN (PS3.5 6.2.2)."""
-    if len(raw) > encoding.MAX_SHORT_VALUE_BYTES and vr.encode() not in encoding.LONG_VRS:
-        return encoding.write_element(tag, "UN", bytes(raw) + b" " * (len(raw) % 2), explicit=True)
-    return encoding.write_element(tag, vr, bytes(raw), explicit=True)
-
-
-def texts(**values: str) -> dict[int, bytes]:
-    """Encoded elements, from their keywords and ASCII values."""
-    return {
-        TAG[keyword]: element(TAG[keyword], vr_of(TAG[keyword]), value.encode("ascii"))
-        for keyword, value in values.items()
-    }
-
-
-def code(value: str, scheme: str, meaning: str) -> dict[int, bytes]:
-    """The elements of an item of a code sequence."""
-    return texts(CodeValue=value, CodingSchemeDesignator=scheme, CodeMeaning=meaning)
-
-
-def sequence(tag: int, items: list[dict[int, bytes]]) -> bytes:
-    """An encoded sequence."""
-    encoded = (b"".join(item[each] for each in sorted(item)) for item in items)
-    body = b"".join(encoding.element_header(encoding.ITEM, len(each)) + each for each in encoded)
-    return encoding.element_header(tag, len(body), b"SQ") + body

@@ -6,10 +6,10 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import DECODABLE_SYNTAXES, DEFLATED_SYNTAXES, EXPLICIT_LITTLE, VIDEOS
 from meshpacs.dataset.words import split_words
-from meshpacs.deidentification.attributes import (
+from meshpacs.deidentification.attributes import Cleaner
+from meshpacs.deidentification.elements import (
     TAG,
     Attributes,
-    Cleaner,
     code,
     read_attributes,
     sequence,
@@ -81,6 +81,7 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
         rows=pixels.rows if pixels else 0,
         may_have_text=pixels is not None and _may_have_text(source, pixels),
         may_show_face=modality == "XC" or (is_head and _kind(source) in SLICES),
+        missing=cleaner.vendor.missing() if why is None else (),
     )
     uid, number = source.text("SOPInstanceUID"), source.number("InstanceNumber")
     return Findings(why, series, uid, number, patient, cleaner.words.found, picture)

@@ -76,6 +76,8 @@ class Series(Frozen):
     rows: int = 0
     may_have_text: bool = False
     may_show_face: bool = False
+    missing: tuple[str, ...] = ()
+    """See `SeriesView.missing`."""
 
 
 class Picture(Frozen):

@@ -10,7 +10,7 @@ from PIL import Image, ImageChops
 from pydicom.filereader import read_dataset
 from pydicom.pixels.processing import apply_color_lut
 
-from meshpacs.deidentification.attributes import TAG, Attributes, element
+from meshpacs.deidentification.elements import TAG, Attributes, element
 from meshpacs.deidentification.jobs import Picture
 from meshpacs.deidentification.pixels import Pixels
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.encoding import element_header
-from meshpacs.deidentification.attributes import TAG, Attributes
+from meshpacs.deidentification.elements import TAG, Attributes
 from meshpacs.deidentification.jobs import Box
 
 PIXEL_VRS = {

@@ -190,6 +190,7 @@ class Review:
                 "faces": any(each.may_show_face and not each.why for each in shown),
                 "no_ocr": any(not each.is_searched for each in images),
                 "no_pictures": not self._workers.pool.renderable,
+                "vendor_values": any(each.missing and not each.why for each in shown),
             }
             total = sum(each.instances for each in series)
             return ReviewView(

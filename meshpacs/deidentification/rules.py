@@ -101,31 +101,6 @@ PUBLIC_SCHEMES = frozenset(
 )
 """Coding schemes of PS3.16 Table 8-1 whose codes stay."""
 
-SAFE_PRIVATE: dict[tuple[int, str], dict[int, str]] = {
-    (0x0019, "SIEMENS MR HEADER"): {
-        0x0A: "US",  # images in the mosaic
-        0x0B: "DS",  # duration of a slice
-        0x0C: "IS",  # b-value
-        0x0E: "FD",  # gradient direction
-        0x27: "FD",  # b-matrix
-        0x28: "FD",  # bandwidth per pixel in the phase direction
-        0x29: "FD",  # slice times
-    },
-    (0x0019, "GEMS_ACQU_01"): {
-        0x23: "DS", 0x24: "DS", 0x27: "DS",  # table speed, mid scan time, rotation speed
-        0xBB: "DS", 0xBC: "DS", 0xBD: "DS",  # gradient direction
-    },
-    (0x0025, "GEMS_SERS_01"): {0x07: "SL"},  # images in the series
-    (0x0043, "GEMS_PARM_01"): {0x2C: "SS", 0x39: "IS"},  # echo spacing, b-value
-    (0x2001, "Philips Imaging DD 001"): {0x03: "FL"},  # b-value
-    (0x2005, "Philips MR Imaging DD 001"): {
-        0x0D: "FL", 0x0E: "FL",  # scale intercept and slope
-        0xB0: "FL", 0xB1: "FL", 0xB2: "FL",  # gradient direction
-    },
-    (0x7053, "Philips PET Private Group"): {0x00: "DS", 0x09: "DS"},  # SUV and activity factors
-}  # fmt: skip
-"""The private attributes that stay (PS3.15 E.3.10), by group and creator. All are numbers."""
-
 
 @cache
 def table() -> dict[int, Action]:

@@ -144,6 +144,8 @@ def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]
                 digest,
             ),
         ).fetchone()
+        if facts.missing and count > 1:
+            _add_missing(con, key, facts.missing)
         row = (key, name, stamp, each.sop_uid, each.number)
         con.execute("INSERT INTO instances VALUES (?, ?, ?, ?, ?, NULL)", row)
         if why is None:
@@ -158,6 +160,14 @@ def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]
 
         file = merged(picture(con, *place), pictures)
         con.execute("REPLACE INTO pictures VALUES (?, ?, NULL, ?)", (*place, file))
+
+
+def _add_missing(con: Connection, series: str, missing: Iterable[str]) -> None:
+    """A series lacks what any of its instances lacks."""
+    (packed,) = con.execute("SELECT facts FROM series WHERE id = ?", (series,)).fetchone()
+    facts = msgspec.json.decode(packed, type=Series)
+    facts = msgspec.structs.replace(facts, missing=tuple(dict.fromkeys((*facts.missing, *missing))))
+    con.execute("UPDATE series SET facts = ? WHERE id = ?", (encode(facts), series))
 
 
 def picture(con: Connection, series: str, number: int) -> bytes | None:
@@ -201,7 +211,7 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
             key, version, study, facts.series_uid, facts.modality, facts.description,
             facts.model.strip(), facts.columns, facts.rows, instances, len(read),
             tuple(sorted(found - choice.removed | choice.added)), facts.may_have_text,
-            facts.may_show_face, is_searched, is_looked_at, why,
+            facts.may_show_face, is_searched, is_looked_at, why, missing=facts.missing,
         )  # fmt: skip
         views.append(((study, facts.number, facts.series_uid, key), view))
     return [view for _, view in sorted(views, key=lambda each: each[0])]

@@ -35,6 +35,8 @@ class SeriesView(Frozen):
     is_looked_at: bool
     why: Why | None
     """The reason, if the series is left out."""
+    missing: tuple[str, ...] = ()
+    """What converters will lack, as private values are dropped: see `vendors/private.py`."""
 
     @property
     def is_checked(self) -> bool:
@@ -65,7 +67,7 @@ class ReviewView(Frozen):
     """The series, those with burned-in text first."""
     left_out: tuple[LeftOutView, ...]
     warnings: tuple[str, ...]
-    """Warning codes: `faces`, `no_ocr`, `no_pictures`."""
+    """Warning codes: `faces`, `no_ocr`, `no_pictures`, `vendor_values`."""
     fault: str = ""
     """Why the preparation has stopped."""
 

@@ -14,6 +14,7 @@ from meshpacs.deidentification import rules
 from meshpacs.deidentification.instance import CAN_RENDER, clean, inspect
 from meshpacs.deidentification.jobs import Cleaning, Inspection, Job
 from meshpacs.deidentification.ocr import load_reader, masks_for
+from meshpacs.deidentification.vendors.lists import lists
 from meshpacs.transcoding.transfer_syntax import CheckSize
 from meshpacs.transcoding.worker import serve_jobs
 
@@ -21,6 +22,7 @@ from meshpacs.transcoding.worker import serve_jobs
 def main() -> None:
     """Do jobs until there are no more."""
     rules.table()
+    lists()
     read = load_reader() if "ocr" in sys.argv else None
 
     def run(job: Job, data: bytes, check: CheckSize) -> bytes:

@@ -47,6 +47,19 @@ def edit(file, change):
 
 
 @pytest.mark.expensive
+def test_a_run_names_the_series_that_loses_private_values_in_any_instance(folder):
+    for number, (element, value) in enumerate([(0x0C, b"50"), (0x0C, b"no"), (0x29, b"no")]):
+        data = image(f"1.9.3.{number}", Modality="MR", SeriesDescription="DTI")
+        data.private_block(0x19, "SIEMENS MR HEADER", create=True).add_new(element, "LO", value)
+        (folder / "in" / f"mr{number}").write_bytes(as_file(data))
+    missing = {each["modality"]: each["missing"] for each in run("in", "out")["review"]["series"]}
+    assert missing == {"MR": ["diffusion", "slice_timing"], "CT": [], "US": []}
+    told = "Private values dropped: b-values and gradients, slice timing"
+    assert f"MR DTI (1.9.3). {told}" in CliRunner().invoke(deidentify, ["in", "out"]).output
+    assert told in (folder / "out.review" / "index.html").read_text("utf-8")
+
+
+@pytest.mark.expensive
 def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(folder):
     done = run("in", "out", "--key", "key")
     left_out = {each["path"].rpartition("/")[2]: each["why"] for each in done["left_out"]}

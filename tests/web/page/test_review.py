@@ -68,6 +68,20 @@ async def test_no_file_of_a_reviewed_export_names_patient_or_clinic(nord, tmp_pa
 
 
 @pytest.mark.expensive
+async def test_the_review_says_what_a_series_loses(nord, tmp_path):
+    data = image("1.8.1.1", Modality="MR")
+    data.private_block(0x29, "SIEMENS CSA HEADER", create=True).add_new(0x20, "OB", b"damaged!")
+    await take_in(nord, tmp_path / "mr", data)
+    person = await browser(nord.service, tmp_path, UserRole.STAFF)
+    reply = await person.post("/export/1.8", {"study": "1.8", "deidentify": "1"})
+    review = reply.headers["location"].replace("/export/review", "/reviews")
+    while not (await person.get(f"{review}/progress")).json["ended"]:
+        await trio.sleep(0.05)
+    page = (await person.get(review, accept_language="de")).body.decode()
+    assert "Private Werte entfallen: Schichtzeiten, Auslesezeit" in page
+
+
+@pytest.mark.expensive
 async def test_staff_neither_see_nor_export_an_administrators_review(nord, tmp_path):
     await nord.service.reviews.prepare("r", KEY, SUBJECTS, LocalUser())
     person = await browser(nord.service, tmp_path, UserRole.STAFF)

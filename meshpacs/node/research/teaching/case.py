@@ -15,7 +15,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, new_uid
-from meshpacs.deidentification.attributes import Attributes, read_attributes
+from meshpacs.deidentification.elements import Attributes, read_attributes
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import attributes, encoded
 from meshpacs.node.outgoing.gate import OpenStudy

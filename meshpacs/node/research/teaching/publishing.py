@@ -19,7 +19,7 @@ from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dataset.words import word_spans
 from meshpacs.deidentification import rules
-from meshpacs.deidentification.attributes import read_attributes
+from meshpacs.deidentification.elements import read_attributes
 from meshpacs.deidentification.free_text import WordFilter
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.deidentification.views import ReviewView

@@ -1,0 +1,127 @@
+"""`VendorValues`: decides what stays of an instance's private values, and notes what is lost."""
+
+import re
+import struct
+import zlib
+from collections.abc import Callable
+from functools import cached_property, lru_cache
+
+from meshpacs.common import limits
+from meshpacs.deidentification import rules
+from meshpacs.deidentification.elements import TAG, Attributes, element, sequence
+from meshpacs.deidentification.vendors import ge, siemens, values
+from meshpacs.deidentification.vendors.lists import Rule, lists
+from meshpacs.deidentification.vendors.values import Identifiers, Kept
+
+FORMATS: dict[str, Callable[[bytes, Identifiers], Kept]] = {
+    "csa": siemens.csa,
+    "ascconv": siemens.ascconv,
+    "ge_protocol": ge.protocol,
+    "ge_user_data": ge.user_data,
+    "ge_b_value": ge.b_value,
+    "ge_factors": ge.factors,
+}
+"""Values with a structure of their own, by their form in the lists."""
+
+PURPOSES = {
+    "MR": ("geometry", "scale", "diffusion", "slice_timing", "phase_encoding", "readout"),
+    "PT": ("suv",),
+}
+"""What converters take from private values. Other modalities use the same tags for other things."""
+
+UNKNOWN = "unknown"
+"""Reported instead of a purpose if an instance has private values, but no listed creator."""
+
+PARSED_TEXTS = rules.tags(
+    "ImageComments DimensionIndexPrivateCreator FunctionalGroupPrivateCreator"
+)
+"""Standard attributes in which vendors write for converters. See `parsed_start`."""
+
+_COMPONENT = r" ?[+-]?[01](\.\d{1,6})?"
+_COMMENT = re.compile(
+    rf"b=(\d{{1,4}}|\d{{3}}00)\({_COMPONENT},{_COMPONENT},{_COMPONENT}\)"  # Canon's gradient
+    r"|Unaliased MB\d\d?(/PE\d)?\b",  # multiband
+    re.ASCII,
+)
+_TEXT_VRS = frozenset({"CS", "DS", "IS", "LO", "LT", "SH", "ST", "UT"})
+_DATES = ("PatientBirthDate", "StudyDate", "SeriesDate")
+
+
+class VendorValues:
+    """Cleans the listed private attributes of one instance."""
+
+    def __init__(self, instance: Attributes) -> None:
+        self._instance = instance
+        self._missing: set[str] = set()
+        self._has_listed = False
+
+    @cached_property
+    def _own(self) -> Identifiers:
+        return values.identifiers(self._instance.own_values(), map(self._instance.text, _DATES))
+
+    def clean(
+        self,
+        source: Attributes,
+        clean_item: Callable[[Attributes, int], dict[int, bytes]],
+        shift: Callable[[str], str],
+    ) -> dict[int, bytes]:
+        """The new private elements of a data set or item, with their creators."""
+        new, creators = {}, {}
+        for tag, (creator, rule) in source.listed.items():
+            self._has_listed, value = True, source[tag]
+            raw = bytes(value.raw)
+            if value.items is not None:
+                kept = Kept(sequence(tag, [clean_item(item, tag) for item in value.items]))
+            elif not raw and not value.is_compressed:
+                continue
+            elif rule.form == "date" and (date := shift(source.text(tag))):
+                kept = Kept(element(tag, rule.vr, date.encode()))
+            elif rule.form in {"date", "items", "unread"} or not (
+                0 < len(raw) <= limits.MAX_VENDOR_HEADER_BYTES
+            ):
+                kept = Kept(None, rule.purposes)
+            else:
+                cached = _short if len(raw) <= values.LONGEST_TEXT else _long
+                kept = cached(tag, rule, value.vr, raw, self._own)
+            self._missing |= kept.missing
+            if kept.raw:
+                new[tag] = kept.raw
+                creators[tag & 0xFFFF_0000 | tag >> 8 & 0xFF] = creator
+        return new | {tag: element(tag, "LO", name.encode()) for tag, name in creators.items()}
+
+    def missing(self) -> tuple[str, ...]:
+        """What converters will lack, once the instance is cleaned."""
+        purposes = PURPOSES.get(self._instance.text("Modality"), ())
+        if purposes and self._instance.has_private and not self._has_listed:
+            return () if any(self._instance.blocks.values()) else (UNKNOWN,)
+        return tuple(each for each in purposes if each in self._missing)
+
+
+def parsed_start(tag: int, text: str) -> str:
+    """The beginning of a value of `PARSED_TEXTS` that stays as it is; it may be empty."""
+    if tag == TAG["ImageComments"]:
+        return found[0] if (found := _COMMENT.match(text)) else ""
+    return text if any(text.upper() == creator for _, creator in lists().private) else ""
+
+
+def _new_element(tag: int, rule: Rule, vr: str, raw: bytes, own: Identifiers) -> Kept:
+    """The encoded element. The file's VR counts if it is one of numbers or terms."""
+    try:
+        if rule.form in FORMATS:
+            new, missing = FORMATS[rule.form](raw, own)
+            return Kept(new and element(tag, rule.vr, new), missing)
+        if vr not in _TEXT_VRS and vr not in values.BINARY:
+            vr = rule.vr
+        if vr in values.BINARY:
+            values.check_binary(rule, vr, raw, own)
+            return Kept(element(tag, vr, raw))
+        texts = values.checked_texts(rule, raw.decode("latin_1").split("\\"), own)
+        lost = rule.purposes if "X" in texts else frozenset()
+        return Kept(element(tag, vr, "\\".join(texts).encode()), lost)
+    except (ValueError, struct.error, zlib.error):
+        return Kept(None, rule.purposes)
+
+
+# Most values are the same in all instances of a series.
+_short = lru_cache(maxsize=limits.CACHED_VENDOR_ENTRIES)(_new_element)
+_long = lru_cache(maxsize=limits.CACHED_VENDOR_HEADERS)(_new_element)
