@@ -536,7 +536,7 @@ MAX_LABEL_KEY_CHARACTERS = 64
 MAX_LABEL_CHARACTERS = 1_000
 MAX_COLLECTION_TEXT_CHARACTERS = 1_000
 MAX_COUNTS_A_MONTH = 100
-"""Cohort counts that one member may ask for in a month."""
+"""Cohort counts that one member may ask for in a month, whatever its privacy budget."""
 MAX_OPT_OUTS = 20_000
 
 CONSENTS_AT_ONCE = 1_000

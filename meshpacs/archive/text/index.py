@@ -105,11 +105,16 @@ class TextIndex:
     # Searching
 
     @contextmanager
-    def matching(self, text: str, without: Collection[str] = ()) -> Iterator[Matches]:
-        """The matches among the studies that are indexed, as if none had the words `without`."""
+    def matching(
+        self, text: str, without: Collection[str] = (), unless_named: Collection[str] = ()
+    ) -> Iterator[Matches]:
+        """The matches among the studies that are indexed, as if none had the words `without`.
+
+        The words `unless_named` match in no study that has them in a person's name.
+        """
         query = parse_text(text)
         with self._open() as (con, outdated):
-            yield Matches(con, query, outdated, self._faults, without)
+            yield Matches(con, query, outdated, self._faults, without, unless_named)
 
     def search(self, text: str, withheld: Collection[str] = ()) -> list[TextMatch]:
         """One match for each study, in the order in which they were stored."""
@@ -117,9 +122,11 @@ class TextIndex:
             studies = {uid: study for study, uid in matches.study_uids().items()}
             return [matches.match(study) for uid, study in studies.items() if uid not in withheld]
 
-    def studies(self, text: str, without: Collection[str] = ()) -> set[str]:
+    def studies(
+        self, text: str, without: Collection[str] = (), unless_named: Collection[str] = ()
+    ) -> set[str]:
         """The Study Instance UIDs of the matches."""
-        with self.matching(text, without) as matches:
+        with self.matching(text, without, unless_named) as matches:
             return {*matches.study_uids().values()}
 
     def series(self, text: str) -> set[str]:
@@ -289,6 +296,14 @@ class TextIndex:
         while self.step():
             pass
         self.scrub()
+
+    def catch_up_within(self, seconds: float) -> bool:
+        """Index what was stored before this call; False if that takes longer."""
+        end_s, (_, until) = time.monotonic() + seconds, self._storage.index.transactions
+        while self.step(until):
+            if time.monotonic() > end_s:
+                return False
+        return True
 
     def step(
         self, until: float = float("inf"), *, slowly: bool = False, wait_s: float = -1

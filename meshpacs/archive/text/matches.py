@@ -15,7 +15,7 @@ from sqlite3 import Connection
 import msgspec
 
 from meshpacs.archive.text.documents import unpack_document
-from meshpacs.archive.text.tokens import phrases_of, ranges_of, snippets_of
+from meshpacs.archive.text.tokens import NAME, phrases_of, ranges_of, snippets_of
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.query.query import Snippet
 from meshpacs.query.text import AnyOf, Not, Term, TextQuery, terms_of
@@ -61,6 +61,7 @@ class Matches(Component):
     _outdated: Collection[int]
     _faults: Callable[[], AbstractContextManager[None]]
     _without: Collection[str] = ()
+    _unless_named: Collection[str] = ()
 
     def __post_init__(self) -> None:
         self._documents: dict[Term, list[int]] = {term: [] for term in terms_of(self._query)}
@@ -91,7 +92,11 @@ class Matches(Component):
                 found += self._numbers(_IN_RANGE, term.tag, *bounds)
             else:
                 found += self._numbers(_IN_RANGE_OF_STUDIES, term.tag, *bounds, _json(within))
-        return map(rshift, found, repeat(SERIES_BITS))
+        studies = map(rshift, found, repeat(SERIES_BITS))
+        if names := [f'"{NAME}{word}"' for word in term.words if word in self._unless_named]:
+            named = self._numbers("rowid FROM tokens WHERE tokens MATCH ?", " OR ".join(names))
+            return {*studies}.difference(map(rshift, named, repeat(SERIES_BITS)))
+        return studies
 
     @cached_property
     def as_json(self) -> str:

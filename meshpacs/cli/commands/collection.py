@@ -40,8 +40,9 @@ def count(query: tuple[str, ...], home: Home) -> Output:
 
         meshpacs count 'pneumothorax Modality:CT SliceThickness:..2 StudyDate:2018..2024'
 
-    Counts have noise and are rounded. A clinic answers if its research.count_for names this node,
-    100 times a month. Exits with 1 if a clinic has not answered.
+    Counts have noise, which hides single patients. A clinic answers if its research.count_for
+    names this node, by default 20 new queries a month. A repeated query gets the same answer until
+    the month ends. Exits with 1 if a clinic has not answered.
     """
     found = Client(home).post("/v1/count", {"query": read_query(" ".join(query))}, answer_s=FIND_S)
     clinics = found["clinics"]
@@ -49,15 +50,23 @@ def count(query: tuple[str, ...], home: Home) -> Output:
     yield Answer(found, incomplete=len(answered) < len(clinics))
     width = max((len(each["clinic"]) for each in clinics), default=0)
     for each in clinics:
-        told = _status(each)
-        if each in answered:
-            told = f"about {each['patients']} patients" if each["patients"] else "fewer than 10"
-            told += ", so far: its text index is being filled" if each["is_partial"] else ""
+        told = _counted(each) if each in answered else _status(each)
         yield f"{each['clinic']:{width}}  {told}"
     left = (
         f"; {plural(min(e['left'] for e in answered), 'count')} left this month" if answered else ""
     )
     yield f"{len(answered)} of {plural(len(clinics), 'clinic')} answered{left}"
+
+
+def _counted(count: Json) -> str:
+    told = f"about {count['patients']} patients" if count["patients"] else "fewer than 10"
+    if count.get("epsilon"):
+        told += f" (95 % within {count['margin']}, epsilon {count['epsilon']:g})"
+    if count.get("is_repeated"):
+        told += ", as counted earlier this month"
+    if count.get("rare_words"):
+        told += f"; too rare to match: {', '.join(count['rare_words'])}"
+    return told + (", so far: its text index is being filled" if count["is_partial"] else "")
 
 
 def _status(source: Json) -> str:

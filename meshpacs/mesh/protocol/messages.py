@@ -975,14 +975,22 @@ class WantCount(Message, tag=40):
 
 
 class Count(Message, tag=172):
-    """A number with noise, rounded to 10. 0: fewer than 10."""
+    """A number with noise. 0: fewer than 10."""
 
     patients: int = 0
     left: int = 0
     """The number of counts that the asker has left in this month."""
     is_partial: bool = False
-    """The text index is still being filled."""
+    """The text index is still being filled. Only 0.3.0 answers then."""
     refusal: str = ""
+    epsilon: int = 0
+    """The count's ε, in thousandths; 0 from 0.3.0, which gives no guarantee."""
+    margin: int = 0
+    """The noise is within this in 95 % of counts."""
+    rare_words: tuple[str, ...] = ()
+    """The words of the query that have matched nothing."""
+    is_repeated: bool = False
+    """This is the stored answer to an earlier query, and has cost nothing."""
 
 
 class OpenCollection(Message, tag=41):

@@ -437,6 +437,16 @@ class Config(Frozen):
         "Researchers and clinics that may count this clinic's patients (`meshpacs count`): \"*\" "
         "for all, or names or ids.", kind="members",
     )] = ()
+    research_count_epsilon: Annotated[float, Setting(
+        "research.count_epsilon", "0.2",
+        "The privacy loss (epsilon) of one count. Half as much gives twice the noise.",
+        range=(0.01, 10),
+    )] = 0.5
+    research_count_budget: Annotated[float, Setting(
+        "research.count_budget", "2",
+        "The sum of epsilon that each asker may spend on counts in a calendar month.",
+        range=(0, 1000),
+    )] = 10.0
     access_share: Annotated[tuple[str, ...], Setting(
         "access.share", '["Clinic South"]',
         "Members that may query this node's audit log about a patient or study (`meshpacs audit "

@@ -57,7 +57,7 @@ def test_a_laboratory_gets_released_studies_despite_kills_and_loses_an_opted_out
         say(lab, "join", invite, "--name", "Lab", *local_addresses())
         up_all(nodes)
         for node in (north, south):
-            say(node, "config", "set", "research.count_for=Lab")
+            say(node, "config", "set", "research.count_for=Lab", "research.count_epsilon=10")
         for node in nodes[:3]:
             wait_known(node, lab.client().get("/v1/status")["node"])
         fill(north, tmp_path / "n", 100, PATIENTS)
@@ -66,6 +66,8 @@ def test_a_laboratory_gets_released_studies_despite_kills_and_loses_an_opted_out
         counted = say(lab, "count", QUERY, code=1)
         for line in ("North  about", "South  fewer than 10", "East   refused", "2 of 3 clinics"):
             assert line in counted
+        assert "epsilon 10); too rare to match: pneumothorax" in counted
+        assert say(lab, "count", QUERY.upper(), code=1).count("as counted earlier") == 2
         assert say(lab, "find", "PatientName=*", code=1).count("refused") == 3
         terms = ("--purpose", "Detect it", "--permit", "EC 1", "--until", "2099-12-31")
         sources = [word for node in nodes[:3] for word in ("--from", node.name)]

@@ -178,6 +178,8 @@ def test_every_key_of_the_file_takes_effect():
         readers_patients_per_hour=8,
         readers_blocked=("West",),
         research_count_for=("Lab",),
+        research_count_epsilon=0.2,
+        research_count_budget=2.0,
         prefetch_enabled=True,
         prefetch_priors=5,
         prefetch_days=1,

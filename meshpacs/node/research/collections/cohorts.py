@@ -1,7 +1,8 @@
 """`Cohorts`: which studies of this clinic may be counted or released, and whose they are."""
 
 import hmac
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
+from itertools import islice
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
@@ -17,6 +18,8 @@ from meshpacs.node.research.reviews.reviews import Subject
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.signed_notes.store import NoteStore
+
+STUDIES_AT_ONCE = 500
 
 
 def keyed(key: bytes, text: str) -> bytes:
@@ -60,9 +63,31 @@ class Cohorts(Component):
     def owners(self, study_uid: str) -> set[NodeId]:
         return set(self._ownership.parts(study_uid))
 
-    def matching(self, text: str, rare: Collection[str] = ()) -> dict[str, StudyPatient]:
-        """The eligible studies that match, as if none had the `rare` words."""
-        return self.eligible(sorted(self._context.archive.text.studies(text, rare)))
+    def matching(self, text: str) -> dict[str, StudyPatient]:
+        """The eligible studies that match."""
+        return self.eligible(sorted(self._context.archive.text.studies(text)))
+
+    def count(self, text: str, words: Collection[str], rare: Collection[str]) -> int:
+        """The number of patients with an eligible study that matches.
+
+        The `rare` words match nowhere, and the other `words` in no study that has them in a
+        person's name. A name must not affect other studies: the count would show that it is here.
+        """
+        return sum(1 for _ in self._patients(self._context.archive.text.studies(text, rare, words)))
+
+    def has_patients(self, word: str, fewest: int) -> bool:
+        """Whether the `count` of a folded word is at least `fewest`."""
+        patients = self._patients(self._context.archive.text.studies(f'"{word}"', (), [word]))
+        return len([*islice(patients, max(fewest, 0))]) >= fewest
+
+    def _patients(self, study_uids: Iterable[str]) -> Iterator[PatientId]:
+        """Each patient of the eligible studies once, also one with linked Patient IDs."""
+        seen, uids = set[PatientId](), iter(sorted(study_uids))
+        while batch := [*islice(uids, STUDIES_AT_ONCE)]:
+            for patient in self.eligible(batch).values():
+                if (identity := self.identity(patient)) not in seen:
+                    seen.update((identity, *self.linked(patient)))
+                    yield identity
 
     def identity(self, patient: StudyPatient) -> PatientId:
         """The identity from which a patient's pseudonym and date shift derive."""

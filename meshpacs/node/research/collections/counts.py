@@ -1,17 +1,16 @@
 """Counts of cohorts: how many patients match at each clinic, without saying who (PROTOCOL 16.1)."""
 
-import hashlib
-import hmac
 import re
-import sqlite3
 from datetime import UTC, datetime
+from fractions import Fraction
 from functools import partial
+from itertools import compress
+from secrets import SystemRandom
 
 import trio
 
 from meshpacs.common.errors import LocalFault, MeshError, PeerFault
 from meshpacs.common.ids import NodeId
-from meshpacs.common.limits import MAX_COUNTS_A_MONTH
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import phrase
 from meshpacs.dataset.attributes import tag_of
@@ -20,16 +19,17 @@ from meshpacs.mesh.transport.link import Link
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.research.collections.cohorts import Cohorts
+from meshpacs.node.research.collections.count_budget import EPSILON_UNITS, Budget, StoredCount
+from meshpacs.node.research.collections.private_count import FEWEST, private_count
 from meshpacs.node.research.collections.registry import Registry
 from meshpacs.node.research.collections.views import CountView
 from meshpacs.query.text import parse_text, terms_of
 from meshpacs.query.typed_text import clean_text
 
-NOISE = 5
-STEP = 10
-"""Counts are rounded to this, and smaller ones are hidden."""
-
 COUNT_S = 30.0
+
+INDEXING_S = 15.0
+"""How long a count waits for the text index."""
 
 TECHNIQUE = {
     0x0008_0016, 0x0008_0060, 0x0008_0070, 0x0008_1090, 0x0018_0015, 0x0018_0020, 0x0018_0021,
@@ -96,13 +96,6 @@ def check_terms(text: str) -> set[str]:
     return words
 
 
-def blurred(patients: set[str], secret: bytes) -> int:
-    """The number with noise, rounded; 0 if it is small. The same patients give the same noise."""
-    digest = hmac.digest(secret, "\0".join(sorted(patients)).encode(), "sha256")
-    noisy = len(patients) + int.from_bytes(digest[:8]) % (2 * NOISE + 1) - NOISE
-    return 0 if noisy < STEP else (noisy + STEP // 2) // STEP * STEP
-
-
 class Counts:
     """Asks for counts, and answers those whom `research.count_for` names."""
 
@@ -117,7 +110,7 @@ class Counts:
         Raises:
             LocalFault: no clinic would answer this query.
         """
-        check_terms(text := clean_text(text))
+        words = check_terms(text := clean_text(text))
         context, outdated = self._context, self._context.outdated_members()
         answers = await ask_members(
             context.connections,
@@ -134,7 +127,13 @@ class Counts:
                 return CountView(name, "unsupported" if is_old else "unreachable")
             if answer.refusal:
                 return CountView(name, "refused", reason=answer.refusal[:200])
-            return CountView(name, "answered", answer.patients, answer.left, answer.is_partial)
+            return CountView(
+                name, "answered", answer.patients, answer.left, answer.is_partial,
+                epsilon=answer.epsilon / EPSILON_UNITS or None,
+                margin=answer.margin if answer.epsilon else None,
+                rare_words=tuple(sorted(words.intersection(answer.rare_words))),
+                is_repeated=answer.is_repeated,
+            )  # fmt: skip
 
         return sorted(map(view, context.other_archives()), key=lambda each: each.clinic)
 
@@ -154,7 +153,9 @@ class Counts:
             await link.receive()  # the asker closes the link
 
     async def _count(self, asker: NodeId, text: str) -> Count:
-        context, allowed = self._context, self._context.config.config.research_count_for
+        """The answer, once it is durable. No refusal depends on who matches."""
+        context, config, store = self._context, self._context.config.config, self._registry.store
+        allowed = config.research_count_for
         member = context.roster.members().get(asker)
         if (
             member is None
@@ -162,37 +163,44 @@ class Counts:
             or not ("*" in allowed or context.is_listed(asker, allowed))
         ):
             raise LocalFault("Its administrator has not named this node in research.count_for.")
-        words = check_terms(text)
-        month = f"{datetime.fromtimestamp(context.clock.wall_s(), UTC):%Y-%m}"
-        left = await self._registry.store.do(partial(_use_one, asker, month))
-        secret = context.stored_identity.identity.sign(
-            b"meshpacs/noise/1", context.roster.mesh, b""
+        words, query = sorted(check_terms(text)), parse_text(text)
+        budget = Budget(
+            asker,
+            f"{datetime.fromtimestamp(context.clock.wall_s(), UTC):%Y-%m}",
+            round(config.research_count_budget * EPSILON_UNITS),
+            round(config.research_count_epsilon * EPSILON_UNITS),
         )
-
-        def count() -> Count:
-            index, cohorts = context.archive.text, self._cohorts
-            is_partial = index.prepare_search() > 0
-            found = cohorts.matching(text, rare=words - index.frequent(words)).values()
-            patients = {str(cohorts.identity(each)) for each in found}
-            return Count(blurred(patients, hashlib.sha256(secret).digest()), left, is_partial)
-
-        answer = await context.executor.read(count)
-        told = f"about {answer.patients}" if answer.patients else f"fewer than {STEP}"
-        detail = f"counted {told} patients for: {text}"
+        count = await store.do(partial(budget.stored, query))
+        is_repeated = count is not None
+        if count is None:
+            new = await context.executor.read(partial(self._new_count, text, words, budget.epsilon))
+            count = await store.do(partial(budget.spend, query, new))
+        told = f"about {count.patients}" if count.patients else f"fewer than {FEWEST}"
+        cost = "repeated" if is_repeated else f"epsilon {count.epsilon / EPSILON_UNITS:g}"
+        detail = f"counted {told} patients for: {text} ({cost})"
         self._registry.shared.audit.note(
             Event.QUERIED, clinic=context.name_of(asker), detail=detail
         )
-        return answer
-
-
-def _use_one(asker: NodeId, month: str, con: sqlite3.Connection) -> int:
-    """Use one count of the asker's quota, which prevents averaging out noise; return the rest."""
-    con.execute("DELETE FROM counts WHERE month < ?", (month,))
-    con.execute("INSERT OR IGNORE INTO counts VALUES (?, ?, 0)", (asker, month))
-    con.execute("UPDATE counts SET used = used + 1 WHERE asker = ?", (asker,))
-    (used,) = con.execute("SELECT max(used) FROM counts WHERE asker = ?", (asker,)).fetchone()
-    if used > MAX_COUNTS_A_MONTH:
-        raise LocalFault("This node has had its {limit} counts of this month.").format(
-            limit=MAX_COUNTS_A_MONTH
+        return Count(
+            count.patients,
+            await store.do(budget.left),
+            epsilon=count.epsilon,
+            margin=count.margin,
+            rare_words=tuple(compress(words, count.is_rare)),
+            is_repeated=is_repeated,
         )
-    return int(MAX_COUNTS_A_MONTH - used)
+
+    def _new_count(self, text: str, words: list[str], epsilon: int) -> StoredCount:
+        # A partial count would stay for a month, and one patient's images can delay many others.
+        if not self._context.archive.text.catch_up_within(INDEXING_S):
+            raise LocalFault("Its text index is being filled. Ask again later, at no cost.")
+        count = private_count(
+            parse_text(text),
+            words,
+            Fraction(epsilon, EPSILON_UNITS),
+            SystemRandom(),
+            has_patients=self._cohorts.has_patients,
+            patients_without=partial(self._cohorts.count, text, words),
+        )
+        is_rare = bytes(word in count.rare for word in words)
+        return StoredCount(epsilon, count.patients, count.margin, is_rare)

@@ -17,8 +17,11 @@ CREATE TABLE IF NOT EXISTS written (
     collection TEXT NOT NULL REFERENCES collections ON DELETE CASCADE,
     study_uid TEXT NOT NULL, offer BLOB NOT NULL, PRIMARY KEY (collection, study_uid)
 ) WITHOUT ROWID;
-CREATE TABLE IF NOT EXISTS counts (
-    asker BLOB NOT NULL, month TEXT NOT NULL, used INTEGER NOT NULL, PRIMARY KEY (asker, month)
+-- The answers to counts; see count_budget.py.
+CREATE TABLE IF NOT EXISTS counted (
+    month TEXT NOT NULL, asker BLOB NOT NULL, query BLOB NOT NULL, epsilon INTEGER NOT NULL,
+    patients INTEGER NOT NULL, margin INTEGER NOT NULL, is_rare BLOB NOT NULL,
+    PRIMARY KEY (month, asker, query)
 ) WITHOUT ROWID;
 PRAGMA user_version = 1;
 """

@@ -10,12 +10,20 @@ class CountView(Frozen):
     status: str
     """`answered`, `refused`, `unsupported` or `unreachable`."""
     patients: int = 0
-    """The count, rounded and with noise; 0 for fewer than 10."""
+    """The count, with noise; 0 for fewer than 10."""
     left: int = 0
     """The counts that the asker has left this month."""
     is_partial: bool = False
     """Whether the clinic's text index is still being filled."""
     reason: str = ""
+    epsilon: float | None = None
+    """The count's ε. This and `margin` are None if the clinic runs 0.3.0."""
+    margin: int | None = None
+    """The noise is within this in 95 % of counts."""
+    rare_words: tuple[str, ...] = ()
+    """The words that have matched nothing, as few patients seem to have them."""
+    is_repeated: bool = False
+    """Whether this is the stored answer to an earlier query of this month."""
 
 
 class SourceView(Frozen):

@@ -304,6 +304,7 @@ def _check_text(field: str, text: str, most: int, own: set[str]) -> None:
         pairs = zip(text.split(), [*cleaned.split(), ""], strict=False)
         place = next(typed for typed, left in pairs if typed != left).strip(".,;()")
         raise LocalFault(
-            "The {field} has a date or a long number, which can identify the patient: {place}.",
-            "Write intervals instead of dates, and large numbers like 15,000.",
+            "The {field} has a date, a great age or a long number, which can identify the "
+            "patient: {place}.",
+            "Write intervals instead of dates, great ages as 90+, and large numbers like 15,000.",
         ).format(field=field, place=place)
