@@ -15,7 +15,7 @@ from pathlib import Path
 from pydicom.sr._concepts_dict import concepts
 
 from meshpacs.dataset.words import split_words
-from meshpacs.deidentification.vocabulary import FOLDER
+from meshpacs.deidentification.vocabulary import FOLDER, code_digest
 
 ANIMALS = {7454, 7457, 7480, 7481, 7486}
 """Context groups of species and breeds, which are full of places."""
@@ -88,7 +88,22 @@ def code_words() -> tuple[set[str], set[str]]:
     return lower, other
 
 
-def main() -> None:
+def write_codes() -> None:
+    """Write the digests of the codes whose meaning has a common name, as in `White matter`."""
+    names = {each for each in faker_names() | census_names(2000) if len(each) > 2}
+    digests = {
+        code_digest(scheme, value, meaning)
+        for scheme, keywords in concepts.items()
+        for codes in keywords.values()
+        for value, (meaning, groups) in codes.items()
+        if ANIMALS.isdisjoint(groups) and not names.isdisjoint(split_words(meaning))
+    }
+    source = f"# Written by scripts/update_vocabulary.py, from pydicom {version('pydicom')}."
+    lines = [source, *textwrap.wrap(" ".join(sorted(digests)), 120)]
+    (FOLDER / "codes.txt").write_text("\n".join(lines) + "\n", "ascii")
+
+
+def write_words() -> None:
     listed, (lower, other) = set(listed_terms()), code_words()
     words = listed - census_names(2000)
     words |= (lower | device_words()) - census_names(10_000)
@@ -107,4 +122,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    write_words()
+    write_codes()

@@ -1,5 +1,6 @@
 """The words and values that need no tick. The folder `terms` has the lists, with their sources."""
 
+import hashlib
 import re
 import tomllib
 from functools import cache, lru_cache
@@ -41,6 +42,13 @@ _NUMBERED = re.compile(r"(?:[234]d|t[12])?([a-z]{3,})(?:[234]d|[1-8]?\d)?")
 """A term with a weighting, dimensions or a small number: `t2tse`, `tof3d`, `dir64`."""
 
 
+def load() -> None:
+    """Read the lists now, in a process that is about to lose its right to open files."""
+    _words()
+    _devices()
+    _codes()
+
+
 def is_short(word: str) -> bool:
     """Whether a word passes in any review, as it is too short to name anybody."""
     return len(word) <= 2 and word.isascii()
@@ -72,8 +80,14 @@ def is_device(keyword: str, text: str) -> bool:
 
 
 def is_code_meaning(scheme: str, value: str, meaning: str) -> bool:
-    """Whether this is the meaning that PS3.16 gives the code. The first call is slow."""
-    return (scheme, value, meaning.lower()) in _codes()
+    """Whether PS3.16 gives the code this meaning. Only meanings with a common name are known."""
+    return code_digest(scheme, value, meaning) in _codes()
+
+
+def code_digest(scheme: str, value: str, meaning: str) -> str:
+    """What stands for a code in `codes.txt`. Importing pydicom's codes would slow each start."""
+    code = f"{scheme} {value} {meaning.lower()}".encode(errors="replace")
+    return hashlib.sha256(code).hexdigest()[:10]
 
 
 @lru_cache(maxsize=8192)
@@ -86,7 +100,7 @@ def _is_term(word: str) -> bool:
 
 @cache
 def _words() -> frozenset[str]:
-    return frozenset(re.sub("#.*", "", (FOLDER / "words.txt").read_text("ascii")).split())
+    return _read_list("words.txt")
 
 
 @cache
@@ -117,12 +131,9 @@ def _forms(keyword: str) -> list[re.Pattern[str]]:
 
 
 @cache
-def _codes() -> set[tuple[str, str, str]]:
-    from pydicom.sr._concepts_dict import concepts
+def _codes() -> frozenset[str]:
+    return _read_list("codes.txt")
 
-    return {
-        (scheme, value, meaning.lower())
-        for scheme, keywords in concepts.items()
-        for codes in keywords.values()
-        for value, (meaning, _) in codes.items()
-    }
+
+def _read_list(name: str) -> frozenset[str]:
+    return frozenset(re.sub("#.*", "", (FOLDER / name).read_text("ascii")).split())

@@ -10,7 +10,7 @@ import msgspec
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import OCR_BYTES
-from meshpacs.deidentification import rules
+from meshpacs.deidentification import rules, vocabulary
 from meshpacs.deidentification.instance import CAN_RENDER, clean, inspect
 from meshpacs.deidentification.jobs import Cleaning, Inspection, Job
 from meshpacs.deidentification.ocr import load_reader, masks_for
@@ -22,6 +22,7 @@ from meshpacs.transcoding.worker import serve_jobs
 def main() -> None:
     """Do jobs until there are no more."""
     rules.table()
+    vocabulary.load()
     lists()
     read = load_reader() if "ocr" in sys.argv else None
 
