@@ -43,10 +43,13 @@ FORMS = {
 }
 """Values that stay if they have this form, and are emptied otherwise."""
 
+_MAY_HAVE_WORDS = (TEXTS | {"SQ"}) - {*FORMS, "DA", "DT", "UI"}
+
 _CODE_STRING = re.compile("[A-Z0-9_ ]{0,16}")
 _OFFSET = re.compile(r"[+-]\d{4}", re.ASCII)
 
 _CODE = rules.tags("CodeValue LongCodeValue CodingSchemeDesignator")
+_DEPENDS_ON_ITEM = _CODE | {TAG["CodeMeaning"]}
 _STUDY_DATES = ("StudyDate", "SeriesDate", "AcquisitionDate", "ContentDate")
 _EXACT_NUMBERS = rules.tags("FloatingPointValue RationalNumeratorValue RationalDenominatorValue")
 _BIRTH = re.compile(r"birth ?(date|day|year)|(date|year) of birth|\bdob\b|geburts(dat|tag|jahr)")
@@ -76,14 +79,24 @@ class Cleaner:
         self._birth_digits = self.dates.birth_digits()
         self.words = WordFilter(source.own_values(), ticked, unticked, self.dates.telling_numbers())
         self._is_signed = bool(source.number("PixelRepresentation"))
+        self._charset = source.charset
+        self._only_words = False
+        self._repeated: dict[tuple[int, str, bytes], bytes] = {}
         self.is_ascii = True
         """Whether all text so far is ASCII. Other text is written as UTF-8."""
+
+    def inspect(self, source: Attributes) -> None:
+        """Only find `words.found` and `vendor.missing`, which is faster than cleaning."""
+        self._only_words = True
+        self.clean(source)
+        self._only_words = False
 
     def clean(self, source: Attributes, parent: int = 0) -> dict[int, bytes]:
         """The new elements of a data set or item, in explicit VR little endian."""
         new = self.vendor.clean(source, self.clean, self.dates.shifted) if source.listed else {}
+        encode = self._element_of_item if parent else self._element
         for tag, value in source.items():
-            if tag >> 16 & 1:
+            if tag >> 16 & 1 or (self._only_words and vr_of(tag) not in _MAY_HAVE_WORDS):
                 continue
             action = _action(tag)
             if tag in rules.EMPTY_IN_REQUEST and parent == TAG["ReferencedRequestSequence"]:
@@ -98,7 +111,7 @@ class Cleaner:
                 else:
                     items = [self.clean(item, tag) for item in value.items]
                 new[tag] = sequence(tag, items)
-            elif encoded := self._element(source, tag, value, action):
+            elif encoded := encode(source, tag, value, action):
                 new[tag] = encoded
         if not parent and self.dates.age:
             new |= texts(PatientAge=capped(self.dates.age))
@@ -128,6 +141,15 @@ class Cleaner:
                     elements.pop(exact, None)
         if tag in new:
             new[tag] = sequence(tag, cleaned)
+
+    def _element_of_item(self, item: Attributes, tag: int, value: Value, action: Action) -> bytes:
+        """Like `_element`, but a value that each frame repeats is cleaned once."""
+        if tag in _DEPENDS_ON_ITEM or len(value.raw) > 128 or item.charset is not self._charset:
+            return self._element(item, tag, value, action)
+        key = tag, value.vr, bytes(value.raw)
+        if (encoded := self._repeated.get(key)) is None:
+            encoded = self._repeated[key] = self._element(item, tag, value, action)
+        return encoded
 
     def _element(self, source: Attributes, tag: int, value: Value, action: Action) -> bytes:
         vr = vr_of(tag)

@@ -60,7 +60,7 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
     cleaner = Cleaner(source, bytes(KEY_BYTES), patient, (), () if job.has_vocabulary else None)
     picture = None
     if why is None:
-        cleaner.clean(source)
+        cleaner.inspect(source)
         if pixels and CAN_RENDER and _kind(source) not in GRIDS:
             from meshpacs.deidentification.pictures import picture_of
 
