@@ -127,6 +127,11 @@ def test_a_listed_sequence_is_cleaned_in_a_moved_block(group, outer, inner, synt
     assert b"Wendelin" not in cleaned_file(data)
 
 
+def test_a_number_that_philips_has_not_set_is_no_loss():
+    data = add(mr(), 0x2005, "Philips MR Imaging DD 001", 0xB0, "FL", 1.7e38)
+    assert not inspected(data).series.missing
+
+
 def test_the_bandwidth_of_uih_needs_no_creator():
     data = mr(Manufacturer="UIH")
     data.add_new(0x0019_1028, "FD", 37.6)

@@ -18,6 +18,9 @@ LONGEST_TEXT = 256
 SMALLEST = 1e-30
 """Smallest magnitude but zero. Text that is read as FD is smaller, or is beyond every bound."""
 
+_NOT_SET = struct.pack("<f", 1.7e38)
+"""What Philips writes for a number that does not apply."""
+
 _NUMBER = re.compile(r"[+-]?(\d{1,12}(\.\d{0,24})?|\.\d{1,24})([eE][+-]?\d{1,3})?", re.ASCII)
 _WORD = re.compile(r"[^\\%_, ]+")
 _RUN = re.compile("[a-z]{4,}|[1-9][0-9]{4,}")
@@ -73,6 +76,8 @@ def checked_text(form: str, text: str, own: Identifiers) -> str:
 
 def check_binary(rule: Rule, vr: str, raw: bytes, own: Identifiers) -> None:
     """Check the numbers of a value with a binary VR."""
+    if (vr, raw) == ("FL", _NOT_SET):
+        return
     count, rest = divmod(len(raw), struct.calcsize(BINARY[vr]))
     if rest or count > rule.most_values or not rule.form[0].isdigit():
         raise ValueError("not the listed numbers")
