@@ -26,9 +26,9 @@ from meshpacs.deidentification.elements import (
     texts,
 )
 from meshpacs.deidentification.free_text import WordFilter
+from meshpacs.deidentification.private import PARSED_TEXTS, VendorValues, parsed_start
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.deidentification.rules import Action
-from meshpacs.deidentification.vendors.private import PARSED_TEXTS, VendorValues, parsed_start
 from meshpacs.transcoding.element_writer import vr_of
 
 STANDARD_ROOT = "1.2.840.10008."

@@ -36,7 +36,7 @@ class SeriesView(Frozen):
     why: Why | None
     """The reason, if the series is left out."""
     missing: tuple[str, ...] = ()
-    """What converters will lack, as private values are dropped: see `vendors/private.py`."""
+    """What converters will lack, as private values are dropped: see `private.py`."""
 
     @property
     def is_checked(self) -> bool:

@@ -1,4 +1,4 @@
-"""Builds GE's compound values anew. What cannot be read raises an error (see `private.py`)."""
+"""Builds GE's compound values anew. What cannot be read raises an error (see `../private.py`)."""
 
 import gzip
 import re
