@@ -136,6 +136,9 @@ def review_lines(view: Json) -> Lines:
     yield f"Words: {len(view['words']) - len(unticked)} ticked, {len(unticked)} become X{some}"
     masked = sum(bool(each["masks"]) for each in view["series"])
     yield f"Masks: in {masked} of {len(view['series'])} series."
+    if waiting := [e for e in view["series"] if e["suspects"] and e["why"] == "may_have_text"]:
+        yield "OCR suspects text in these series. They are left out until you have looked at them:"
+        yield from listed([f"{e['id']} {e['modality']} {e['description']}" for e in waiting])
     for key in view["warnings"]:
         yield warning(labels("review")[key])
         if key == "vendor_values":

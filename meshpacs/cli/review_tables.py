@@ -34,6 +34,7 @@ body { font: 15px/1.45 system-ui, sans-serif; margin: 24px; color-scheme: light 
 h2 { font-size: 16px; margin: 28px 0 4px } input { width: 40em; max-width: 80% }
 svg { width: 520px; max-width: 100%; margin: 6px 6px 0 0; cursor: crosshair; user-select: none }
 rect { fill: #f004; stroke: red; stroke-width: 2; vector-effect: non-scaling-stroke }
+.suspect { fill: none; stroke: #fc0; stroke-dasharray: 6 3 }
 </style>
 <h1>Review</h1>
 <p>This folder identifies patients. Do not pass it on.</p>
@@ -41,7 +42,8 @@ rect { fill: #f004; stroke: red; stroke-width: 2; vector-effect: non-scaling-str
 identifies nobody. The others become X.
 <li>Look for text in the pictures below. Masks are red. Drag over text to draw another, and copy the
 line into the column <b>masks</b> of <a href="series.csv">series.csv</a>. Each mask is left, top,
-width and height.
+width and height. OCR suspects text in the yellow frames, which are <b>not</b> masked: if it is
+text, copy it from <b>suspects</b> to <b>masks</b>.
 <li>There, put an x under <b>looked_at</b> or <b>leave_out</b>. Save both tables as CSV, and repeat
 the commandOPTION.</ol>
 SECTIONS
@@ -85,15 +87,16 @@ def write_tables(
     )  # fmt: skip
     series = (
         (each["id"], _mark(is_set=each["is_looked_at"]), _mark(is_set=each["why"] == "chosen"),
-         _masks(each), _mark(is_set=each["why"] == "may_have_text"), each["modality"],
+         _cell(each["masks"]), _mark(is_set=each["why"] == "may_have_text"),
+         each["modality"],
          each["description"], each["model"], f"{each['columns']}x{each['rows']}",
-         each["instances"], each["version"])
+         each["instances"], each["version"], _cell(each["suspects"]))
         for each in view["series"]
     )  # fmt: skip
     head = "id looked_at leave_out masks waits modality description model size instances version"
     tables = {
         WORDS: _csv("keep word patients attribute example id", words),
-        SERIES: _csv(head, series),
+        SERIES: _csv(f"{head} suspects", series),
     }
     with disk_faults(folder):
         folder.mkdir(0o700, parents=True, exist_ok=True)
@@ -167,14 +170,18 @@ def _section(series: Json, paths: Sequence[str]) -> str:
     masks = "".join(
         '<rect x="{}" y="{}" width="{}" height="{}"/>'.format(*box) for box in series["masks"]
     )
+    suspects = "".join(
+        '<rect class="suspect" x="{}" y="{}" width="{}" height="{}"/>'.format(*box)
+        for box in series["suspects"]
+    )
     pictures = "".join(
         f'<svg viewBox="0 0 {series["columns"]} {series["rows"]}">'
-        f'<image href="{path}" {size} preserveAspectRatio="none"/><g>{masks}</g></svg>'
+        f'<image href="{path}" {size} preserveAspectRatio="none"/>{suspects}<g>{masks}</g></svg>'
         for path in paths
     )
     title = escape(" · ".join(filter(None, map(series.get, ("id", "modality", "description")))))
     waits = " (left out until it is looked at)" * (series["why"] == "may_have_text")
-    field = f'<label>masks <input value="{_masks(series)}"></label>'
+    field = f'<label>masks <input value="{_cell(series["masks"])}"></label>'
     missing = f"<p>{escape(text)}</p>" if (text := missing_text(series)) else ""
     return f"<section><h2>{title}{waits}</h2>{missing}{field}<div>{pictures}</div></section>"
 
@@ -192,8 +199,8 @@ def _mark(*, is_set: bool) -> str:
     return "x" if is_set else ""
 
 
-def _masks(series: Json) -> str:
-    return " | ".join(" ".join(map(str, box)) for box in series["masks"])
+def _cell(boxes: Iterable[Sequence[int]]) -> str:
+    return " | ".join(" ".join(map(str, box)) for box in boxes)
 
 
 def _word_id(word: str) -> str:
@@ -235,6 +242,8 @@ def _decide_series(row: dict[str, str], series: Json | None, decisions: Json) ->
     if leave_out != (series["why"] == "chosen"):
         decisions["leave_out" if leave_out else "take_back"].append(key)
     before, after = set(map(tuple, series["masks"])), _boxes(row["masks"], series)
+    if row["version"] != series["version"]:  # release 0.3.0 has listed suspects as masks
+        after -= set(map(tuple, series["suspects"]))
     decisions["add_masks"] += [{"series": key, "box": box} for box in after - before]
     if row["version"] == series["version"]:  # else the table has not shown all that is there
         decisions["remove_masks"] += [{"series": key, "box": box} for box in before - after]

@@ -294,6 +294,9 @@ REVIEW_BATCH = 64
 MAX_REVIEW_PICTURES = 64
 """Pictures of one series in a review. Further images are laid over them."""
 
+MAX_REVIEW_PICTURE_SIDE = 8192
+"""Pixels along a picture in a review. A larger image is reduced, and needs a person."""
+
 MAX_MASKS = 200
 """Masks that are drawn in one series."""
 

@@ -120,6 +120,8 @@ def clean(data: bytes, job: Cleaning, check: CheckSize) -> bytes:
         if job.is_checked:
             methods = [*methods, code("113101", "DCM", "Clean Pixel Data Option")]
             new |= texts(BurnedInAnnotation="NO")
+        elif source.text("BurnedInAnnotation") != "YES":
+            new.pop(TAG["BurnedInAnnotation"], None)  # nobody has checked the device's claim
     tag = TAG["DeidentificationMethodCodeSequence"]
     new[tag] = sequence(tag, methods)
     meta = make_file_meta(source.text("SOPClassUID"), uids["SOPInstanceUID"], EXPLICIT_LITTLE)

@@ -54,13 +54,23 @@ class Cleaning(Frozen, tag=True):
 
 
 class TextSearch(Frozen, tag=True):
-    """Find text in a JPEG picture of an image with this size. The answer is boxes, as JSON."""
+    """Find text in a JPEG picture of an image with this size. The answer is `FoundText`."""
 
     columns: int
     rows: int
 
 
 Job = Inspection | Cleaning | TextSearch
+
+
+class FoundText(Frozen):
+    """What OCR has found in one picture. It is sent and stored as JSON."""
+
+    read: tuple[Box, ...] = ()
+    doubtful: tuple[Box, ...] = ()
+    """Lines that it cannot read, as in other scripts, or that are large enough to be anatomy."""
+    is_reduced: bool = False
+    """Whether the picture is smaller than the image, so that small text may have been missed."""
 
 
 class Series(Frozen):
@@ -81,10 +91,13 @@ class Series(Frozen):
 
 
 class Picture(Frozen):
-    """The brightest value of each pixel over all frames, with a byte for each, perhaps reduced."""
+    """The brightest value of each pixel over all frames."""
 
     size: tuple[int, int]
-    greys: bytes
+    greys: bytes = b""
+    """A byte for each pixel, if the picture is small."""
+    file: bytes = b""
+    """A JPEG file, if it is large: many pictures are in memory together."""
 
 
 class Findings(Frozen):

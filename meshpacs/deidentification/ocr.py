@@ -2,16 +2,27 @@
 
 import io
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import product
+from typing import TYPE_CHECKING
 
-from meshpacs.deidentification.jobs import Box
+from meshpacs.deidentification.jobs import Box, FoundText
+
+if TYPE_CHECKING:
+    from PIL.Image import Image
 
 MIN_SCORE = 0.5
 MIN_CHARACTERS = 2
 """Minimum text length: the detector takes anatomy for letters, and one is mostly a side marker."""
 
 MAX_HEIGHT = 1 / 6
-"""Maximum height of a line of text, as a fraction of the image."""
+"""Maximum height of a line that is masked unseen, as a fraction of the image."""
+
+MIN_ASPECT = 1.7
+"""Minimum length of an unreadable line, in its heights. Shorter shapes are mostly anatomy."""
+
+TILE, OVERLAP = 1600, 128
+"""The longest side that the models get, and the pixels that neighbouring tiles share."""
 
 MARGIN = 0.2
 """Margin of the mask around a line, as a fraction of the line's height."""
@@ -19,46 +30,100 @@ MARGIN = 0.2
 Line = tuple[Sequence[Sequence[float]], str, float]
 """The corners of a line of text in a picture, what was read, and its score."""
 
-Reader = Callable[[bytes], tuple[tuple[int, int], Iterable[Line]]]
-"""Returns the size of a JPEG picture, and its lines."""
+Reader = Callable[["Image"], Iterable[Line]]
+"""Returns all lines that are detected in a picture, also those that cannot be read."""
 
 
 def load_reader() -> Reader:
     """Load the models, and use them once: afterwards a worker can open no file."""
+    import numpy as np
     import onnxruntime
     from PIL import Image, ImageDraw
     from rapidocr import RapidOCR
 
     onnxruntime.disable_telemetry_events()
     threads = {f"EngineConfig.onnxruntime.{each}_op_num_threads": 1 for each in ("intra", "inter")}
-    engine = RapidOCR(params={"Global.log_level": "critical", **threads})
+    as_it_is = {"Global.use_vertical_padding": False}
+    engine = RapidOCR(params={"Global.log_level": "critical", **threads, **as_it_is})
 
-    def read(file: bytes) -> tuple[tuple[int, int], Iterable[Line]]:
-        picture = Image.open(io.BytesIO(file)).convert("RGB")
-        found = engine(picture)
-        if not getattr(found, "txts", None):
-            return picture.size, ()
-        return picture.size, zip(found.boxes.tolist(), found.txts, found.scores, strict=True)
+    def read(picture: Image.Image) -> Iterable[Line]:
+        # The detector enlarges a picture by its shorter side, so a strip is padded.
+        width, height = (max(side, max(picture.size) // 3) for side in picture.size)
+        pixels = np.asarray(picture.crop((0, 0, width, height)).convert("RGB"))
+        # Calling the engine itself would drop the lines that it cannot read.
+        detected, _, recognized, _ = engine.run_ocr_steps(pixels, {})
+        if detected.boxes is None:
+            return ()
+        return zip(detected.boxes.tolist(), recognized.txts, recognized.scores, strict=True)
 
-    sample, file = Image.new("L", (96, 96)), io.BytesIO()
+    sample = Image.new("L", (96, 96))
     ImageDraw.Draw(sample).text((8, 40), "Sample 123", 255)
-    sample.save(file, "JPEG")
-    read(file.getvalue())
+    read(sample)
     return read
 
 
-def masks_for(lines: Iterable[Line], size: tuple[int, int], columns: int, rows: int) -> list[Box]:
-    """The masks in an image, for the lines in a picture of it that has this size."""
-    masks = []
+def search(read: Reader, file: bytes, columns: int, rows: int) -> FoundText:
+    """Find the text of an image with this size, in a JPEG picture of it."""
+    from PIL import Image
+
+    picture = Image.open(io.BytesIO(file))
+    return judged(_lines(read, picture), picture.size, columns, rows)
+
+
+def _lines(read: Reader, picture: "Image") -> Iterator[Line]:
+    """A large picture is read twice: reduced for large text, and in tiles for small text."""
+    whole = picture.copy()
+    whole.thumbnail((TILE, TILE))
+    scale = max(picture.size) / max(whole.size)
+    for corners, text, score in read(whole):
+        yield [(x * scale, y * scale) for x, y in corners], text, score
+    if scale > 1:
+        for (left, right), (top, bottom) in product(*map(_spans, picture.size)):
+            for corners, text, score in read(picture.crop((left, top, right, bottom))):
+                yield [(x + left, y + top) for x, y in corners], text, score
+
+
+def _spans(side: int) -> list[tuple[int, int]]:
+    """The starts and ends of the fewest overlapping tiles that cover a side."""
+    rest = max(side - OVERLAP, 1)
+    step = math.ceil(rest / math.ceil(rest / (TILE - OVERLAP)))
+    return [(start, min(start + step + OVERLAP, side)) for start in range(0, rest, step)]
+
+
+def judged(lines: Iterable[Line], size: tuple[int, int], columns: int, rows: int) -> FoundText:
+    """Sort the lines in a picture of this size into text, doubtful shapes, and anatomy."""
+    read, doubtful = list[tuple[Box, Box]](), list[tuple[Box, Box]]()
     for corners, text, score in lines:
         xs = [x * columns / size[0] for x, _ in corners]
         ys = [y * rows / size[1] for _, y in corners]
-        height = min(max(xs) - min(xs), max(ys) - min(ys))  # it may be written sideways
-        is_text = sum(map(str.isalnum, text)) >= MIN_CHARACTERS and score >= MIN_SCORE
-        if is_text and height <= rows * MAX_HEIGHT:
-            margin = height * MARGIN
-            left, top = max(int(min(xs) - margin), 0), max(int(min(ys) - margin), 0)
-            right = min(math.ceil(max(xs) + margin), columns)
-            bottom = min(math.ceil(max(ys) + margin), rows)
-            masks.append((left, top, right - left, bottom - top))
-    return masks
+        points = list(zip(xs, ys, strict=True))
+        height, length = sorted(math.dist(points[0], points[n]) for n in (1, 3))  # at any angle
+        is_read = sum(map(str.isalnum, text)) >= MIN_CHARACTERS and score >= MIN_SCORE
+        outer, inner = (_box(xs, ys, height * each, columns, rows) for each in (MARGIN, 0))
+        if min(outer[2:]) <= 0:
+            continue
+        if is_read and min(max(xs) - min(xs), max(ys) - min(ys)) <= rows * MAX_HEIGHT:
+            read.append((outer, inner))
+        elif length >= height * MIN_ASPECT:
+            doubtful.append((outer, inner))
+    masks = _distinct(read, ())
+    return FoundText(masks, _distinct(doubtful, masks), is_reduced=size != (columns, rows))
+
+
+def _box(xs: list[float], ys: list[float], margin: float, columns: int, rows: int) -> Box:
+    left, top = max(int(min(xs) - margin), 0), max(int(min(ys) - margin), 0)
+    right = min(math.ceil(max(xs) + margin), columns)
+    bottom = min(math.ceil(max(ys) + margin), rows)
+    return left, top, right - left, bottom - top
+
+
+def _distinct(lines: list[tuple[Box, Box]], known: Sequence[Box]) -> tuple[Box, ...]:
+    """The outer box of each line whose inner box is in no other: tiles find a line repeatedly."""
+    boxes: list[Box] = []
+    for outer, (x, y, width, height) in sorted(lines, key=lambda e: -e[0][2] * e[0][3]):
+        if not any(
+            left <= x <= left + across - width and top <= y <= top + down - height
+            for left, top, across, down in (*known, *boxes)
+        ):
+            boxes.append(outer)
+    return tuple(sorted(boxes))

@@ -10,13 +10,14 @@ from PIL import Image, ImageChops
 from pydicom.filereader import read_dataset
 from pydicom.pixels.processing import apply_color_lut
 
+from meshpacs.common.limits import MAX_REVIEW_PICTURE_SIDE
 from meshpacs.deidentification.elements import TAG, Attributes, element
 from meshpacs.deidentification.jobs import Picture
 from meshpacs.deidentification.pixels import Pixels
 
 Image.preinit()  # imports the formats; later a worker can open no file
 
-LONGEST_SIDE = 1600
+LARGE_PIXELS = 1600 * 1600
 
 QUALITY = 88
 
@@ -40,7 +41,9 @@ def picture_of(source: Attributes, pixels: Pixels) -> Picture:
     brightest *= 255 / (high - low or 1)
     greys = brightest.clip(0, 255, out=brightest).astype(np.uint8)
     picture = Image.fromarray(greys.reshape(pixels.rows, pixels.columns))
-    picture.thumbnail((LONGEST_SIDE, LONGEST_SIDE))
+    picture.thumbnail((MAX_REVIEW_PICTURE_SIDE, MAX_REVIEW_PICTURE_SIDE))
+    if picture.width * picture.height > LARGE_PIXELS:
+        return Picture(picture.size, file=_jpeg(picture))
     return Picture(picture.size, picture.tobytes())
 
 
@@ -69,10 +72,19 @@ def _greys(source: Attributes, pixels: Pixels, frame: Any) -> Any:
 
 def merged(earlier: bytes | None, pictures: Sequence[Picture]) -> bytes:
     """A JPEG file with the brightest pixels of an earlier one and of these pictures."""
-    layers = (np.frombuffer(each.greys, np.uint8) for each in pictures)
+    if not earlier and len(pictures) == 1 and pictures[0].file:
+        return pictures[0].file
+    layers = (
+        np.frombuffer(each.greys or Image.open(io.BytesIO(each.file)).tobytes(), np.uint8)
+        for each in pictures
+    )
     whole = Image.frombytes("L", pictures[0].size, reduce(np.maximum, layers).tobytes())
     if earlier:
-        whole = ImageChops.lighter(whole, Image.open(io.BytesIO(earlier)))
-    file = io.BytesIO()
-    whole.save(file, "JPEG", quality=QUALITY)
+        below = Image.open(io.BytesIO(earlier))  # release 0.3.0 has stored it reduced
+        whole = ImageChops.lighter(whole.resize(below.size), below)
+    return _jpeg(whole)
+
+
+def _jpeg(picture: Image.Image) -> bytes:
+    picture.save(file := io.BytesIO(), "JPEG", quality=QUALITY)
     return file.getvalue()

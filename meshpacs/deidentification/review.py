@@ -145,7 +145,7 @@ class Review:
         if (ocr := self._workers.ocr) is None:
             return
         query = """SELECT id, number, facts FROM pictures JOIN series ON series = id
-            WHERE found IS NULL"""
+            WHERE found IS NULL OR CAST(found AS TEXT) LIKE '[%'"""  # a list is of release 0.3.0
         unread = await self.do(lambda con: con.execute(query).fetchall())
         self.total += len(unread)
 
@@ -183,7 +183,7 @@ class Review:
             series = store.all_series(con)
             shown = sorted(
                 filter(store.can_be_taken, series),
-                key=lambda each: (not each.may_have_text, not each.masks, not each.pictures),
+                key=lambda e: (not e.suspects, not e.may_have_text, not e.masks, not e.pictures),
             )
             images = [each for each in shown if each.may_have_text or each.pictures]
             warnings = {

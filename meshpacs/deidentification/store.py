@@ -17,7 +17,7 @@ from meshpacs.common.limits import MAX_MASKS, MAX_REVIEW_PICTURES
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.words import split_words
-from meshpacs.deidentification.jobs import Box, Findings, Picture, Series, Why
+from meshpacs.deidentification.jobs import Box, Findings, FoundText, Picture, Series, Why
 from meshpacs.deidentification.views import Decisions, LeftOutView, Mask, SeriesView, WordView
 
 SCHEMA = """
@@ -48,6 +48,7 @@ _TICKED = """coalesce((SELECT is_ticked FROM ticks WHERE ticks.word = words.word
     words.word IN (SELECT word FROM frequent))"""
 
 encode = msgspec.json.encode
+_decode_found = msgspec.json.Decoder(FoundText | tuple[Box, ...]).decode
 
 
 class _Choice(Mutable):
@@ -58,6 +59,8 @@ class _Choice(Mutable):
     is_left_out: bool = False
     looked_at: int | None = None
     """The digest of the series' instances at the time when a person checked it."""
+    seen: set[Box] = field(default_factory=set)
+    """The suspects that the series had at that time."""
 
 
 class Instance(NamedTuple):
@@ -182,6 +185,22 @@ def _choice(con: Connection, series: str) -> _Choice:
     return msgspec.json.decode(row[0], type=_Choice) if row else _Choice()
 
 
+def _found_text(answers: Sequence[bytes | None], facts: Series) -> tuple[set[Box], set[Box], bool]:
+    """OCR's masks and suspects in a series, and whether it has searched each picture in full.
+
+    OCR takes anatomy for text at times, so in a scanner's slices it only has suspects.
+    """
+    masks, suspects, is_searched = set[Box](), set[Box](), bool(answers) and all(answers)
+    for answer in filter(None, answers):
+        found = _decode_found(answer)
+        if not isinstance(found, FoundText):  # of release 0.3.0
+            found = FoundText(found)
+        (masks if facts.may_have_text else suspects).update(found.read)
+        suspects.update(found.doubtful)
+        is_searched &= not found.is_reduced
+    return masks, suspects, is_searched
+
+
 def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
     """The series of one scope or of all, by study and Series Number."""
     where, values = ("", ()) if scope is None else ("WHERE scope = ?", (scope,))
@@ -196,22 +215,26 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
         read = [
             each for (each,) in con.execute("SELECT found FROM pictures WHERE series = ?", (key,))
         ]
-        found = {box for each in read if each for box in msgspec.json.decode(each, type=list[Box])}
-        is_searched, is_looked_at = bool(read) and all(read), choice.looked_at == digest
+        found, suspects, is_searched = _found_text(read, facts)
+        is_looked_at = choice.looked_at == digest and suspects <= choice.seen
         why = Why(refusal) if refusal else None
         if why is None and len(numbers[of]) > 1:
             why = Why.TWO_PATIENTS
         elif why is None and choice.is_left_out:
             why = Why.CHOSEN
+        elif why is None and suspects and not is_looked_at:
+            why = Why.MAY_HAVE_TEXT
         elif why is None and facts.may_have_text and not is_looked_at:
             # OCR can miss text where images lie over each other.
             why = None if is_searched and instances == len(read) else Why.MAY_HAVE_TEXT
-        version = "v" + hashlib.sha256(encode((digest, sorted(found)))).hexdigest()[:6]
+        shown = (digest, sorted(found), *sorted(suspects))
+        version = "v" + hashlib.sha256(encode(shown)).hexdigest()[:6]
         view = SeriesView(
             key, version, study, facts.series_uid, facts.modality, facts.description,
             facts.model.strip(), facts.columns, facts.rows, instances, len(read),
             tuple(sorted(found - choice.removed | choice.added)), facts.may_have_text,
             facts.may_show_face, is_searched, is_looked_at, why, missing=facts.missing,
+            suspects=tuple(sorted(suspects)),
         )  # fmt: skip
         views.append(((study, facts.number, facts.series_uid, key), view))
     return [view for _, view in sorted(views, key=lambda each: each[0])]
@@ -326,6 +349,7 @@ def decide(con: Connection, decisions: Decisions) -> None:
     digests = dict(con.execute("SELECT id, digest FROM series"))
     for key in decisions.looked_at:
         choice(key).looked_at = digests.get(key)
+        choice(key).seen = set(known[key].suspects)
     for key in decisions.not_looked_at:
         choice(key).looked_at = None
     changed = ((key, encode(each)) for key, each in choices.items())

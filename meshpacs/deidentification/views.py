@@ -37,6 +37,8 @@ class SeriesView(Frozen):
     """The reason, if the series is left out."""
     missing: tuple[str, ...] = ()
     """What converters will lack, as private values are dropped: see `private.py`."""
+    suspects: tuple[Box, ...] = ()
+    """Places where OCR suspects text. They are not masked, and the series waits for a person."""
 
     @property
     def is_checked(self) -> bool:

@@ -13,7 +13,7 @@ from meshpacs.common.limits import OCR_BYTES
 from meshpacs.deidentification import rules, vocabulary
 from meshpacs.deidentification.instance import CAN_RENDER, clean, inspect
 from meshpacs.deidentification.jobs import Cleaning, Inspection, Job
-from meshpacs.deidentification.ocr import load_reader, masks_for
+from meshpacs.deidentification.ocr import load_reader, search
 from meshpacs.deidentification.vendors.lists import lists
 from meshpacs.transcoding.transfer_syntax import CheckSize
 from meshpacs.transcoding.worker import serve_jobs
@@ -34,8 +34,7 @@ def main() -> None:
                 return clean(data, job, check)
             assert read is not None
             check(OCR_BYTES)
-            size, lines = read(data)
-            return msgspec.json.encode(masks_for(lines, size, job.columns, job.rows))
+            return msgspec.json.encode(search(read, data, job.columns, job.rows))
         except (Refused, MemoryError):
             raise
         except Exception as error:

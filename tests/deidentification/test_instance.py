@@ -16,7 +16,6 @@ from meshpacs.common.errors import Refused
 from meshpacs.common.patient_id import PatientId
 from meshpacs.deidentification.free_text import WordFilter
 from meshpacs.deidentification.jobs import Why
-from meshpacs.deidentification.ocr import masks_for
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from tests.deidentification.samples import (
     KEY,
@@ -186,13 +185,9 @@ def test_without_decoders_only_compressed_images_are_left_out(monkeypatch):
     assert inspected(image()).why is None
 
 
-def test_lines_of_text_become_masks_in_the_size_of_the_image():
-    def line(left, top, right, bottom, text="AB 12", score=0.9):
-        return [(left, top), (right, top), (right, bottom), (left, bottom)], text, score
-
-    anatomy = [line(0, 0, 9, 5, "R."), line(0, 0, 9, 5, score=0.4), line(0, 0, 90, 60)]
-    lines = [line(0, 10, 50, 15), line(90, 20, 100, 90), *anatomy]
-    assert masks_for(lines, (100, 100), 200, 200) == [(0, 18, 102, 14), (176, 36, 24, 148)]
+def test_burned_in_annotation_says_no_only_after_a_check():
+    assert "BurnedInAnnotation" not in cleaned(image(BurnedInAnnotation="NO"))
+    assert cleaned(image(), is_checked=True).BurnedInAnnotation == "NO"
 
 
 @pytest.mark.skipif(not shutil.which("dciodvfy"), reason="dciodvfy is not installed")

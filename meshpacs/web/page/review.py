@@ -85,7 +85,7 @@ class ReviewViews(Views):
         decisions = Decisions(
             tick=values("tick"),
             not_ticked=tuple(set(values("shown")) - set(values("tick"))),
-            add_masks=() if removed else masks(values("box")),
+            add_masks=() if removed else masks(form.get("suspect", "").split() or values("box")),
             remove_masks=removed,
             leave_out=values("leave_out"),
             take_back=values("take_back"),
