@@ -25,8 +25,15 @@ from meshpacs.common.errors import LocalFault, Unavailable
 
 if TYPE_CHECKING:
     from meshpacs.cli.client import Client
+    from meshpacs.deidentification.pseudonym_table import PseudonymRow
 
 POLL_S = 0.2
+
+REMARKS = {
+    "two_people_one_id": "Two people may have one Patient ID, as names or birth dates differ",
+    "one_study_two_ids": "One study has two Patient IDs",
+    "original_not_here": "The Patient ID is unknown, as the original is not in this archive",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,9 +101,13 @@ def run_review(client: "Client", name: str, options: ReviewOptions) -> Json:
         body = {"name": name, "series": series, "number": number}
         return base64.b64decode(client.post("/v1/reviews/picture", body)["jpeg"])
 
-    aside = write_tables(options.save, view, picture, needs_load=True) if options.save else []
+    aside, table = [], {"patients": list[Json]()}
+    if options.save:
+        check_apart_from_copies(options.save)
+        table = client.post("/v1/reviews/pseudonyms", {"name": name}, answer_s=None)
+        aside = write_tables(options.save, view, pseudonym_rows(table), picture, needs_load=True)
     if not is_for_script():
-        print_lines(*review_lines(view))
+        print_lines(*review_lines(view), *remark_lines(table["patients"]))
         if view["left_out"]:
             print_lines("Left out:", *listed([_left_out(each) for each in view["left_out"]]))
         if options.save:
@@ -114,6 +125,31 @@ def _check_applied(folder: Path, view: Json) -> None:
             f"{folder} has decisions that are not applied, in {' and '.join(edited)}.",
             "Apply them with --load instead of --save, or save into another folder.",
         )
+
+
+def check_apart_from_copies(private: Path, copies: Path | None = None) -> None:
+    """Refuse a place for a table of pseudonyms in an exported data set, or in `copies`."""
+    for folder in (private.resolve(), *private.resolve().parents):
+        if (copies and folder == copies.resolve()) or (folder / "croissant.json").exists():
+            what = f"{private} identifies patients, and must not be in {folder}."
+            raise LocalFault(what, "Choose another place for it.")
+
+
+def pseudonym_rows(table: Json) -> "list[PseudonymRow]":
+    """The rows in a node's answer."""
+    from meshpacs.deidentification.pseudonym_table import PseudonymRow
+    from meshpacs.node.core.view_json import from_json
+
+    return [from_json(PseudonymRow, each) for each in table["patients"]]
+
+
+def remark_lines(rows: list[Json]) -> Lines:
+    """Yield a warning for each remark in a table of pseudonyms. It names no patient."""
+    for remark, text in REMARKS.items():
+        if count := sum(remark in each["remarks"] for each in rows):
+            yield warning(
+                f"{text}. The table of pseudonyms has {remark} in {plural(count, 'row')}."
+            )
 
 
 def aside_lines(names: list[str]) -> Lines:

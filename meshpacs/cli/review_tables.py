@@ -1,4 +1,4 @@
-"""A review as files: two tables for a spreadsheet, and a page with the pictures.
+"""A review as files: tables for a spreadsheet, and a page with the pictures.
 
 Rows are recognized by their `id`, because spreadsheets turn words into numbers and dates, and lose
 characters that their encoding lacks. The folder has the digests of the tables as they were written,
@@ -20,6 +20,8 @@ from meshpacs.cli.wording import labels
 from meshpacs.common.disk import disk_faults, write_durably
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.table_files import at_line, read_table, set_aside
+from meshpacs.deidentification import pseudonym_table
+from meshpacs.deidentification.pseudonym_table import PseudonymRow
 
 WORDS, SERIES, INDEX, DIGESTS = "words.csv", "series.csv", "index.html", ".written"
 
@@ -37,7 +39,8 @@ rect { fill: #f004; stroke: red; stroke-width: 2; vector-effect: non-scaling-str
 .suspect { fill: none; stroke: #fc0; stroke-dasharray: 6 3 }
 </style>
 <h1>Review</h1>
-<p>This folder identifies patients. Do not pass it on.</p>
+<p>This folder identifies patients. Do not pass it on.
+<a href="pseudonyms.csv">pseudonyms.csv</a> has the pseudonym of each Patient ID.</p>
 <ol><li>In <a href="words.csv">words.csv</a>, put an x under <b>keep</b> for each word that
 identifies nobody. The others become X.
 <li>Look for text in the pictures below. Masks are red. Drag over text to draw another, and copy the
@@ -74,7 +77,12 @@ for (const section of document.querySelectorAll("section")) {
 
 
 def write_tables(
-    folder: Path, view: Json, picture: Callable[[str, int], bytes], *, needs_load: bool = False
+    folder: Path,
+    view: Json,
+    pseudonyms: Iterable[PseudonymRow],
+    picture: Callable[[str, int], bytes],
+    *,
+    needs_load: bool = False,
 ) -> list[str]:
     """Write a review into a folder. `picture` returns one of a series as a JPEG file.
 
@@ -97,11 +105,12 @@ def write_tables(
     tables = {
         WORDS: _csv("keep word patients attribute example id", words),
         SERIES: _csv(f"{head} suspects", series),
+        pseudonym_table.FILE: pseudonym_table.table_file(pseudonyms),
     }
     with disk_faults(folder):
         folder.mkdir(0o700, parents=True, exist_ok=True)
         (folder / "pictures").mkdir(0o700, exist_ok=True)
-        edited = [name for name in edited_tables(folder) if _content(folder / name) != tables[name]]
+        edited = [e for e in edited_tables(folder, tables) if _content(folder / e) != tables[e]]
         aside = [set_aside(folder / name) for name in edited]
         for name, content in tables.items():
             write_durably(folder / name, content)
@@ -140,10 +149,10 @@ def has_tables(folder: Path) -> bool:
     return True
 
 
-def edited_tables(folder: Path) -> dict[str, bytes]:
+def edited_tables(folder: Path, names: Iterable[str] = (WORDS, SERIES)) -> dict[str, bytes]:
     """The digests of the tables that are not as they were written, by their names."""
     with disk_faults(folder):
-        found = {name: _content(folder / name) for name in (WORDS, SERIES)}
+        found = {name: _content(folder / name) for name in names}
         written = _content(folder / DIGESTS).split()
     return {name: _digest(e) for name, e in found.items() if e and _digest(e) not in written}
 

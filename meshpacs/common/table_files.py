@@ -1,4 +1,4 @@
-"""Tables that users edit: reads CSV as spreadsheets save it, and keeps edited files.
+"""Tables for spreadsheets: writes CSV safely, reads it as they save it, and keeps edited files.
 
 Commas, semicolons, tabs or vertical bars separate cells. Titles above the headings, empty rows and
 repeated headings are skipped. A table that could be read in two ways is refused with its line.
@@ -8,7 +8,7 @@ import csv
 import io
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import count, islice, product
 from pathlib import Path
 
@@ -23,6 +23,14 @@ TITLE_ROWS = 50
 
 _ID = re.compile(r"(?!#)\S*\d\S*")
 """A cell that can identify a row, such as a UID. It tells a row from other text."""
+
+_FORMULA = r"\s*[=+\-@＝＋－＠].*|[\t\r\n'].*"
+_NUMBER = r"0\d+|\d{12,}|[\d.,]+e[+-]?\d+|\d+([.,/:-]\d+){1,2}|\d{1,3}(\.\d{3})+"
+_NOT_TEXT = re.compile(f"{_FORMULA}|{_NUMBER}", re.DOTALL | re.IGNORECASE)
+"""Texts that a spreadsheet would run (CWE-1236), or change into a number or date."""
+
+_INNER_FORMULA = re.compile(r"(?<=[,;\t\r\n])(?=[=+\-@])")
+"""Where a formula begins for a spreadsheet that splits lines at another delimiter."""
 
 
 class Row(Frozen):
@@ -173,3 +181,17 @@ def _records(
     except csv.Error as error:
         if strict:
             raise at_line(file, line, _open_quote()) from error
+
+
+def csv_text(rows: Iterable[Sequence[str]], delimiter: str) -> str:
+    """Rows as CSV. Text that a spreadsheet would interpret gets a leading apostrophe."""
+    text = io.StringIO()
+    csv.writer(text, delimiter=delimiter, quoting=csv.QUOTE_ALL).writerows(
+        map(as_text, row) for row in rows
+    )
+    return text.getvalue()
+
+
+def as_text(cell: str) -> str:
+    """A cell with the apostrophes that keep a spreadsheet from interpreting it."""
+    return "'" * bool(_NOT_TEXT.fullmatch(cell)) + _INNER_FORMULA.sub("'", cell)

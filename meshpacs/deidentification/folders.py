@@ -20,6 +20,7 @@ from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.deidentification import store
 from meshpacs.deidentification.jobs import Why
 from meshpacs.deidentification.key_file import new_key, read_key, write_key
+from meshpacs.deidentification.pseudonym_table import PseudonymRow, Sighting, table_rows
 from meshpacs.deidentification.pseudonyms import Pseudonyms
 from meshpacs.deidentification.review import FILE, Review, Workers, batches
 
@@ -99,9 +100,21 @@ class Folders:
         if not stamps:
             raise LocalFault(f"{self._source} has no files.", "Name a folder with DICOM files.")
         self.review.done, self.review.total = 0, len(stamps)
+        await self.review.do(_forget_series_without_people)
         await self.review.inspect(SCOPE, stamps, self._read)
         await self.review.find_text()
         await self.review.do(partial(store.set_settings, is_ready=True))
+
+    async def pseudonyms(self) -> list[PseudonymRow]:
+        """The table of pseudonyms, also of originals that are gone: their copies may be in use."""
+
+        def sightings(con: Connection) -> Iterator[Sighting]:
+            query = "SELECT study, patient, name, birth_date FROM people ORDER BY study, name"
+            for study, packed, name, born in con.execute(query):
+                patient = msgspec.json.decode(packed, type=PatientId)
+                yield Sighting(study, patient, name, born, _identity(patient, study))
+
+        return await self.review.do(lambda con: table_rows(self._key, sightings(con)))
 
     def _stamps(self) -> Iterator[tuple[bytes, str]]:
         def refuse(error: OSError) -> None:
@@ -197,7 +210,16 @@ class Folders:
 
 
 def _patient(plan: store.Plan) -> PatientId:
-    return plan.patient if plan.patient.number else PatientId(plan.series.study_uid, "")
+    return _identity(plan.patient, plan.series.study_uid)
+
+
+def _identity(patient: PatientId, study_uid: str) -> PatientId:
+    return patient if patient.number else PatientId(study_uid, "")
+
+
+def _forget_series_without_people(con: Connection) -> None:
+    """Have the series of release 0.3.0 inspected again. The decisions about them stay."""
+    con.execute("DELETE FROM series WHERE why IS NULL AND id NOT IN (SELECT series FROM people)")
 
 
 def _execute(statement: str, rows: Sequence[Sequence[object]], con: Connection) -> None:

@@ -3,6 +3,7 @@
 from meshpacs import __version__
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.patient_id import PatientId
+from meshpacs.dataset.dates import parse_da
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import DECODABLE_SYNTAXES, DEFLATED_SYNTAXES, EXPLICIT_LITTLE, VIDEOS
 from meshpacs.dataset.words import split_words
@@ -84,7 +85,9 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
         missing=cleaner.vendor.missing() if why is None else (),
     )
     uid, number = source.text("SOPInstanceUID"), source.number("InstanceNumber")
-    return Findings(why, series, uid, number, patient, cleaner.words.found, picture)
+    born = source.text("PatientBirthDate")
+    person = source.text("PatientName")[:200], born.replace(".", "") if parse_da(born) else ""
+    return Findings(why, series, uid, number, patient, cleaner.words.found, picture, person)
 
 
 def clean(data: bytes, job: Cleaning, check: CheckSize) -> bytes:

@@ -112,3 +112,5 @@ class Findings(Frozen):
     words: dict[str, tuple[str, str]] = field(default_factory=dict)
     """See `WordFilter.found`."""
     picture: Picture | None = None
+    person: tuple[str, str] = ("", "")
+    """The patient's name and birth date."""

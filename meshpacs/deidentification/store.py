@@ -37,6 +37,10 @@ CREATE TABLE IF NOT EXISTS words (
 CREATE TABLE IF NOT EXISTS pictures (
     series TEXT REFERENCES series ON DELETE CASCADE, number, found BLOB, file BLOB,
     PRIMARY KEY (series, number));
+-- The patients of a folder. They outlast their series, as the copies do. A node asks its archive.
+CREATE TABLE IF NOT EXISTS people (
+    series TEXT, study TEXT, patient BLOB, name TEXT, birth_date TEXT,
+    PRIMARY KEY (series, name, birth_date));
 CREATE TABLE IF NOT EXISTS frequent (word TEXT PRIMARY KEY);
 CREATE TABLE IF NOT EXISTS ticks (word TEXT PRIMARY KEY, is_ticked);
 -- Words that a person has taken out of the vocabulary, too.
@@ -154,6 +158,11 @@ def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]
         if why is None:
             words = ((key, word, *where) for word, where in each.words.items())
             con.executemany("INSERT OR IGNORE INTO words VALUES (?, ?, ?, ?)", words)
+        if why is None and not scope:
+            if count == 1:  # the series begins anew, perhaps corrected
+                con.execute("DELETE FROM people WHERE series = ?", (key,))
+            person = (key, facts.study_uid, encode(each.patient), *each.person)
+            con.execute("INSERT OR IGNORE INTO people VALUES (?, ?, ?, ?, ?)", person)
         if why is None and each.picture:
             # Slices share a picture. Other images differ too much: one would hide another's text.
             number = (count - 1) % MAX_REVIEW_PICTURES if facts.may_have_text else 0

@@ -91,5 +91,5 @@ def test_a_search_in_a_reduced_picture_is_no_check(con):
 def test_a_table_of_0_3_0_does_not_turn_suspects_into_masks(con, tmp_path):
     series = to_json(searched(con, [BOX], image()))
     earlier = series | {"masks": [BOX], "suspects": [], "version": "v000000"}
-    write_tables(tmp_path, {"words": [], "series": [earlier]}, lambda *_: b"")
+    write_tables(tmp_path, {"words": [], "series": [earlier]}, [], lambda *_: b"")
     assert read_tables(tmp_path, {"words": [], "series": [series]}) == {}

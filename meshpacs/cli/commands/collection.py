@@ -1,6 +1,7 @@
 """`meshpacs count` and `meshpacs collection`: pseudonymised studies for research and teaching."""
 
 import time
+from pathlib import Path
 
 import click
 
@@ -9,7 +10,14 @@ from meshpacs.cli.datasets import export, verify
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, progress_text
-from meshpacs.cli.review import ReviewOptions, review_options, run_review
+from meshpacs.cli.review import (
+    ReviewOptions,
+    check_apart_from_copies,
+    pseudonym_rows,
+    remark_lines,
+    review_options,
+    run_review,
+)
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import DAY_AHEAD, read_query
 from meshpacs.cli.wording import count_studies, plural
@@ -177,6 +185,29 @@ def release(name: str, *, yes: bool, home: Home) -> Output:
         _act(client, name, "release")
     _wait(client, name, "releasing")
     yield from _answer(_act(client, name, "show"))
+
+
+@node_command(collection)
+@click.argument("name")
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+def pseudonyms(name: str, file: Path, home: Home) -> Output:
+    """Write the pseudonym of each released Patient ID to a new CSV file.
+
+    It serves to add clinical data, or to report an incidental finding. Only the clinic that has
+    released the studies gets it, and its audit log notes that.
+    """
+    from meshpacs.common.disk import disk_faults, write_secret
+    from meshpacs.deidentification.pseudonym_table import table_file
+
+    check_apart_from_copies(file)
+    if file.exists():
+        raise LocalFault(f"{file} exists.", "Name a new file.")
+    table = Client(home).post("/v1/collections/pseudonyms", {"name": name}, answer_s=None)
+    with disk_faults(file):
+        write_secret(file, table_file(rows := pseudonym_rows(table)))
+    yield Answer(table | {"written_to": str(file.absolute())})
+    yield f"{file} has {plural(len(rows), 'row')}. It identifies patients: keep it at the clinic."
+    yield from remark_lines(table["patients"])
 
 
 @node_command(collection)

@@ -9,7 +9,7 @@ import click
 from meshpacs.cli.node_command import Answer, Output, json_command
 from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Lines, ask, listed, print_lines, progress_text, warning
-from meshpacs.cli.review import POLL_S, aside_lines, review_lines, word_options
+from meshpacs.cli.review import POLL_S, aside_lines, remark_lines, review_lines, word_options
 from meshpacs.cli.wording import labels, plural
 from meshpacs.common.errors import LocalFault, ungrouped
 
@@ -130,9 +130,12 @@ async def _run(
             await decide(words)
             await folders.inspect()
             view = to_json(await review.view())
+            rows = await folders.pseudonyms()
             check_unchanged(edited)
             aside = await review.do(
-                lambda con: write_tables(folder, view, lambda *at: store.picture(con, *at) or b"")
+                lambda con: write_tables(
+                    folder, view, rows, lambda *at: store.picture(con, *at) or b""
+                )
             )
             step = "writing"
             result = await folders.write()
@@ -147,6 +150,7 @@ async def _run(
         "left_out": [{"path": path, "why": why.value} for path, why in result.left_out],
         "review_in": str(folder.absolute()),
         "review": view,
+        "remarks": [{"pseudonym": e.pseudonym, "remarks": e.remarks} for e in rows if e.remarks],
         "set_aside": aside,
         "is_new_key": is_new_key,
     }
@@ -162,5 +166,7 @@ def _lines(done: Json) -> Lines:
         texts = labels("review")
         yield from listed([f"{e['path']}: {texts['why_' + e['why']]}" for e in done["left_out"]])
     yield from aside_lines(done["set_aside"])
+    yield from remark_lines(done["remarks"])
+    yield f"The pseudonym of each Patient ID is in {Path(done['review_in'], 'pseudonyms.csv')}."
     index = Path(done["review_in"], "index.html")
     yield f"To review words and pictures, open {index}. That folder identifies patients."

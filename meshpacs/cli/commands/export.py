@@ -7,7 +7,7 @@ import click
 from meshpacs.cli.client import Client
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import Json, Lines, if_interrupted, progress_text, tally_lines, warning
-from meshpacs.cli.review import ReviewOptions, review_options, run_review
+from meshpacs.cli.review import ReviewOptions, check_apart_from_copies, review_options, run_review
 from meshpacs.cli.typed_options import KEYS
 from meshpacs.cli.wording import count_studies, plural, size
 from meshpacs.node.core.home import Home
@@ -85,6 +85,8 @@ def export(
     body: Json = {"studies": studies, "patient": patient, "language": language}
     view: Json = {}
     if deidentify:
+        for private in filter(None, (review.save, review.load)):
+            check_apart_from_copies(private, folder)
         with progress_text("fetching"):
             name = Client(home).post("/v1/export/review", body, answer_s=None)["name"]
         view = {"review": run_review(Client(home), name, review)}

@@ -1,9 +1,6 @@
 """Filters for the audit log, and its entries as CSV."""
 
-import csv
-import io
-import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 
 from meshpacs.common.ids import Micros
@@ -17,14 +14,6 @@ COLUMNS = (
     "time", "event", "outcome", "user", "clinic", "address", "patient_id", "issuer", "study_uid",
     "detail",
 )  # fmt: skip
-
-_FORMULA = r"\s*[=+\-@＝＋－＠].*|[\t\r\n'].*"
-_NUMBER = r"0\d+|\d{12,}|[\d.,]+e[+-]?\d+|\d+([.,/:-]\d+){1,2}|\d{1,3}(\.\d{3})+"
-_NOT_TEXT = re.compile(f"{_FORMULA}|{_NUMBER}", re.DOTALL | re.IGNORECASE)
-"""Texts that a spreadsheet would run (CWE-1236), or change into a number or date."""
-
-_INNER_FORMULA = re.compile(r"(?<=[,;\t\r\n])(?=[=+\-@])")
-"""Where a formula begins for a spreadsheet that splits lines at another delimiter."""
 
 
 class AuditFilter(Frozen):
@@ -52,20 +41,6 @@ class AuditFilter(Frozen):
     def may_be_in(self, file: str) -> bool:
         """Whether a file can have matching entries: none is later than the month in its name."""
         return file >= datetime.fromtimestamp(max(0, self.since_us) / 1e6, UTC).strftime("%Y-%m")
-
-
-def csv_text(rows: Iterable[Sequence[str]], delimiter: str) -> str:
-    """Rows as CSV. Text that a spreadsheet would interpret gets a leading apostrophe."""
-    text = io.StringIO()
-    csv.writer(text, delimiter=delimiter, quoting=csv.QUOTE_ALL).writerows(
-        map(as_text, row) for row in rows
-    )
-    return text.getvalue()
-
-
-def as_text(cell: str) -> str:
-    """A cell with the apostrophes that keep a spreadsheet from interpreting it."""
-    return "'" * bool(_NOT_TEXT.fullmatch(cell)) + _INNER_FORMULA.sub("'", cell)
 
 
 def csv_rows(views: Iterable[AccessView]) -> Iterator[tuple[str, ...]]:

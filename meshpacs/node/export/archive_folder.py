@@ -29,8 +29,7 @@ from meshpacs.common import decision_rows, disk
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.limits import MAX_PART_INSTANCES
 from meshpacs.common.structs import Frozen
-from meshpacs.common.table_files import set_aside
-from meshpacs.node.audit.browsing import csv_text
+from meshpacs.common.table_files import csv_text, set_aside
 from meshpacs.node.export.dicomdir import Record, write_dicomdir
 from meshpacs.node.export.views import Omission, OmissionKind
 from meshpacs.node.patients.views import StudyPatient

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 from datetime import UTC, datetime
 
 from meshpacs.common.ids import SECOND, Micros
-from meshpacs.node.audit.browsing import csv_text
+from meshpacs.common.table_files import csv_text
 from meshpacs.node.migration.store import AT_ONCE, MigrationStore, State
 from meshpacs.node.migration.views import Completeness, MigrationView
 

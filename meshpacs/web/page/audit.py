@@ -11,8 +11,9 @@ from starlette.responses import Response, StreamingResponse
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.structs import Frozen
+from meshpacs.common.table_files import csv_text
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.node.audit.browsing import COLUMNS, AuditFilter, csv_rows, csv_text
+from meshpacs.node.audit.browsing import COLUMNS, AuditFilter, csv_rows
 from meshpacs.node.audit.messages import NAMED, PREFETCHED_FROM, Event
 from meshpacs.node.audit.views import AccessState, AccessView
 from meshpacs.web.page.settings import settings_page
@@ -22,6 +23,7 @@ from meshpacs.web.page.view_base import (
     HEADERS,
     Views,
     caller_of,
+    csv_delimiter,
     get,
     post,
     read_form,
@@ -134,8 +136,7 @@ class AuditViews(Views):
         wanted = _filter_of(request).wanted
         entries = await self._node.audit.newest(wanted)
         self._node.audit.note(Event.ASKED, wanted.study_uid, detail="exported as CSV")
-        # Spreadsheets expect a semicolon where the comma is the decimal point.
-        delimiter = ";" if "," in texts_of(request).decimal(0) else ","
+        delimiter = csv_delimiter(request)
 
         def pieces() -> Iterator[bytes]:
             yield csv_text([COLUMNS], delimiter).encode("utf-8-sig")

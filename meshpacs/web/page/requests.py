@@ -8,6 +8,7 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.node.patients.identity import parse_patient_id
 from meshpacs.node.research.collections.collection_archive import Collection
+from meshpacs.web.page.review import table_download
 from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
 from meshpacs.web.users import UserRole
 
@@ -52,6 +53,11 @@ class RequestViews(Views):
         except MeshError as error:
             return await self.show(request, error)
         return redirect(request, f"/requests/{collection.id}")
+
+    @post("/requests/{name}/pseudonyms", UserRole.ADMINISTRATOR)
+    async def pseudonyms(self, request: Request) -> Response:
+        tables = self._node.collections.pseudonym_tables
+        return await table_download(request, await tables.of_collection(self._collection(request)))
 
     @post("/privacy/opt-out", UserRole.ADMINISTRATOR)
     async def opt_out(self, request: Request) -> Response:

@@ -4,15 +4,18 @@ import re
 from functools import partial
 from urllib.parse import quote
 
+import trio
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.deidentification.pseudonym_table import FILE, PseudonymRow, table_file
 from meshpacs.deidentification.views import Decisions, Mask, ReviewView
 from meshpacs.web.page.view_base import (
     HEADERS,
     Views,
     caller_of,
+    csv_delimiter,
     filled,
     get,
     post,
@@ -67,6 +70,11 @@ class ReviewViews(Views):
         file = await self._node.reviews.picture(await self._name(request), series, number)
         return Response(file, 200, HEADERS, "image/jpeg")
 
+    @post("/reviews/{name}/pseudonyms", UserRole.STAFF)
+    async def pseudonyms(self, request: Request) -> Response:
+        tables = self._node.collections.pseudonym_tables
+        return await table_download(request, await tables.of_review(await self._name(request)))
+
     @post("/reviews/{name}", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:
         """Apply any form of the review. `shown` are the words whose boxes it had."""
@@ -96,6 +104,13 @@ class ReviewViews(Views):
         if not form.get("next"):  # the script saves a tick
             return Response(None, 204, HEADERS)
         return redirect(request, quote(_own_path(form["next"]), "/?&=%#+:"))
+
+
+async def table_download(request: Request, rows: list[PseudonymRow]) -> Response:
+    """A table of pseudonyms as a file for the user's spreadsheet."""
+    file = await trio.to_thread.run_sync(table_file, rows, csv_delimiter(request))
+    headers = HEADERS | {"Content-Disposition": f'attachment; filename="{FILE}"'}
+    return Response(file, 200, headers, "text/csv")
 
 
 def _number(text: str) -> int:

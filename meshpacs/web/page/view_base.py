@@ -414,3 +414,8 @@ class KeptFiles(StaticFiles):
         if isinstance(response, FileResponse):
             response.headers["Content-Type"] = media_type_of(str(response.path))
         return response
+
+
+def csv_delimiter(request: Request) -> str:
+    """Spreadsheets expect a semicolon where the comma is the decimal point."""
+    return ";" if "," in texts_of(request).decimal(0) else ","

@@ -140,3 +140,19 @@ def test_a_table_that_cannot_be_applied_stops_the_run_and_stays(folder, monkeypa
         {},
     )
     assert run("in", "out")["set_aside"] == []
+
+
+@pytest.mark.expensive
+def test_the_table_of_pseudonyms_grows_with_the_copies_and_keeps_edits(folder):
+    table = folder / "out.review" / "pseudonyms.csv"
+    assert run("in", "out")["remarks"] == []
+    pseudonym = copies(folder / "out")["CT"].PatientID
+    row = f'"K-4711","","Größmann^Li","19610203","{pseudonym}"'
+    assert row in table.read_text("utf-8")
+    edit(table, lambda _: {"remarks": "smoker"})
+    (folder / "in" / "us").unlink()
+    (folder / "in" / "ct").write_bytes(as_file(image("1.8.1.1", PatientName="Bela^B")))
+    done = run("in", "out")
+    assert done["remarks"] == [{"pseudonym": pseudonym, "remarks": ["two_people_one_id"]}] * 2
+    assert done["set_aside"] == ["pseudonyms-edited-1.csv"]
+    assert row in table.read_text("utf-8")

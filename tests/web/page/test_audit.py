@@ -9,8 +9,8 @@ import pytest
 
 from meshpacs.common.acting_user import ActingUser
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.table_files import csv_text
 from meshpacs.node.audit import audit_log
-from meshpacs.node.audit.browsing import csv_text
 from meshpacs.node.audit.messages import Event
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser

@@ -43,6 +43,8 @@ async def test_no_file_of_a_reviewed_export_names_patient_or_clinic(nord, tmp_pa
 
     masks = [("series", series), *(("box", n) for n in "0081")]
     assert (await person.post(review, [*masks[:-1], ("box", "-1")])).status == 400
+    await person.post(review, {"series": series, "suspect": "0 7 8 1"})
+    assert b'name="remove" value="0 7 8 1"' in (await person.get(f"{review}/series/{series}")).body
     reply = await person.post(review, [*masks, ("next", "//example.org")])
     assert reply.headers["location"] == "/studies"
     await person.post(review, [("tick", "thorax"), ("tick", "wendelin"), ("looked_at", series)])
@@ -52,6 +54,10 @@ async def test_no_file_of_a_reviewed_export_names_patient_or_clinic(nord, tmp_pa
     with zipfile.ZipFile(io.BytesIO(reply.body)) as packed:
         files = {name: packed.read(name) for name in packed.namelist()}
     assert read(files["DICOM/ST000001/SE000002/IM000001"]).PixelData[:18] == bytes(16) + b"\1\2"
+    table = (await person.post(f"{review}/pseudonyms")).body.decode()
+    assert re.search(
+        f'"K-4711".*{read(files["DICOM/ST000001/SE000001/IM000001"]).PatientID}', table
+    )
     assert len(read(files["DICOMDIR"]).DirectoryRecordSequence) == 6
     assert b"IHE_PDI/ST000001/SE000002/IM000001.JPG" in files["index.html"]
     assert b"Thorax" in files["index.html"]
@@ -85,6 +91,7 @@ async def test_the_review_says_what_a_series_loses(nord, tmp_path):
 async def test_staff_neither_see_nor_export_an_administrators_review(nord, tmp_path):
     await nord.service.reviews.prepare("r", KEY, SUBJECTS, LocalUser())
     person = await browser(nord.service, tmp_path, UserRole.STAFF)
+    assert b"no such review" in (await person.post("/reviews/r/pseudonyms")).body
     for path in ("/reviews/r", "/export/review/r"):
         for reply in (await person.get(path), await person.post(path, {"tick": "thorax"})):
             assert b"no such review" in reply.body

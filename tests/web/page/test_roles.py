@@ -44,6 +44,7 @@ ROUTES = {
         GET /export/{study}  POST /export/{study}  GET /attach/{study}  POST /attach/{study}
         GET /export/review/{name}  POST /export/review/{name}
         GET /reviews/{name}  POST /reviews/{name}  GET /reviews/{name}/progress
+        POST /reviews/{name}/pseudonyms
         GET /reviews/{name}/series/{series}  GET /reviews/{name}/series/{series}/{number}
         GET /questions  GET /questions/count  GET /questions/{question}  POST /questions/{question}
         GET /questions/new/{study}  POST /questions/new/{study}
@@ -78,7 +79,7 @@ ROUTES = {
         GET /patients/{study}/accesses
         GET /settings/privacy  GET /privacy/patient/{study}  GET /privacy/study/{study}
         POST /privacy/restrict  POST /privacy/erasures  POST /privacy/opt-out
-        GET /requests  GET /requests/{name}  POST /requests/{name}
+        GET /requests  GET /requests/{name}  POST /requests/{name}  POST /requests/{name}/pseudonyms
         POST /privacy/study/{study}/hold  POST /privacy/study/{study}/erase
     """,
 }

@@ -23,6 +23,7 @@ from meshpacs.node.research.collections.collection_archive import Collection, Sh
 from meshpacs.node.research.collections.counts import Counts, check_terms
 from meshpacs.node.research.collections.documents import Definition, sign
 from meshpacs.node.research.collections.laboratories import SentStudies
+from meshpacs.node.research.collections.pseudonym_tables import PseudonymTables
 from meshpacs.node.research.collections.readers import Readers, ask_all
 from meshpacs.node.research.collections.registry import CLOSE_S, Registry
 from meshpacs.node.research.collections.reports import Reports
@@ -62,6 +63,7 @@ class Collections(Registry):
         self._reviews = reviews
         self.opt_outs = cohorts.opt_outs
         self.sources = Sources(self, cohorts, reviews, exchange.store)
+        self.pseudonym_tables = PseudonymTables(context, shared.audit, cohorts, reviews)
         self.readers = Readers(self)
         self.counts = Counts(self, cohorts)
         self.sent = SentStudies(self, cohorts, exchange)

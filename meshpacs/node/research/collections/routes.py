@@ -52,6 +52,18 @@ async def _one(
     return await collections.reports.collection(collection, matches=action != "progress")
 
 
+@ROUTES.add("POST /v1/collections/pseudonyms")
+async def _pseudonyms(collections: Collections, *, name: str) -> object:
+    """Returns `patients`, the rows of the table of pseudonyms. It is audited."""
+    return {"patients": await collections.pseudonym_tables.of_collection(collections.get(name))}
+
+
+@ROUTES.add("POST /v1/reviews/pseudonyms")
+async def _review_pseudonyms(collections: Collections, *, name: str) -> object:
+    """Returns `patients`, the rows of the table of pseudonyms. It is audited."""
+    return {"patients": await collections.pseudonym_tables.of_review(name)}
+
+
 @ROUTES.add("POST /v1/collections/end")
 async def _end(collections: Collections, *, name: str) -> object:
     return {"not_told": await collections.end(collections.get(name))}

@@ -9,7 +9,7 @@ from meshpacs.common import table_files
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_LABEL_CHARACTERS, MAX_LABEL_KEY_CHARACTERS, MAX_LABEL_KEYS
 from meshpacs.common.structs import Frozen
-from meshpacs.node.audit.browsing import as_text
+from meshpacs.common.table_files import as_text
 
 Labels = dict[str, dict[str, str]]
 """Keys and values, by Series Instance UID."""

@@ -226,6 +226,17 @@ class Reviews(Component):
 
         return await (await self._existing(name)).do(read)
 
+    async def allowed_subjects(self, name: str) -> tuple[bytes, Recipient, list[Subject]]:
+        """A review's key and recipient, and its studies that the gate still gives out."""
+        key, subjects = await self.subjects(name)
+        _, to, _ = await self._review(name).do(partial(_settings, ""))
+        given = []
+        for subject in subjects:
+            with suppress(Withheld):
+                await self._gate.open(to, subject.study_uid, None)
+                given.append(subject)
+        return key, to, given
+
     async def keep_draft(self, name: str, draft: bytes) -> None:
         """Keep what a person has typed until the review is discarded."""
         await (await self._existing(name)).do(partial(store.set_settings, draft=draft))

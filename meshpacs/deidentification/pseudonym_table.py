@@ -1,0 +1,94 @@
+"""The table from Patient ID to pseudonym, which stays with the owner of the originals."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import combinations
+from typing import Literal
+
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen, asdict
+from meshpacs.common.table_files import csv_text
+from meshpacs.dataset.person_names import are_similar_names
+from meshpacs.deidentification.pseudonyms import Pseudonyms
+
+FILE = "pseudonyms.csv"
+
+Remark = Literal["two_people_one_id", "one_study_two_ids", "original_not_here"]
+
+
+class Sighting(Frozen):
+    """A patient as one original study describes them."""
+
+    study_uid: str
+    patient: PatientId
+    name: str
+    birth_date: str
+    identity: PatientId | str
+    """What pseudonym and shift derive from; or else only the pseudonym, which may be empty."""
+
+
+class PseudonymRow(Frozen):
+    """One person with one pseudonym. Field names are columns and JSON keys."""
+
+    patient_id: str = ""
+    issuer: str = ""
+    patient_name: str = ""
+    birth_date: str = ""
+    pseudonym: str = ""
+    days_back: int | None = None
+    """The days that were subtracted from each date."""
+    remarks: tuple[Remark, ...] = ()
+    study_uids: tuple[str, ...] = ()
+    """The original studies."""
+
+
+def table_rows(key: bytes, sightings: Iterable[Sighting]) -> list[PseudonymRow]:
+    """The rows by Patient ID. People who may differ never share one; spellings of a name do."""
+    of_patient: dict[PatientId, list[Sighting]] = defaultdict(list)
+    of_study: dict[str, set[PatientId]] = defaultdict(set)
+    for each in sightings:
+        of_patient[each.patient].append(each)
+        of_study[each.study_uid].add(each.patient)
+    rows = []
+    for patient, seen in sorted(of_patient.items()):
+        is_shared = bool(patient.number) and _may_be_two_people(seen)
+        people: dict[object, list[Sighting]] = defaultdict(list)
+        for each in seen:
+            is_apart = is_shared or not patient.number
+            people[each.identity, is_apart and (each.name, each.birth_date)].append(each)
+        for person in people.values():
+            remarks: list[Remark] = ["two_people_one_id"] if is_shared else []
+            if any(len(of_study[each.study_uid]) > 1 for each in person):
+                remarks.append("one_study_two_ids")
+            rows.append(_row(Pseudonyms(key), person, remarks))
+    return rows
+
+
+def _may_be_two_people(seen: Sequence[Sighting]) -> bool:
+    names = {each.name for each in seen if each.name.strip("^= ")}
+    return len({each.birth_date for each in seen} - {""}) > 1 or not all(
+        are_similar_names(*pair) for pair in combinations(names, 2)
+    )
+
+
+def _row(pseudonyms: Pseudonyms, person: list[Sighting], remarks: list[Remark]) -> PseudonymRow:
+    patient, identity = person[0].patient, person[0].identity
+    return PseudonymRow(
+        patient_id=patient.number,
+        issuer=patient.issuer,
+        patient_name=max((each.name for each in person), key=len),
+        birth_date=max(each.birth_date for each in person),
+        pseudonym=pseudonyms.patient(identity) if isinstance(identity, PatientId) else identity,
+        days_back=pseudonyms.days_back(identity) if isinstance(identity, PatientId) else None,
+        remarks=tuple(remarks),
+        study_uids=tuple(sorted({each.study_uid for each in person})),
+    )
+
+
+def table_file(rows: Iterable[PseudonymRow], delimiter: str = ",") -> bytes:
+    """The rows as a CSV file for a spreadsheet."""
+    cells = (
+        [" ".join(each) if isinstance(each, tuple) else str(each or "") for each in row.values()]
+        for row in map(asdict, rows)
+    )
+    return csv_text([PseudonymRow.__struct_fields__, *cells], delimiter).encode("utf-8-sig")
