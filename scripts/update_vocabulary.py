@@ -23,10 +23,13 @@ ANIMALS = {7454, 7457, 7480, 7481, 7486}
 TELLING = re.compile(
     r"""jan(uary)?|feb(ruary)?|mar(ch)?|apr(il)?|may|june?|july?|aug(ust)?|sep(t|tember)?|oct(ober)?
     |nov(ember)?|dec(ember)?|.+day|ninety|hundred|mrs|miss|prof(essor)?|doctor|nurse|sister
-    |hospital|clinic|university|street|road|city|shanghai|heidelberg|monaco|pristina""",
+    |hospital|clinic|university|street|road|city|shanghai|heidelberg|monaco|pristina|belgium""",
     re.VERBOSE,
 )
 """Parts of dates, ages and addresses, and titles. Their examples in a review show what follows."""
+
+FUNCTION_WORDS = {"the", "were", "aus"}
+"""Words of nearly every report. They stay, although Faker has them as names."""
 
 MEDICAL_ENDING = re.compile(
     r".{3,}(al|ic|sis|itis|oma|omy|phy|thy|opy|sty|try|ity|ion|ous|ive|ism|ium|ide|ate|ed|ment|lar)"
@@ -108,7 +111,7 @@ def write_words() -> None:
     words = listed - census_names(2000)
     words |= (lower | device_words()) - census_names(10_000)
     words |= other - census_names(None)
-    words = {each for each in words - faker_names() if len(each) > 2}
+    words = {each for each in words - faker_names() if len(each) > 2} | FUNCTION_WORDS
     kept = sorted(each for each in words if not TELLING.fullmatch(each))
     lines = [
         "# Written by scripts/update_vocabulary.py, from vocabulary_terms.txt, devices.toml",
