@@ -297,16 +297,18 @@ def _unticked(con: Connection) -> frozenset[str]:
 
 
 def _tick(con: Connection, decisions: Decisions) -> None:
-    for texts, statement in (
-        (
-            decisions.not_ticked,
-            "INSERT INTO ticks VALUES (?, 0) ON CONFLICT DO UPDATE SET is_ticked = 0",
-        ),
-        (decisions.tick, "DELETE FROM unticked WHERE word = ?"),
+    clear = "INSERT INTO ticks VALUES (?, 0) ON CONFLICT DO UPDATE SET is_ticked = 0"
+    steps = [
+        (decisions.not_ticked, clear),
         (decisions.tick, "REPLACE INTO ticks VALUES (?, 1)"),
-        (decisions.untick, "REPLACE INTO ticks VALUES (?, 0)"),
-        (decisions.untick, "REPLACE INTO unticked VALUES (?)"),
-    ):
+        (decisions.untick, clear),
+    ]
+    if has_vocabulary(con):  # else the table may be missing
+        steps += [
+            (decisions.tick, "DELETE FROM unticked WHERE word = ?"),
+            (decisions.untick, "REPLACE INTO unticked VALUES (?)"),
+        ]
+    for texts, statement in steps:
         con.executemany(statement, ((word,) for text in texts for word in split_words(text)))
 
 

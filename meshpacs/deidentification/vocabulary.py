@@ -25,6 +25,7 @@ WRITTEN_BY_DEVICES = frozenset({"SequenceName", "PulseSequenceName", "SoftwareVe
 ALSO_NAMES = frozenset(
     """brain head hand foot lung kidney cord bones lips lower kopf bauch leber magen couch cor nat
     post run dwi dixon bravo swan medic mars mavric trace pace press asir tomo kub lad cine ramla
+    doppler sharp
     """.split()  # noqa: SIM905
 )
 """Terms that some people have as a name. They pass only in a label of known words."""

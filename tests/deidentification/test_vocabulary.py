@@ -74,7 +74,7 @@ def test_the_standards_meaning_of_a_code_stays_whole_for_every_patient():
         (False, [Decisions(not_ticked=("head",))], "Head axial"),
         (False, [Decisions(untick=("head",)), Decisions(not_ticked=("head",))], "X axial"),
         (False, [Decisions(untick=("head",)), Decisions(tick=("head",))], "Head axial"),
-        (True, [], "X X"),
+        (True, [Decisions(untick=("head",))], "X X"),
     ],
 )
 def test_a_person_and_a_review_of_0_3_0_overrule_the_vocabulary(is_old, decisions, left):
@@ -82,6 +82,7 @@ def test_a_person_and_a_review_of_0_3_0_overrule_the_vocabulary(is_old, decision
     with closing(sqlite3.connect(":memory:")) as con:
         con.executescript(store.SCHEMA if is_old else "")
         store.create(con)
+        con.executescript("DROP TABLE unticked" if is_old else "")
         con.execute("INSERT INTO scopes (scope) VALUES ('')")
         store.add(con, "", [(b"name", "stamp", inspected(data))])
         for each in decisions:

@@ -65,7 +65,7 @@ def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(fol
     left_out = {each["path"].rpartition("/")[2]: each["why"] for each in done["left_out"]}
     assert done["is_new_key"]
     assert left_out == {"us": "may_have_text", "letter.txt": "not_dicom"}
-    assert copies(folder / "out")["CT"].SeriesDescription == "=X X X"
+    assert copies(folder / "out")["CT"].SeriesDescription == "=Schädel X X"
 
     words, series = folder / "out.review" / "words.csv", folder / "out.review" / "series.csv"
     edit(words, lambda row: {"keep": "" if row["word"] == "wendelin" else "Ja"})
@@ -77,6 +77,9 @@ def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(fol
     edit(series, lambda row: {"leave_out": "x"} if row["modality"] == "US" else {})
     done = run("in", "out")
     assert (done["written"], done["unchanged"], [*copies(folder / "out")]) == (0, 1, ["CT"])
+
+    assert run("in", "out", "--untick", "schädel")["written"] == 1
+    assert copies(folder / "out")["CT"].SeriesDescription == "=X 007 X"
 
     assert not run("in", "again", "--key", "key")["is_new_key"]
     told = CliRunner().invoke(deidentify, ["in", "third", "--key", "kye"]).stderr

@@ -33,13 +33,14 @@ async def written(node, study="1.9"):
 async def test_decisions_outlast_a_restart_and_do_not_cover_later_images(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
-        await take_in(nord, tmp_path / "a", image(), image("1.9.2.1", **ULTRASOUND))
+        text = {"SeriesDescription": "Zebra Biobank"}
+        await take_in(nord, tmp_path / "a", image(**text), image("1.9.2.1", **ULTRASOUND | text))
         reviews = nord.service.reviews
         assert await reviews.get("r") is None
         await reviews.prepare("r", KEY, SUBJECTS, LocalUser())
         view = await reviews.get("r")
         assert [(each.word, each.is_ticked) for each in view.words] == [
-            ("nativ", False), ("thorax", False),
+            ("biobank", False), ("zebra", False),
         ]  # fmt: skip
         assert [(each.why, each.modality) for each in view.left_out] == [(Why.MAY_HAVE_TEXT, "US")]
         assert [read(each).SeriesDescription for each in await written(nord)] == ["X X"]
@@ -47,11 +48,11 @@ async def test_decisions_outlast_a_restart_and_do_not_cover_later_images(tmp_pat
         us = view.series[0].id
         assert (await reviews.picture("r", us, 0)).startswith(b"\xff\xd8")
         with pytest.raises(LocalFault, match="outside"):
-            await reviews.decide("r", Decisions(("nativ",), add_masks=(Mask(us, (8, 0, 1, 1)),)))
+            await reviews.decide("r", Decisions(("biobank",), add_masks=(Mask(us, (8, 0, 1, 1)),)))
         masks = (Mask(us, (0, 0, 8, 1)),)
-        await reviews.decide("r", Decisions(("Thorax",), add_masks=masks, looked_at=(us,)))
+        await reviews.decide("r", Decisions(("Zebra",), add_masks=masks, looked_at=(us,)))
         files = await written(nord)
-        assert {read(each).SeriesDescription for each in files} == {"Thorax X"}
+        assert {read(each).SeriesDescription for each in files} == {"Zebra X"}
         assert {read(each).PatientID for each in files} == {Pseudonyms(KEY).patient(PATIENT)}
         assert read(files[1]).PixelData == bytes(16) + b"\x01\x02" * 56
 
@@ -70,11 +71,13 @@ async def test_decisions_outlast_a_restart_and_do_not_cover_later_images(tmp_pat
 async def test_words_of_many_patients_are_ticked_in_advance(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
-        others = (image(f"1.{n}.1.1", PatientID=f"P{n}") for n in range(10, 20))
-        await take_in(nord, tmp_path / "a", image(SeriesDescription="Thorax Wendelin"), *others)
+        others = (
+            image(f"1.{n}.1.1", PatientID=f"P{n}", ImageComments="Zebra") for n in range(10, 20)
+        )
+        await take_in(nord, tmp_path / "a", image(SeriesDescription="Zebra Wendelin"), *others)
         await nord.context.executor.read(nord.context.archive.text.catch_up)
         await nord.service.reviews.prepare("r", KEY, SUBJECTS, LocalUser())
-        assert [read(each).SeriesDescription for each in await written(nord)] == ["Thorax X"]
+        assert [read(each).SeriesDescription for each in await written(nord)] == ["Zebra X"]
 
 
 @pytest.mark.expensive
