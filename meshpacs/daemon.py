@@ -239,7 +239,7 @@ async def _serve_once(
             dicom_tls = await servers.start(
                 dicom_server.serve_tls, config.config.dicom_tls_listen, stopping
             )
-            hl7 = await servers.start(Hl7Server(node, credentials).serve, stopping)
+            hl7 = await servers.start(Hl7Server(node, credentials, trim).serve, stopping)
             watchers.start_soon(node.migration.run, partial(_source, config, registry, tls_keys))
             web = await servers.start(_serve_web, node, page, credentials, stopping, process.web)
             process.web, process.is_ready = {config.started_with.web_listen: web}, True

@@ -379,7 +379,7 @@ MAX_GDT_FILES = 200
 MAX_RESULT_REASON_CHARACTERS = 300
 """The part that is kept of a receiver's reason for refusing a result."""
 MAX_HL7_MESSAGE_BYTES = 8 * MIB
-"""One HL7 message, which is enough for a PDF of 5.5 MiB. It is in memory up to eight times."""
+"""One HL7 message, which is enough for a PDF of 5.5 MiB. It is in memory several times."""
 MAX_HL7_TEXT_BYTES = MIB
 """One HL7 message without its documents."""
 MAX_HL7_DELIMITERS = 50_000

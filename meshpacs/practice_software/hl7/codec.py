@@ -228,11 +228,30 @@ def _parsed(data: bytes, codec: str) -> Message:
     # A last segment keeps the library from stripping bytes of UTF-8 that it takes for spaces.
     text = "\r".join([*(line.rstrip("\n") for line in re.split(end, text)), "END"])
     syntax, counts, segments = _Syntax(marks, codec), dict[str, int](), []
-    for fields in [*hl7.parse(text)][:-1]:
+    for fields in _structure(text, marks)[:-1]:
         name = str(fields[0])[:3]
         counts[name] = counts.get(name, 0) + 1
         segments.append(Segment(name, counts[name], fields, syntax))
     return Message(segments)
+
+
+def _structure(narrow: str, marks: str) -> list[Any]:
+    """The library's segments. It copies a value at each level, so long ones go around it."""
+    values: dict[str, str] = {}
+
+    def take_out(found: re.Match[str]) -> str:
+        values[key := f"\xff{len(values)}"] = found[0]  # UTF-8 never has this byte
+        return key
+
+    ends = re.escape(marks[:3] + marks[4])
+    short = re.sub(f"(?<=[{ends}])[^{ends}\r]{{32,}}", take_out, narrow)
+    return _put_back([*hl7.parse(short)], values)
+
+
+def _put_back(part: list[Any], values: Mapping[str, str]) -> list[Any]:
+    for at, each in enumerate(part):
+        part[at] = values.get(each, each) if isinstance(each, str) else _put_back(each, values)
+    return part
 
 
 _ESCAPED = str.maketrans(

@@ -46,8 +46,14 @@ def is_listed(host: str, hosts: Sequence[str]) -> bool:
 class Hl7Server:
     """All connections that practice software has opened with this node."""
 
-    def __init__(self, node: NodeService, credentials: Callable[[], TlsCredentials | None]) -> None:
-        self._node, self._credentials = node, credentials
+    def __init__(
+        self,
+        node: NodeService,
+        credentials: Callable[[], TlsCredentials | None],
+        trim: Callable[[], object] = lambda: None,
+    ) -> None:
+        """`trim` returns free memory to the system, of which each large message leaves much."""
+        self._node, self._credentials, self._trim = node, credentials, trim
         self._receiver = Receiver(node)
         self._limiter = ConnectionLimiter(limits.MAX_HL7_CONNECTIONS, limits.MAX_HL7_CONNECTIONS)
         self._large = trio.Lock()
@@ -144,5 +150,6 @@ class Hl7Server:
                     silence.deadline = inf
                     await self._large.acquire()
                     turn.callback(self._large.release)
+                    await trio.to_thread.run_sync(self._trim)
                 silence.relative_deadline = SILENCE_S if reader.in_frame else inf
                 await trio.lowlevel.checkpoint()
