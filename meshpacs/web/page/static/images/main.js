@@ -92,4 +92,5 @@ reportButton?.addEventListener("click", async () => {
   const { ReportPanel } = await import("./report_panel.js");
   (reportPanel ??= new ReportPanel(viewer)).toggle();
 });
+reportButton?.removeAttribute("disabled");
 if (location.hash === "#report") firstPicture.then(() => reportPanel || reportButton?.click());
