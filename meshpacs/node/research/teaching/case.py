@@ -19,6 +19,7 @@ from meshpacs.deidentification.elements import Attributes, read_attributes
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import attributes, encoded
 from meshpacs.node.outgoing.gate import OpenStudy
+from meshpacs.transcoding.element_reader import ElementReader, Kind
 from meshpacs.transcoding.jobs import DESCRIPTOR_BYTES, DESCRIPTOR_KIND, DESCRIPTOR_TYPE, Rendering
 
 BASIC_TEXT_SR = "1.2.840.10008.5.1.4.1.1.88.11"
@@ -113,10 +114,22 @@ def read_case(study: OpenStudy) -> tuple[Case, InstanceEntry] | None:
     return None
 
 
+def _private_values(data: bytes) -> dict[int, bytes]:
+    """The case's own attributes, which the de-identifier's reader skips."""
+    reader, found = ElementReader(data, EXPLICIT_LITTLE), {}
+    for element in reader.elements():
+        if element.kind is not Kind.VALUE:
+            reader.skip(element)
+        elif element.tag in (CREATOR, DESCRIPTOR, THUMBNAIL):
+            found[element.tag] = bytes(element.value)
+    return found
+
+
 def _parsed(data: bytes) -> Case | None:
     try:
         report = read_attributes(data, EXPLICIT_LITTLE, "utf_8")
-        if report.text(CREATOR) != CREATOR_NAME:
+        private = _private_values(data)
+        if private.get(CREATOR) != CREATOR_NAME.encode():
             return None
         picture, diagnosis, *discussion = report[CONTENT].items or []
         (image,) = picture[REFERENCED].items or []
@@ -126,7 +139,7 @@ def _parsed(data: bytes) -> Case | None:
             "".join(each.text("TextValue") for each in discussion).replace("\r\n", "\n"),
             image.text("ReferencedSOPInstanceUID"), image.number("ReferencedFrameNumber", 1),
             int(datetime.strptime(time, TIME).replace(tzinfo=UTC).timestamp()),
-            bytes(report[DESCRIPTOR].raw), bytes(report[THUMBNAIL].raw),
+            private[DESCRIPTOR], private[THUMBNAIL],
             report.text("PatientAge"), report.text("PatientSex"),
         )  # fmt: skip
     except (Refused, KeyError, ValueError):  # another clinic has written it
