@@ -6,24 +6,26 @@
     scripts/bench --runs 9          the median of nine measurements each
     scripts/bench --json FILE       also writes every measured value
     scripts/bench sim --pictures docs/pictures      also plots the speed of the simulator
-    scripts/bench wan --images FOLDER               with real images instead of generated ones
+    scripts/bench web --images CT MR                with the series in these folders
+    scripts/bench web --only frame                  only the rows with this word
     scripts/bench --busy 2          beside two programs that compute all the time
     scripts/bench --folder FOLDER   on that disk; default: the system's folder for temporary files
 
-Nodes are processes on loopback, or for `wan` in network namespaces, which needs Linux and root. The
-images are generated. A figure is the median of at least five measurements, in turn with those of
-the programs that it is compared with. Exits with 1 if a goal is missed or something could not be
+Nodes are processes on loopback, or for `wan` in network namespaces, which needs Linux and root.
+docs/performance.md has the method. Exits with 1 if a goal is missed or something could not be
 measured.
 """
 
 import argparse
 import json
 import sys
+import traceback
 from collections.abc import Callable
 from pathlib import Path
 from time import perf_counter, time_ns
 
 from rich.console import Console
+from rich.markup import escape
 from rich.table import Table
 
 from benchmarks import (
@@ -39,6 +41,7 @@ from benchmarks import (
     query,
     relay,
     s3,
+    search,
     simulator,
     startup_memory,
     study_list,
@@ -49,7 +52,8 @@ from benchmarks import (
 from benchmarks.measurement import BenchmarkContext, Figure, Unmeasurable, busy_loops, machine
 from meshpacs import __version__
 from meshpacs.common.errors import MeshError
-from testbed.nodes import Broken, script_folder
+from testbed.nodes import Broken, NotHere, script_folder
+from testbed.series import from_folder
 
 BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
     "startup": startup_memory.bench_startup,
@@ -69,6 +73,7 @@ BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
     "health": health.bench,
     "dimse": dicom.bench,
     "web": web.bench,
+    "search": search.bench,
     "s3": s3.bench,
     "browsers": browsers.bench,
     "sim": simulator.bench,
@@ -76,14 +81,14 @@ BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
 
 ROUNDS = 5
 
-screen = Console(highlight=False, width=None if sys.stdout.isatty() else 120)
+screen = Console(highlight=False, width=None if sys.stdout.isatty() else 180)
 
 
 def show(name: str, figures: list[Figure], took_s: float) -> None:
     """Print the table of one benchmark."""
     table = Table(title=f"{name}  ({took_s:.0f} s)", title_justify="left", title_style="bold")
     table.add_column("")
-    for column in ("Median", "Lowest", "Highest", "Goal"):
+    for column in ("Median", "Processor", "Lowest", "Highest", "Goal"):
         table.add_column(column, justify="right")
     table.add_column("How", style="dim", ratio=1)
     for figure in figures:
@@ -94,6 +99,7 @@ def show(name: str, figures: list[Figure], took_s: float) -> None:
             figure.name,
             f"[{colour}]{number(figure.median)} {figure.unit}" if colour else
             f"{number(figure.median)} {figure.unit}",
+            "" if figure.processor is None else f"{number(figure.processor)} {figure.unit}",
             number(min(figure.values)),
             number(max(figure.values)),
             "" if goal is None else f"{'≥' if goal.at_least else '<'} {goal.bound:g}",
@@ -104,6 +110,8 @@ def show(name: str, figures: list[Figure], took_s: float) -> None:
 
 def number(value: float) -> str:
     """Round to three significant digits."""
+    if abs(value) < 1:
+        return f"{value:.3f}"
     return f"{value:.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
@@ -117,9 +125,14 @@ def measure(
         began = perf_counter()
         try:
             figures[name] = BENCHMARKS[name](context)
-        except (Unmeasurable, Broken, MeshError, OSError) as fault:
+        except KeyboardInterrupt:  # the figures so far are still reported
+            failures.append(f"{name}: interrupted")
+            break
+        except Exception as fault:  # noqa: BLE001 - the other benchmarks can still run
+            if not isinstance(fault, Unmeasurable | NotHere | Broken | MeshError):
+                traceback.print_exc()
             failures.append(f"{name}: {fault}")
-            screen.print(f"[red]{name} could not be measured:[/red] {fault}")
+            screen.print(f"[red]{name} could not be measured:[/red] {escape(str(fault))}")
             continue
         show(name, figures[name], perf_counter() - began)
     return figures, failures
@@ -131,12 +144,12 @@ def verdict(figures: dict[str, list[Figure]], failures: list[str]) -> int:
     missed = [f"{name}: {one.name}" for name, one in judged if not one.met]
     screen.print(f"{len(judged) - len(missed)} of {len(judged)} goals met.")
     for line in (*missed, *failures):
-        screen.print(f"  [red]✗[/red] {line}", markup=True)
+        screen.print(f"  [red]✗[/red] {escape(line)}")
     return 1 if missed or failures else 0
 
 
-def main() -> int:
-    """Run the benchmarks that the command line names."""
+def parse_options() -> argparse.Namespace:
+    """Read the command line, and exit if it is wrong."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(BENCHMARKS)}")
     parser.add_argument("--quick", action="store_true", help="measure few instances")
@@ -146,8 +159,13 @@ def main() -> int:
     parser.add_argument("--json", type=Path, metavar="FILE", help="write all values there")
     parser.add_argument("--pictures", type=Path, metavar="FOLDER", help="write plots there")
     parser.add_argument(
-        "--images", type=Path, metavar="FOLDER", help="wan sends these DICOM files, ten times each"
-    )
+        "--images", type=Path, nargs="+", action="extend", default=[], metavar="FOLDER",
+        help="measure with real images, one series in each folder",
+    )  # fmt: skip
+    parser.add_argument(
+        "--only", action="append", default=[], metavar="TEXT",
+        help="of web, dimse and search, measure only rows whose name contains this",
+    )  # fmt: skip
     parser.add_argument("--folder", type=Path, help="make homes and files there")
     parser.add_argument(
         "--busy", type=int, default=0, metavar="N", help="run N processes that compute all the time"
@@ -156,6 +174,18 @@ def main() -> int:
     options = parser.parse_args()
     if unknown := set(options.names) - set(BENCHMARKS):
         parser.error(f"there is no benchmark {', '.join(sorted(unknown))}")
+    try:
+        names = {from_folder(folder).name for folder in options.images}
+    except NotHere as error:
+        parser.error(str(error))
+    if len(names) < len(options.images):
+        parser.error("the folders of --images need different names")
+    return options
+
+
+def main() -> int:
+    """Run the benchmarks that the command line names."""
+    options = parse_options()
     rounds = options.runs or (2 if options.quick else ROUNDS)
     this_host = machine()
     screen.print(
@@ -176,6 +206,7 @@ def main() -> int:
                 lambda text: screen.print(f"[dim]{text}"),
                 options.pictures,
                 options.images,
+                options.only,
             )
             figures, failures = measure(options.names or list(BENCHMARKS), context)
     except KeyboardInterrupt:
@@ -187,6 +218,7 @@ def main() -> int:
             "machine": this_host,
             "quick": options.quick,
             "busy_processes": options.busy,
+            "images": [series.name for series in context.series],
             "seed": options.seed,
             "figures": [one.as_json(name) for name, some in figures.items() for one in some],
             "wrong": failures,

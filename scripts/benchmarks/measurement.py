@@ -7,13 +7,17 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import cached_property
 from os import cpu_count
 from pathlib import Path
 from time import perf_counter
 from typing import Any, Self
+
+from testbed.series import Series, from_folder, generated_ct, generated_mr
 
 Json = dict[str, Any]
 
@@ -41,11 +45,15 @@ class Figure:
     how: str
     """The method, for a reader of the table."""
     goal: Goal | None = None
+    processor: float | None = None
+    """The median in processor time, if the values are elapsed times or their ratios."""
+    of_medians: float | None = None
+    """If the values are the ratios of single rounds: the ratio of the medians."""
 
     @property
     def median(self) -> float:
         """The median, which the goal applies to."""
-        return statistics.median(self.values)
+        return statistics.median(self.values) if self.of_medians is None else self.of_medians
 
     @property
     def met(self) -> bool | None:
@@ -60,6 +68,7 @@ class Figure:
             "name": self.name,
             "unit": self.unit,
             "median": self.median,
+            "processor": self.processor,
             "low": min(self.values),
             "high": max(self.values),
             "values": list(self.values),
@@ -84,7 +93,8 @@ def ratio(
 ) -> Figure:
     """One quantity divided by another of the same run."""
     divided = tuple(value / other for value, other in zip(values, others, strict=True))
-    return Figure(name, "x", divided, "round by round", goal)
+    of_medians = statistics.median(values) / statistics.median(others)
+    return Figure(name, "x", divided, "ratio of medians", goal, of_medians=of_medians)
 
 
 def percentile(values: Sequence[float], share: float) -> float:
@@ -118,7 +128,7 @@ class Unmeasurable(Exception):
     """A benchmark cannot run here, or its result is wrong. The message says why."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class BenchmarkContext:
     """The folder and options of a run."""
 
@@ -132,8 +142,25 @@ class BenchmarkContext:
     say: Callable[[str], None]
     pictures: Path | None = None
     """Where to draw plots; None for nowhere."""
-    images: Path | None = None
-    """A folder of real images for `wan`; None for generated ones."""
+    image_folders: Sequence[Path] = ()
+    """Each has a series of real images; none for generated ones."""
+    only: Sequence[str] = ()
+    """Parts of the names of the rows to measure; none for all rows."""
+
+    @property
+    def images(self) -> Path | None:
+        """The first folder of real images."""
+        return next(iter(self.image_folders), None)
+
+    @cached_property
+    def series(self) -> tuple[Series, ...]:
+        """The images to measure with. A benchmark that needs one series takes the first."""
+        real = tuple(map(from_folder, self.image_folders))
+        return real or (generated_ct(self.seed), generated_mr(self.seed))
+
+    def wants(self, row: str) -> bool:
+        """Whether to measure the row with this name."""
+        return not self.only or any(part.lower() in row.lower() for part in self.only)
 
     def size(self, full: int, quick: int) -> int:
         """The number for a full or a quick run."""
@@ -185,6 +212,37 @@ class Stopwatch:
 
     def __exit__(self, *_: object) -> None:
         self.s = perf_counter() - self._began
+
+
+def processor_s(pid: int) -> float:
+    """User and system time of a process and its running children so far; 0 except on Linux."""
+    seconds = 0.0
+    if sys.platform == "linux":
+        seconds = time.clock_gettime(~pid << 3 | 2)  # the ID that clock_getcpuclockid(3) returns
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(OSError):  # the thread or its child has just ended
+                children = (thread / "children").read_bytes().split()
+                seconds += sum(processor_s(int(child)) for child in children)
+    return seconds
+
+
+def wait_idle(pid: int, limit_s: float = 60.0) -> None:
+    """Wait until a process has done its background work, which would slow down a measurement."""
+    until = perf_counter() + limit_s
+    while perf_counter() < until:
+        before = processor_s(pid)
+        time.sleep(0.3)
+        if processor_s(pid) - before < 0.015:
+            return
+
+
+def drop_from_page_cache(*files: Path) -> None:
+    """Have the next reads of these files come from the disk, on systems that can."""
+    settle_system()
+    if hasattr(os, "posix_fadvise"):
+        for path in files:
+            with suppress(FileNotFoundError), path.open("rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 IMAGE_BYTES = 1024 * 1024

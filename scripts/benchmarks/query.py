@@ -13,6 +13,7 @@ from benchmarks.measurement import (
     Unmeasurable,
     percentile,
 )
+from testbed.dicom_clients import FindClient, find_client
 from testbed.images import FAMILIES, NODE_STUDIES, Study, stock_all
 from testbed.nodes import NodeProcess, mesh
 
@@ -54,8 +55,31 @@ def use_archives(archives: Sequence[Path], nodes: Sequence[NodeProcess]) -> None
         (node.archive / "accept").touch()  # also in the founder's home, which had another one
 
 
+def time_c_find(client: FindClient, study: Study) -> float:
+    """Milliseconds of a C-FIND for this study's Patient ID."""
+    with Stopwatch() as watch:
+        found = client.count_studies(study.patient_id)
+    if found != 1:
+        raise Unmeasurable(f"{found} studies have one Patient ID, not 1.")
+    return watch.s * 1000
+
+
+def _c_finds(context: BenchmarkContext, nodes: Sequence[NodeProcess], studies: int) -> Times:
+    draw = random.Random(context.seed)
+    count = context.size(30, 5)
+    with find_client(nodes[0].dicom_port, "MESHPACS") as client:
+        return [
+            [time_c_find(client, _any_study(draw, len(nodes), studies)) for _ in range(count)]
+            for _ in range(context.rounds)
+        ]
+
+
+def _any_study(draw: random.Random, nodes: int, studies: int) -> Study:
+    return Study(draw.randrange(nodes) * NODE_STUDIES + draw.randrange(studies))
+
+
 def _exact_key(draw: random.Random, nodes: int, studies: int) -> str:
-    study = Study(draw.randrange(nodes) * NODE_STUDIES + draw.randrange(studies))
+    study = _any_study(draw, nodes, studies)
     return draw.choice(
         (
             f"PatientID={study.patient_id}",
@@ -81,6 +105,7 @@ def _measure(context: BenchmarkContext, nodes: Sequence[NodeProcess], studies: i
         _figure(f"exact key, {size}, p95", exact, 0.95, "the same"),
         _figure(f"exact key, {size}, p50 within the mesh", exact_in_mesh, 0.5,
                 "the same, as the origin reports it: without HTTP and JSON"),
+        _figure(f"C-FIND, {size}, p50", _c_finds(context, nodes, studies), 0.5, "by PatientID"),
         _figure(f"name with *, {size}, p50", names, 0.5, by_name),
         _figure(f"name with *, {size}, p95", names, 0.95, "the same"),
     ]  # fmt: skip

@@ -3,7 +3,7 @@
 import os
 import shutil
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from time import sleep
 
 from benchmarks.measurement import (
@@ -15,23 +15,23 @@ from benchmarks.measurement import (
     ratio,
     settle_system,
 )
-from benchmarks.web import FILES, Server, add_token
+from benchmarks.web_client import FILES, node_server
 from meshpacs.archive.s3.downloads import REQUESTS
 from meshpacs.archive.s3.home_files import S3Files
 from meshpacs.common.limits import GIB
-from meshpacs.node.core.home import Home
 from testbed.dicom_clients import NODELAY, store
-from testbed.images import Study, write_slices
+from testbed.images import Study
 from testbed.nodes import NodeProcess, NotHere, single_node
 from testbed.seaweedfs import BUCKET, ENVIRONMENT, SeaweedFS, seaweedfs
 
 IMAGES = 400
-"""Of each study: 210 MB."""
+"""Of each study."""
 
 
 def bench(context: BenchmarkContext) -> list[Figure]:
     """Each round stores a new study at both nodes, and reads it when it has left the cache."""
-    count = context.size(IMAGES, 10)
+    series = context.series[0]
+    count = series.count(context.size(IMAGES, 10))
     os.environ.update(ENVIRONMENT)
     took: dict[str, list[float]] = {name: [] for name in ("local", "s3", "upload", "read", "get")}
     with context.temporary_folder("s3") as folder, ExitStack() as stack:
@@ -44,12 +44,11 @@ def bench(context: BenchmarkContext) -> list[Figure]:
         for each in (local, node):
             each.up()
         files.note_key_saved(files.key(create=True))
-        web = f"http://{Home(node.home).running()['web']}/dicomweb"
-        token = add_token(node)
+        web = node_server(node)
         for number in range(context.rounds + 1):
             context.say(f"round {number}" if number else "warming up")
             study, images = Study(number), folder / "images"
-            size = write_slices(study, count, images, seed=context.seed)
+            size = series.write(study, count, images)
             node.run("s3", "move", url, "--cache-gib", str(size * (number + 1) / 10 / GIB))
             for name, each in (("local", local), ("s3", node)):
                 settle_system(count)
@@ -62,9 +61,8 @@ def bench(context: BenchmarkContext) -> list[Figure]:
             keys = set(server.versions(url)) - known
             known |= keys
             took["get"].append(_plain_gets(server, keys))
-            with closing(Server("node", web, token)) as client, Stopwatch() as watch:
-                if client.get(f"/studies/{study.uid}", FILES) < size * 0.99:
-                    raise Unmeasurable("The node has not sent the whole study.")
+            with Stopwatch() as watch:
+                web.get([f"/studies/{study.uid}"], FILES, size * 0.99)
             took["read"].append(watch.s)
             shutil.rmtree(images)
     took = {name: seconds[1:] for name, seconds in took.items()}
@@ -73,7 +71,7 @@ def bench(context: BenchmarkContext) -> list[Figure]:
         return Figure(name, "MB/s", tuple(size / 1e6 / s for s in took[key]), how)
 
     return [
-        rate("C-STORE with local files", "local", f"{count} instances, TCP_NODELAY=1"),
+        rate("C-STORE with local files", "local", f"{series.describe(count)}, TCP_NODELAY=1"),
         rate("C-STORE with S3", "s3", "the same, with a cache of a tenth"),
         ratio("C-STORE: S3 : local", took["local"], took["s3"], at_least(0.8)),
         rate("until all is uploaded", "upload", "from the first C-STORE; with reading it back"),

@@ -1,6 +1,5 @@
 """The duration of short commands, and start and memory of a node with a large archive."""
 
-import os
 import shutil
 import subprocess
 import sys
@@ -15,8 +14,9 @@ from benchmarks.measurement import (
     Figure,
     Stopwatch,
     Unmeasurable,
+    drop_from_page_cache,
+    processor_s,
     ratio,
-    settle_system,
     under,
 )
 from meshpacs.archive.archive import INDEX_FILE
@@ -100,7 +100,7 @@ def bench_memory(context: BenchmarkContext) -> list[Figure]:
                 with Stopwatch() as watch:
                     node.up()
                 found[before].append(watch.s)
-                found["cpu"].append(_cpu_s(node))
+                found["cpu"].append(processor_s(node.pid))
                 sleep(IDLE_S)
                 found["idle"].append(resident_mb(node))
                 pairs = [
@@ -148,19 +148,11 @@ def _search_ms(node: NodeProcess, study: int) -> float:
     return watch.s * 1000
 
 
-def _cpu_s(node: NodeProcess) -> float:
-    fields = Path(f"/proc/{node.pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 def _read_uncached(path: Path) -> float:
-    settle_system()
-    with path.open("rb", buffering=0) as file:
-        if hasattr(os, "posix_fadvise"):
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-        with Stopwatch() as watch:
-            while file.read(1024 * 1024):
-                pass
+    drop_from_page_cache(path)
+    with path.open("rb", buffering=0) as file, Stopwatch() as watch:
+        while file.read(1024 * 1024):
+            pass
     return watch.s
 
 

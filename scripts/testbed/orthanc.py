@@ -1,18 +1,20 @@
 """Runs Orthanc as a process on loopback, and controls it by its REST API.
 
-Its configuration has only what a test needs. All else are Orthanc's defaults.
+Its configuration has only what a test needs. All else are Orthanc's defaults. Tests use the
+installed Orthanc, and benchmarks a tuned 1.12.
 """
 
 import contextlib
 import json
 import os
 import shutil
+import ssl
 import subprocess
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -20,6 +22,18 @@ from typing import Any
 from testbed.nodes import Broken, NotHere, free_ports
 
 PROGRAM = "Orthanc"
+
+UNPACKED = Path(__file__).resolve().parents[2] / "build" / "orthanc"
+"""Where `scripts/setup --peers` puts Orthanc 1.12."""
+
+TUNED: Mapping[str, object] = {
+    "Plugins": [str(UNPACKED / "usr/share/orthanc/plugins/libOrthancDicomWeb.so")],
+    "MaximumPduLength": 131_072,
+    "StorageAccessOnFind": "Never",
+    "HttpCompressionEnabled": False,
+    "KeepAliveTimeout": 60,
+    "StableAge": 86_400,  # or it prepares metadata while something else is measured
+}
 
 READY_S = 60.0
 END_S = 15.0
@@ -42,6 +56,17 @@ def program() -> str:
     return found
 
 
+def unpacked_program() -> str:
+    """The path of Orthanc 1.12.
+
+    Raises:
+        NotHere: it is not unpacked.
+    """
+    if not (path := UNPACKED / PROGRAM).exists():
+        raise NotHere("Orthanc 1.12 is not here; on Debian, `scripts/setup --peers` gets it.")
+    return str(path)
+
+
 @dataclass
 class Orthanc:
     """A running Orthanc."""
@@ -51,6 +76,8 @@ class Orthanc:
     dicom_port: int
     http_port: int
     process: subprocess.Popen[bytes] = field(repr=False)
+    tls: ssl.SSLContext | None = None
+    """The context of its clients, if it serves HTTPS."""
 
     @property
     def log(self) -> str:
@@ -71,11 +98,12 @@ class Orthanc:
     def fetch(self, path: str, body: object = None, *, method: str = "") -> bytes:
         """Send a request with JSON or bytes, and return the bytes of its response."""
         data = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
+        scheme = "https" if self.tls else "http"
         request = urllib.request.Request(
-            f"http://127.0.0.1:{self.http_port}{path}", data, method=method or None
+            f"{scheme}://127.0.0.1:{self.http_port}{path}", data, method=method or None
         )
         try:
-            with urllib.request.urlopen(request, timeout=REQUEST_S) as response:
+            with urllib.request.urlopen(request, timeout=REQUEST_S, context=self.tls) as response:
                 content: bytes = response.read()
         except urllib.error.HTTPError as error:
             text = error.read().decode("utf-8", "replace")
@@ -112,17 +140,20 @@ def orthanc(
     options: Mapping[str, object] | None = None,
     env: Mapping[str, str] | None = None,
     verbose: bool = True,
+    path: str = "",
+    tls: ssl.SSLContext | None = None,
 ) -> Iterator[Orthanc]:
-    """Run an Orthanc in an empty folder.
+    """Run an Orthanc in a folder that is empty, or where one has run before.
 
     `options` are added to its configuration, and `env` to its environment. Benchmarks need
-    `verbose=False`, as its log of each message takes time.
+    `verbose=False`, as its log of each message takes time. `path` names another program than the
+    installed one. `tls` is needed to reach one whose options enable HTTPS.
 
     Raises:
         NotHere: it is not installed.
         Broken: it does not start.
     """
-    path = program()
+    path = path or program()
     folder.mkdir(parents=True, exist_ok=True)
     output = ""
     for _ in range(PORTS_TRIED):
@@ -133,7 +164,7 @@ def orthanc(
                 [path, *(["--verbose"] if verbose else []), str(file)],
                 stdout=log, stderr=subprocess.STDOUT, cwd=folder, env={**os.environ, **(env or {})},
             )  # fmt: skip
-        server = Orthanc(folder, title, dicom_port, http_port, process)
+        server = Orthanc(folder, title, dicom_port, http_port, process, tls)
         try:
             if server.wait_ready():
                 yield server
@@ -142,6 +173,16 @@ def orthanc(
         finally:
             _end(process)
     raise Broken(f"Orthanc did not start: {output}")
+
+
+def tuned_orthanc(
+    folder: Path, *, options: Mapping[str, object] | None = None, tls: ssl.SSLContext | None = None
+) -> AbstractContextManager[Orthanc]:
+    """Run the peer of the benchmarks: Orthanc 1.12 with DICOMweb, without Nagle's algorithm."""
+    return orthanc(
+        folder, options={**TUNED, **(options or {})}, env={"TCP_NODELAY": "1"}, verbose=False,
+        path=unpacked_program(), tls=tls,
+    )  # fmt: skip
 
 
 def _write_configuration(

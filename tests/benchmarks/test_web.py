@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from benchmarks import web
-from benchmarks.measurement import BenchmarkContext, Unmeasurable
+from benchmarks.measurement import BenchmarkContext, at_least
+from testbed.nodes import NotHere
 
 
 @pytest.mark.slow
@@ -16,10 +17,10 @@ def test_each_request_is_compared_with_orthanc(tmp_path: Path) -> None:
     context = BenchmarkContext(tmp_path, quick=True, rounds=1, seed=1, say=lambda _: None)
     try:
         figures = {figure.name: figure for figure in web.bench(context)}
-    except Unmeasurable as missing:
+    except NotHere as missing:
         pytest.skip(str(missing))
-    assert sum(figure.goal is not None for figure in figures.values()) == 5
-    for what in web.GOALS:
-        node, orthanc = (figures[f"{what}: {name}"].median for name in ("node", "Orthanc"))
-        assert figures[f"{what}: node : Orthanc"].median == pytest.approx(orthanc / node)
+    for series, frame_goal in (("generated CT", 0.7), ("generated MR", 0.5)):
+        assert figures[f"{series}, a frame: node : Orthanc"].goal == at_least(frame_goal)
+        for row in (web.RETRIEVAL, web.TLS, web.COLD, web.METADATA, web.FRAME, web.JPEG):
+            assert figures[f"{series}, {row}: node : Orthanc"].processor
     assert figures["memory of the node"].median > 10

@@ -1,0 +1,73 @@
+"""One DICOMweb client for the node and for Orthanc, which does as little as a client can."""
+
+import http.client
+import ssl
+import subprocess
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+from benchmarks.comparison import NODE, ORTHANC
+from benchmarks.measurement import Unmeasurable
+from meshpacs.node.core.home import Home
+from testbed.nodes import NodeProcess
+from testbed.orthanc import Orthanc
+
+JSON = "application/dicom+json"
+FILES = 'multipart/related; type="application/dicom"; transfer-syntax=*'
+FRAMES = 'multipart/related; type="application/octet-stream"; transfer-syntax=*'
+
+
+@dataclass(frozen=True, slots=True)
+class Server:
+    """A DICOMweb server."""
+
+    name: str
+    pid: int
+    storage: Path
+    address: str
+    root: str
+    token: str = ""
+    tls: ssl.SSLContext | None = None
+
+    def get(self, paths: Sequence[str], accept: str, least_bytes: float = 0) -> None:
+        """Request one path after another on a new connection, and discard the answers.
+
+        Raises:
+            Unmeasurable: a request has failed, or all answers together have too few bytes.
+        """
+        headers = {"Accept": accept}
+        if self.token:
+            headers["Authorization"] = f"Bearer {self.token}"
+        buffer, size = memoryview(bytearray(1024 * 1024)), 0
+        with closing(self._connect()) as connection:
+            for path in paths:
+                connection.request("GET", self.root + path, headers=headers)
+                response = connection.getresponse()
+                if response.status != http.client.OK:
+                    raise Unmeasurable(f"{self.name} answers {path} with {response.status}.")
+                while count := response.readinto(buffer):
+                    size += count
+        if size < least_bytes:
+            raise Unmeasurable(f"{self.name} answers {paths[0]} with only {size} bytes.")
+
+    def _connect(self) -> http.client.HTTPConnection:
+        if self.tls:
+            return http.client.HTTPSConnection(self.address, timeout=300, context=self.tls)
+        return http.client.HTTPConnection(self.address, timeout=300)
+
+
+def node_server(node: NodeProcess) -> Server:
+    """The server of a running node, with a new token."""
+    command = node.command("token", "add", "bench")
+    token = subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+    running = Home(node.home).running()
+    assert running is not None
+    return Server(NODE, node.pid, node.archive, running["web"], "/dicomweb", token)
+
+
+def orthanc_server(peer: Orthanc) -> Server:
+    """The server of Orthanc's plug-in."""
+    address = f"127.0.0.1:{peer.http_port}"
+    return Server(ORTHANC, peer.process.pid, peer.folder, address, "/dicom-web", tls=peer.tls)
