@@ -80,5 +80,5 @@ class PatientDates:
         if day.year not in _REAL_YEARS:
             return True
         if self._study and day != self._study and (day.month, day.day) == (1, 1):
-            return abs((self._study - day).days) > 10 * 365 or day in _EPOCHS
+            return abs((self._study - day).days) > 31 or day in _EPOCHS
         return day in _EPOCHS

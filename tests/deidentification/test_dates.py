@@ -22,7 +22,7 @@ def code(value, meaning="Finding"):
         ("DateOfLastCalibration", "20231201", "19000101"),
         *(
             ("ContentDate", day, "19000101")
-            for day in ("18991230", "19700101", "20000101", "99991231")
+            for day in ("18991230", "19700101", "20000101", "20200101", "99991231")
         ),
         ("AcquisitionDateTime", "19000101093000", "19000101093000"),
         ("AcquisitionDateTime", "19300405093000", "19000101"),
