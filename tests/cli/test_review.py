@@ -19,6 +19,9 @@ async def test_save_replaces_no_decision_that_is_not_applied(tmp_path):
 
         assert "has no words.csv" in (await review("--load", folder)).err
         assert "release" not in (await review("--save", folder)).out
+        assert "ID77A" in (folder / "pseudonyms.csv").read_text("utf-8")
+        among = await run("export", tmp_path, "1.2.826.0.1.1", "--deidentify", "--load", folder)
+        assert "must not be in" in among.err
         await review("--tick", "chest")
         assert (await review("--save", folder)).code == 0
         assert "--load</b> instead" in (folder / "index.html").read_text("utf-8")
