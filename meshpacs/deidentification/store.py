@@ -15,7 +15,7 @@ import msgspec
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_MASKS, MAX_REVIEW_PICTURES
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import Mutable, field
+from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.dataset.words import split_words
 from meshpacs.deidentification.jobs import Box, Findings, FoundText, Picture, Series, Why
 from meshpacs.deidentification.views import Decisions, LeftOutView, Mask, SeriesView, WordView
@@ -319,6 +319,8 @@ def decide(con: Connection, decisions: Decisions) -> None:
         LocalFault: a series is unknown, or a mask is outside its image or one too many.
     """
     _tick(con, decisions)
+    if replace(decisions, tick=(), untick=(), not_ticked=()) == Decisions():
+        return  # the page saves each tick, and a review can have 10,000 studies
     known = {each.id: each for each in all_series(con) if can_be_taken(each)}
     choices: dict[str, _Choice] = {}
 
@@ -355,8 +357,10 @@ def decide(con: Connection, decisions: Decisions) -> None:
             each.added.add(mask.box)
             if len(each.added) > MAX_MASKS:
                 raise LocalFault("The series has too many masks.", "Draw fewer and larger ones.")
-    for key in (*decisions.take_back, *decisions.leave_out):
-        choice(key).is_left_out = key in decisions.leave_out
+    for key in decisions.take_back:
+        choice(key).is_left_out = False
+    for key in decisions.leave_out:
+        choice(key).is_left_out = True
     digests = dict(con.execute("SELECT id, digest FROM series"))
     for key in decisions.looked_at:
         choice(key).looked_at = digests.get(key)

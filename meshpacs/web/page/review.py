@@ -55,10 +55,9 @@ class ReviewViews(Views):
     @get("/reviews/{name}/series/{series}", UserRole.STAFF)
     async def series(self, request: Request) -> Response:
         """The pictures of a series, in which masks are drawn."""
-        for series in (await self._view(request)).series:
-            if series.id == request.path_params["series"]:
-                return self._page(request, "review_series.html", series=series)
-        raise LocalFault("The review has no such series.", "Look at the review again.")
+        name = await self._name(request)
+        series = await self._node.reviews.series(name, request.path_params["series"])
+        return self._page(request, "review_series.html", series=series)
 
     def _page(self, request: Request, template: str, **values: object) -> Response:
         name, back = request.path_params["name"], _own_path(request.query_params.get("back", ""))

@@ -19,6 +19,8 @@ from meshpacs.node.research.collections.registry import Registry
 from meshpacs.node.research.collections.state import Offer
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
+Sent = list[tuple[Offer, NodeId, bool]]
+
 
 class SentStudies(Component):
     _registry: Registry
@@ -28,7 +30,7 @@ class SentStudies(Component):
     def __post_init__(self) -> None:
         self._context, self._store = self._registry.shared.context, self._exchange.store
 
-    async def of(self, collection: Collection) -> list[tuple[Offer, NodeId, bool]]:
+    async def of(self, collection: Collection) -> Sent:
         """Each study that a reader has got bytes of, and whether it has confirmed a deletion."""
         select, state = "SELECT study_uid, reader FROM sent WHERE collection = ?", collection.state
         rows = await self._registry.store.execute(select, collection.id)

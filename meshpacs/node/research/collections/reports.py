@@ -1,6 +1,7 @@
 """`Reports`: the state of collections and opt-outs, from recorded transfers and receipts."""
 
 from collections import Counter, defaultdict
+from collections.abc import Collection as Some
 from collections.abc import Mapping, Sequence
 from itertools import chain
 
@@ -9,10 +10,10 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.node.research.collections.collection_archive import Collection
 from meshpacs.node.research.collections.counts import check_terms
-from meshpacs.node.research.collections.laboratories import SentStudies
+from meshpacs.node.research.collections.laboratories import Sent, SentStudies
 from meshpacs.node.research.collections.registry import Registry
 from meshpacs.node.research.collections.sources import Sources, review_name
-from meshpacs.node.research.collections.state import Answer, Offer
+from meshpacs.node.research.collections.state import Answer
 from meshpacs.node.research.collections.views import (
     CollectionView,
     OptOutView,
@@ -107,12 +108,22 @@ class Reports:
                     studies[patient].add(uid)
             for each, patient in chain.from_iterable(found.ids.values()):
                 numbers[patient].add(each.number)
+            uids = set[str]().union(*studies.values())
+            rows = {each: self._rows_of(each, sent[each], uids, found.ids) for each in sent}
             return [
-                self._opt_out(each, numbers[each.patient], studies[each.patient], found, sent)
+                self._opt_out(each, numbers[each.patient], studies[each.patient], found, rows)
                 for each in chosen
             ]
 
         return await self._context.executor.read(read)
+
+    def _rows_of(
+        self, collection: Collection, rows: Sent, studies: Some[str], numbers: Some[str]
+    ) -> Sent:
+        """The rows about these originals, and about absent ones with these Patient IDs."""
+        absent = self._sources.absent_of(collection, (offer for offer, _, _ in rows), numbers)
+        uids = absent.union(studies)
+        return [row for row in rows if row[0].original and row[0].original.study_uid in uids]
 
     def _opt_out(
         self,
@@ -120,19 +131,16 @@ class Reports:
         numbers: set[str],
         studies: set[str],
         found: Coverage,
-        sent: Mapping[Collection, list[tuple[Offer, NodeId, bool]]],
+        sent: Mapping[Collection, Sent],
     ) -> OptOutView:
         context, own = self._context, [uid for uid in studies if uid in found.studies]
         owners = [self._sources.cohorts.owners(uid) for uid in studies]
         received, deleted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
         for collection, rows in sent.items():
-            absent = self._sources.absent_of(collection, (offer for offer, _, _ in rows), numbers)
-            for offer, reader, is_deleted in rows:
-                uid = offer.original and offer.original.study_uid
-                if uid in studies or uid in absent:
-                    key = collection.definition.name, context.name_of(reader)
-                    received[key] += 1
-                    deleted[key] += is_deleted
+            for _, reader, is_deleted in self._rows_of(collection, rows, studies, numbers):
+                key = collection.definition.name, context.name_of(reader)
+                received[key] += 1
+                deleted[key] += is_deleted
         return OptOutView(
             entry.patient, entry.by, entry.at_us, context.archive.patient_names(own), len(own),
             tuple(sorted({context.name_of(n) for each in owners for n in each - {context.node}})),

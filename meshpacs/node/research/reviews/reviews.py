@@ -27,7 +27,7 @@ from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.deidentification import store
 from meshpacs.deidentification.review import FILE, Review, Workers, batches, check_ready
-from meshpacs.deidentification.views import Decisions, ReviewView
+from meshpacs.deidentification.views import Decisions, ReviewView, SeriesView
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
@@ -246,6 +246,19 @@ class Reviews(Component):
         if not await self.role(name):
             return b""
         return bytes(await self._review(name).do(lambda con: store.setting(con, "draft", b"")))
+
+    async def series(self, name: str, series: str) -> SeriesView:
+        """One series of a review. Only its study is read."""
+
+        def read(con: Connection) -> SeriesView:
+            check_ready(con)
+            row = con.execute("SELECT scope FROM series WHERE id = ?", (series,)).fetchone()
+            for each in store.all_series(con, row[0]) if row else ():
+                if each.id == series and store.can_be_taken(each):
+                    return each
+            raise LocalFault("The review has no such series.", "Look at the review again.")
+
+        return await (await self._existing(name)).do(read)
 
     async def picture(self, name: str, series: str, number: int) -> bytes:
         """A picture of a series, without its masks, as a JPEG file."""
