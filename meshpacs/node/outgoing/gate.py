@@ -135,7 +135,10 @@ class AnyOf(AbstractSet[str]):
         return set(studies)
 
     def __contains__(self, study_uid: object) -> bool:
-        return any(study_uid in part for part in self._parts)
+        for part in self._parts:  # noqa: SIM110 - a generator takes several times as long
+            if study_uid in part:
+                return True
+        return False
 
     def __bool__(self) -> bool:
         return any(self._parts)

@@ -93,6 +93,8 @@ class Collection:
         self.failed_fetches = Counter[str]()
         self.changing = trio.Lock()
         self.releasing = trio.Lock()
+        self.refreshing = trio.Lock()
+        self.refreshes_wanted = self.refreshes_done = 0
         self.asking = trio.Lock()
         self.silent: set[NodeId] = set()
         """The sources that have not answered last time."""

@@ -110,8 +110,10 @@ class SentStudies(Component):
             return
         readers: set[bytes] = set()
         if not is_ended:
-            readers.update(each for _, each, is_gone in await self.of(collection) if not is_gone)
-            if not all(each.withdrawn for each in offers):
+            if all(each.withdrawn for each in offers):
+                rows = await self.of(collection)
+                readers.update(each for _, each, is_gone in rows if not is_gone)
+            else:
                 readers.update({*collection.definition.readers} - {node})
         name = hashlib.sha256(collection.id.encode()).digest()[:8]
         own = [each for each in self._notes() if (each.note.by, each.note.sealed) == (node, name)]

@@ -412,7 +412,18 @@ class Sources:
         return len(offers)
 
     async def refresh(self, collection: Collection) -> None:
-        """Withdraw the studies that are erased, restricted, opted out, or of another patient."""
+        """Withdraw the studies that are erased, restricted, opted out, or of another patient.
+
+        One event causes several calls. Those that wait together share one pass over the offers.
+        """
+        mine = collection.refreshes_wanted = collection.refreshes_wanted + 1
+        async with collection.refreshing:
+            if collection.refreshes_done < mine:
+                wanted = collection.refreshes_wanted
+                await self._refresh(collection)
+                collection.refreshes_done = wanted
+
+    async def _refresh(self, collection: Collection) -> None:
         if offers := {u: e for u, e in collection.state.offers.items() if not e.withdrawn}:
             # In two steps, so that a damaged list of opt-outs does not hold up an erasure.
             for find in (self._changed, self._excluded):
