@@ -21,11 +21,18 @@ MAX_HEIGHT = 1 / 6
 MIN_ASPECT = 1.7
 """Minimum length of an unreadable line, in its heights. Shorter shapes are mostly anatomy."""
 
-TILE, OVERLAP = 1600, 128
-"""The longest side that the models get, and the pixels that neighbouring tiles share."""
+WHOLE = 1024
+"""The longest side of a picture that is read in one piece."""
+
+TILE, OVERLAP = 800, 64
+"""The longest side of a tile, and the pixels that neighbours share. The detector overlooked a lone
+line of 10 pixels in tiles of 1,264 by 1,564, and found it in these."""
 
 MARGIN = 0.2
 """Margin of the mask around a line, as a fraction of the line's height."""
+
+Span = tuple[int, int]
+"""The start and end of a tile, along one side."""
 
 Line = tuple[Sequence[Sequence[float]], str, float]
 """The corners of a line of text in a picture, what was read, and its score."""
@@ -73,18 +80,42 @@ def search(read: Reader, file: bytes, columns: int, rows: int) -> FoundText:
 def _lines(read: Reader, picture: "Image") -> Iterator[Line]:
     """A large picture is read twice: reduced for large text, and in tiles for small text."""
     whole = picture.copy()
-    whole.thumbnail((TILE, TILE))
+    whole.thumbnail((WHOLE, WHOLE))
     scale = max(picture.size) / max(whole.size)
     for corners, text, score in read(whole):
         yield [(x * scale, y * scale) for x, y in corners], text, score
     if scale > 1:
-        for (left, right), (top, bottom) in product(*map(_spans, picture.size)):
-            for corners, text, score in read(picture.crop((left, top, right, bottom))):
-                yield [(x + left, y + top) for x, y in corners], text, score
+        yield from _lines_in_tiles(read, picture)
 
 
-def _spans(side: int) -> list[tuple[int, int]]:
-    """The starts and ends of the fewest overlapping tiles that cover a side."""
+def _lines_in_tiles(read: Reader, picture: "Image") -> Iterator[Line]:
+    """Where an edge cuts a line, a further tile lies over it: a short rest is easily overlooked."""
+
+    def lines_in(across: Span, down: Span) -> Iterator[Line]:
+        for corners, text, score in read(picture.crop((across[0], down[0], across[1], down[1]))):
+            yield [(x + across[0], y + down[0]) for x, y in corners], text, score
+
+    further: set[tuple[Span, Span]] = set()
+    for across, down in product(*map(_spans, picture.size)):
+        for line in lines_in(across, down):
+            yield line
+            xs, ys = zip(*line[0], strict=True)
+            further.update((each, down) for each in _over_cuts(across, xs, picture.width))
+            further.update((across, each) for each in _over_cuts(down, ys, picture.height))
+    for across, down in sorted(further):
+        yield from lines_in(across, down)
+
+
+def _over_cuts(span: Span, places: Sequence[float], side: int) -> Iterator[Span]:
+    """A span around each inner edge of `span` that one of these places is close to."""
+    half = (span[1] - span[0]) // 2
+    for edge in span:
+        if 0 < edge < side and any(abs(each - edge) < OVERLAP / 2 for each in places):
+            yield max(edge - half, 0), min(edge + half, side)
+
+
+def _spans(side: int) -> list[Span]:
+    """The fewest overlapping tiles that cover a side."""
     rest = max(side - OVERLAP, 1)
     step = math.ceil(rest / math.ceil(rest / (TILE - OVERLAP)))
     return [(start, min(start + step + OVERLAP, side)) for start in range(0, rest, step)]

@@ -38,7 +38,7 @@ def test_an_unreadable_or_very_large_line_is_doubtful(found):
     assert (result.read, len(result.doubtful)) == ((), 1)
 
 
-@pytest.mark.parametrize("left", [4, 1080, 1170, 3256])
+@pytest.mark.parametrize("left", [4, 630, 690, 3256])
 def test_small_text_is_found_anywhere_in_a_large_image(left):
     def read_unless_reduced(picture):
         box = picture.point(lambda grey: 255 * (grey > 127)).getbbox()
@@ -49,6 +49,17 @@ def test_small_text_is_found_anywhere_in_a_large_image(left):
     picture = inspected(image(Rows=800, Columns=3300, PixelData=pixels.tobytes())).picture
     found = search(read_unless_reduced, merged(None, [picture, picture]), 3300, 800)
     assert found == FoundText(((left - 2, 698, 44, 14),))
+
+
+def test_a_line_is_masked_whole_although_a_tile_overlooks_its_part():
+    def read_long_lines(picture):
+        box = picture.point(lambda grey: 255 * (grey > 127)).getbbox()
+        return [line(*box)] if box and box[2] - box[0] > 160 else []
+
+    pixels = np.zeros((100, 1400), "<u2")
+    pixels[50:60, 640:840] = 900
+    picture = inspected(image(Rows=100, Columns=1400, PixelData=pixels.tobytes())).picture
+    assert search(read_long_lines, merged(None, [picture]), 1400, 100).read == ((638, 48, 204, 14),)
 
 
 @pytest.fixture
