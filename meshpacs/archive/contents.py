@@ -4,11 +4,12 @@ An import contract lists who may import this file, so that images leave a node o
 `node/outgoing/gate.py`. Call all methods in worker threads.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from errno import EACCES, EIO
 from functools import partial
 from itertools import chain
 from os import SEEK_END
+from time import monotonic
 from typing import BinaryIO, Protocol
 
 from meshpacs.archive import deletion
@@ -16,7 +17,7 @@ from meshpacs.archive.context import Storage
 from meshpacs.archive.erased_instances import HiddenStudies
 from meshpacs.archive.files.blob_store import RemoteBlob
 from meshpacs.archive.index.database import IndexTransaction
-from meshpacs.archive.index.reader import StoredContent, find_content, is_uploaded
+from meshpacs.archive.index.reader import StoredContent, find_content, find_contents, is_uploaded
 from meshpacs.archive.index.stored_corrections import Correction, corrected_data
 from meshpacs.archive.metadata import Metadata
 from meshpacs.archive.unreadable import FileUnreadable, file_fault
@@ -28,7 +29,7 @@ from meshpacs.common.disk import (
 )
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Reason, Refused, Unavailable
 from meshpacs.common.ids import Digest
-from meshpacs.common.instances import Content, is_leaf, leaf, leaf_count
+from meshpacs.common.instances import Content, InstanceEntry, is_leaf, leaf, leaf_count
 from meshpacs.common.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
 from meshpacs.common.phrases import phrase
 from meshpacs.dataset.byte_stream import Read
@@ -36,6 +37,12 @@ from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 from meshpacs.transcoding.frames import end_of_header
 
 FILE_MISSING = phrase("its file is missing")
+
+FOUND_S = 1.0
+"""Seconds for which a query for many contents is trusted, however slow their receiver is."""
+
+ReadLeaf = Callable[[InstanceEntry, int, memoryview], None]
+"""Reads the chunk with this number into a buffer of its size."""
 
 
 class _Archive(Protocol):
@@ -134,6 +141,33 @@ class Contents:
         buffer = place(_leaf_size(found, index))
         self._read_leaf(found, index, buffer)
         return buffer
+
+    def leaf_reader(self, entries: Sequence[InstanceEntry]) -> ReadLeaf:
+        """A function that reads chunks of some hundred instances, with one query for all.
+
+        It is for one thread at a time, and raises what `read_leaf` raises.
+        """
+        known: dict[tuple[Digest, str], StoredContent] = {}
+        until_s = 0.0
+
+        def read(entry: InstanceEntry, index: int, buffer: memoryview) -> None:
+            nonlocal known, until_s
+            if monotonic() >= until_s:
+                with self._storage.index.reader() as con:
+                    known = find_contents(con, [each.root for each in entries])
+                until_s = monotonic() + FOUND_S
+            key = entry.root, entry.transfer_syntax
+            found = known.get(key) or self._get(*key)
+            try:
+                self._read_leaf(found, index, buffer)
+            except Unavailable:
+                moved = self._find(*key)
+                if moved is None or moved == found:
+                    raise
+                known[key] = moved
+                self._read_leaf(moved, index, buffer)
+
+        return read
 
     def _read_leaf(self, found: StoredContent, index: int, buffer: memoryview) -> None:
         try:

@@ -31,6 +31,9 @@ SEARCHES = 4
 READS = 8
 """Maximum concurrent other reads: chunks for members that fetch, exports."""
 
+STREAMS = 8
+"""Maximum concurrent threads that read instances and send them to HTTP clients."""
+
 WRITES = 8
 """Maximum concurrent writes; they share their commits."""
 
@@ -54,6 +57,7 @@ class ArchiveExecutor:
         """Buffers of received instances, to be used again."""
         self._searches = trio.CapacityLimiter(SEARCHES)
         self._reads = trio.CapacityLimiter(READS)
+        self._streams = trio.CapacityLimiter(STREAMS)
         self._writes = trio.CapacityLimiter(WRITES)
         self._store_threads = trio.CapacityLimiter(STORE_THREADS)
         self._disk_checks = trio.CapacityLimiter(1)
@@ -115,6 +119,7 @@ class ArchiveExecutor:
         """Wait up to `CLOSE_S` for running work, then close the archive. Call it shielded."""
         limiters = (
             self._searches, self._reads, self._writes, self._store_threads, self._disk_checks,
+            self._streams,
         )  # fmt: skip
         with trio.move_on_after(CLOSE_S) as scope:
             for limiter in limiters:
@@ -164,6 +169,10 @@ class ArchiveExecutor:
             work, *arguments, limiter=self._reads, abandon_on_cancel=True
         )
 
+    async def stream(self, work: Callable[[], T]) -> T:
+        """Like `read`, for work that also sends for a moment. Other reads do not wait for it."""
+        return await trio.to_thread.run_sync(work, limiter=self._streams, abandon_on_cancel=True)
+
     async def write(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Run a write in a thread, to its end even if cancelled."""
         return await trio.to_thread.run_sync(work, *arguments, limiter=self._writes)
@@ -191,7 +200,7 @@ class ArchiveExecutor:
     @property
     def is_idle(self) -> bool:
         """Whether no search, read or write is running."""
-        limiters = self._searches, self._reads, self._writes, self._store_threads
+        limiters = self._searches, self._reads, self._streams, self._writes, self._store_threads
         return not any(limiter.borrowed_tokens for limiter in limiters)
 
     async def boots(self) -> dict[NodeId, int]:

@@ -6,6 +6,7 @@ bytes of the data set stay unchanged.
 """
 
 import struct
+from functools import lru_cache
 
 from meshpacs import __version__
 from meshpacs.common.errors import Reason, Refused
@@ -202,14 +203,8 @@ def make_file_meta(
     sop_class: str, sop_uid: str, transfer_syntax: str, calling_ae: str = "", private: bytes = b""
 ) -> bytes:
     """Generate preamble and file meta information (PS3.10 7.1), ending with `private`."""
-    elements = [
-        _element(0x0002_0001, "OB", b"\0\1"),
-        _element(0x0002_0002, "UI", sop_class.encode("ascii")),
-        _element(0x0002_0003, "UI", sop_uid.encode("ascii")),
-        _element(0x0002_0010, "UI", transfer_syntax.encode("ascii")),
-        _element(0x0002_0012, "UI", uids.IMPLEMENTATION_CLASS.encode("ascii")),
-        _element(0x0002_0013, "SH", f"MESHPACS_{__version__}".encode("ascii")[:16]),
-    ]
+    before, after = _around_sop_uid(sop_class, transfer_syntax)
+    elements = [before, _element(0x0002_0003, "UI", sop_uid.encode("ascii")), after]
     if calling_ae:
         elements.append(_element(0x0002_0016, "AE", calling_ae.encode("ascii", "replace")[:16]))
     if private:
@@ -220,6 +215,18 @@ def make_file_meta(
     group = b"".join(elements)
     length = _element(0x0002_0000, "UL", struct.pack("<L", len(group)))
     return bytes(128) + b"DICM" + length + group
+
+
+@lru_cache(maxsize=64)
+def _around_sop_uid(sop_class: str, transfer_syntax: str) -> tuple[bytes, bytes]:
+    """The elements of file meta information that the instances of a series share."""
+    return (
+        _element(0x0002_0001, "OB", b"\0\1")
+        + _element(0x0002_0002, "UI", sop_class.encode("ascii")),
+        _element(0x0002_0010, "UI", transfer_syntax.encode("ascii"))
+        + _element(0x0002_0012, "UI", uids.IMPLEMENTATION_CLASS.encode("ascii"))
+        + _element(0x0002_0013, "SH", f"MESHPACS_{__version__}".encode("ascii")[:16]),
+    )
 
 
 def _element(tag: int, vr: str, value: bytes) -> bytes:

@@ -11,22 +11,22 @@ import re
 import socket
 import ssl
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
+from contextlib import closing
 from functools import partial
-from typing import Any
 
-import anyio.abc
+import anyio
 import trio
 from anycorn import Config
 from anycorn.app_wrappers import ASGIWrapper
+from anycorn.events import Closed, Event, SendFile
 from anycorn.tcp_server import TCPServer
 from anycorn.typing import ConnectionState
 from anycorn.worker_context import WorkerContext
-from anyio.streams.tls import TLSStream
 from starlette.datastructures import Headers
 from starlette.requests import Request
 from starlette.responses import JSONResponse, RedirectResponse, Response
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshpacs.common import connection_limits
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
@@ -35,12 +35,10 @@ from meshpacs.common.limits import ADMIN_TOKEN_TIMEOUT_S
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.web.admin_authentication import ON_TOKEN
+from meshpacs.web.http_connection import THREAD_BODY, HttpConnection, ThreadBody
 
 FINISH_S = 1.0
 """Seconds that open requests may take once the node stops; the whole stop takes at most 5."""
-
-SEND_BYTES = 256 * 1024
-"""Bytes that a client must take within `send_s`: a connection of 35 kbit/s does so in 60 s."""
 
 WEBSOCKET_BYTES = 128 * 1024
 """Longest message of a WebSocket. Browsers that open links send up to 80 KiB."""
@@ -50,6 +48,9 @@ PING_S = 30.0
 
 TLS_HANDSHAKE = b"\x16"
 """The first byte of a TLS connection (RFC 8446 5.1)."""
+
+SEND_FILE = "http.response.zerocopysend"
+"""The ASGI extension for sending a part of an open file."""
 
 BACKLOG = 128
 """Connections that the system holds until they are accepted."""
@@ -116,7 +117,7 @@ class _Server:
         self._tls = tls
         self._send_s = send_s
         self.context = WorkerContext(None)
-        self._app = _without_sendfile(app)
+        self._app = app
         self._config = Config()
         self._config.accesslog = None
         self._config.errorlog = logging.getLogger("anycorn.error")
@@ -130,120 +131,94 @@ class _Server:
         with self.callers.enter(connection_limits.peer_address(stream)) as caller, caller.scope:
             caller.scope.deadline = trio.current_time() + ADMIN_TOKEN_TIMEOUT_S
             try:
-                # anycorn needs anyio's stream, so the socket is taken out of trio's.
-                with socket.socket(fileno=stream.socket.detach()) as sock:
-                    await self._serve_socket(sock, caller)
+                sock = socket.socket(fileno=stream.socket.detach())
+                with closing(HttpConnection(sock, self._send_s)) as connection:
+                    if app := await self._begin(sock, connection):
+                        state = ConnectionState({ON_TOKEN: partial(self._token_received, caller)})
+                        await _Requests(app, self._config, self.context, state, connection).run()
             except Exception:
                 # An error in one connection must not end the others.
                 log.exception("http_connection_failed")
 
-    async def _serve_socket(
-        self, sock: socket.socket, caller: connection_limits.LimitedConnection
-    ) -> None:
+    async def _begin(self, sock: socket.socket, connection: HttpConnection) -> ASGIApp | None:
+        """Start TLS if the caller does, and choose its application.
+
+        None if there is no certificate, or the caller fails.
+        """
         try:
-            stream = await anyio.abc.SocketStream.from_socket(sock)
-        except ValueError:  # the caller has already disconnected
-            return
-        served: anyio.abc.SocketStream | TLSStream | None = stream
-        app = self._app
-        if self._tls is not None:
-            try:
-                await trio.lowlevel.wait_readable(sock)
-                is_tls = sock.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE
-                is_local = is_loopback(sock.getpeername()[0])
-            except OSError:
-                return
-            if is_tls:
-                served = await _encrypted(stream, self._tls())
-            else:
-                app = partial(_if_for_this_host, app) if is_local else _to_https
-        if served is None:
-            return
-        state = ConnectionState({ON_TOKEN: partial(self._token_received, caller)})
-        timed = _TimedStream(served, self._send_s)
-        server = TCPServer(ASGIWrapper(app), self._config, self.context, state, timed)  # type: ignore[arg-type]
-        await server.run()
+            is_local = is_loopback(sock.getpeername()[0])
+            if self._tls is None:
+                return self._app
+            await trio.lowlevel.wait_readable(sock)
+            if sock.recv(1, socket.MSG_PEEK) != TLS_HANDSHAKE:
+                return partial(_if_for_this_host, self._app) if is_local else _to_https
+            if (context := self._tls()) is None:
+                return None
+            await connection.start_tls(context)
+        except (OSError, anyio.BrokenResourceError, anyio.EndOfStream):
+            return None
+        return self._app
 
     def _token_received(self, caller: connection_limits.LimitedConnection) -> None:
         self.callers.known(caller)
         caller.scope.deadline = float("inf")
 
 
-class _TimedStream(anyio.abc.ByteStream):
-    """A connection that is closed when its client stops reading.
+class _Requests(TCPServer):
+    """anycorn's server of one connection, which sends a `ThreadBody` in place of a file.
 
-    anycorn shields each write, so that cancelling the connection's task does not end one.
+    So anycorn frames and counts the bytes without seeing them. Real files are sent like everything
+    else: with `os.sendfile`, it would wait without limit for a client that does not read.
     """
 
-    def __init__(self, stream: anyio.abc.ByteStream, send_s: float) -> None:
-        self._stream = stream
-        self._send_s = send_s
-        self._socket: socket.socket | None = None
-        """The raw socket; None if the connection uses TLS."""
-        if isinstance(stream, anyio.abc.SocketStream):
-            self._socket = stream.extra(  # noqa: S610  # this is no Django
-                anyio.abc.SocketAttribute.raw_socket
-            )
+    def __init__(
+        self,
+        app: ASGIApp,
+        config: Config,
+        context: WorkerContext,
+        state: ConnectionState,
+        connection: HttpConnection,
+    ) -> None:
+        super().__init__(
+            ASGIWrapper(partial(self._answer, app)), config, context, state, connection
+        )  # type: ignore[arg-type]
+        self._connection = connection
+        self._body: ThreadBody | None = None
 
-    @property
-    def extra_attributes(self) -> Mapping[Any, Callable[[], Any]]:
-        return self._stream.extra_attributes
+    async def _answer(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+        extensions = scope.setdefault("extensions", {})
+        extensions.pop("http.response.pathsend", None)
+        extensions.pop(SEND_FILE, None)
+        if scope["http_version"] == "1.1":
+            extensions[THREAD_BODY] = {}
+        await app(scope, receive, partial(self._send_message, send))
 
-    async def send(self, item: bytes) -> None:
-        if self._socket is not None:
-            await self._send_to_socket(self._socket, memoryview(item))
+    async def _send_message(self, send: Send, message: Message) -> None:
+        if message["type"] != THREAD_BODY:
+            await send(message)
             return
-        for start in range(0, len(item), SEND_BYTES):
-            with trio.move_on_after(self._send_s) as sending:
-                await self._stream.send(item[start : start + SEND_BYTES])
-            if sending.cancelled_caught:
-                await self._stream.aclose()
-                raise anyio.BrokenResourceError
+        self._body = body = message["body"]
+        file = {"file": _NoFile(), "offset": 0, "count": body.size}
+        try:
+            await send({"type": SEND_FILE, "more_body": True, **file})
+        finally:
+            self._body = None
 
-    async def _send_to_socket(self, sock: socket.socket, left: memoryview) -> None:
-        """Send directly: the overhead of trio and anyio for a piece takes longer than sending."""
-        taken = 0
-        with trio.move_on_after(self._send_s) as sending:
-            while left:
-                try:
-                    sent = sock.send(left)
-                except BlockingIOError:
-                    await trio.lowlevel.wait_writable(sock)
-                    continue
-                except OSError as error:
-                    raise anyio.BrokenResourceError from error
-                left = left[sent:]
-                taken += sent
-                if taken >= SEND_BYTES:
-                    taken = 0
-                    sending.deadline = trio.current_time() + self._send_s
-            await trio.lowlevel.cancel_shielded_checkpoint()
-        if sending.cancelled_caught:
-            await self._stream.aclose()
-            raise anyio.BrokenResourceError
-
-    async def receive(self, max_bytes: int = 65536) -> bytes:
-        return await self._stream.receive(max_bytes)
-
-    async def send_eof(self) -> None:
-        await self._stream.send_eof()
-
-    async def aclose(self) -> None:
-        await self._stream.aclose()
+    async def protocol_send(self, event: Event) -> None:
+        if not isinstance(event, SendFile):
+            await super().protocol_send(event)
+            return
+        assert self._body is not None
+        try:
+            async with self.send_lock:
+                await self._connection.send_body(self._body)
+        except anyio.BrokenResourceError:
+            await self.protocol.handle(Closed())
 
 
-def _without_sendfile(app: ASGIApp) -> ASGIApp:
-    """The application, sending files like everything else.
-
-    anycorn can send them by `os.sendfile`, but then waits without limit for a client that does not
-    read, also when the node stops.
-    """
-
-    async def answer(scope: Scope, receive: Receive, send: Send) -> None:
-        scope.get("extensions", {}).pop("http.response.pathsend", None)
-        await app(scope, receive, send)
-
-    return answer
+class _NoFile:
+    def fileno(self) -> int:
+        return -1
 
 
 async def _if_for_this_host(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
@@ -264,21 +239,6 @@ async def _to_https(scope: Scope, receive: Receive, send: Send) -> None:
     if request.method == "GET" and "authorization" not in request.headers:
         response = RedirectResponse(request.url.replace(scheme="https"))
     await response(scope, receive, send)
-
-
-async def _encrypted(
-    stream: anyio.abc.SocketStream, context: ssl.SSLContext | None
-) -> TLSStream | None:
-    """Do the TLS handshake; None if there is no certificate, or the caller fails."""
-    if context is None:
-        return None
-    try:
-        # Callers close connections without the closing message of TLS, which HTTP does not need.
-        return await TLSStream.wrap(
-            stream, server_side=True, ssl_context=context, standard_compatible=False
-        )
-    except (OSError, anyio.BrokenResourceError, anyio.EndOfStream):
-        return None
 
 
 async def _listen(address: str) -> trio.SocketListener:

@@ -232,6 +232,9 @@ class FakeRetrieving:
 
     async def leaf(self, entry: InstanceEntry, index: int) -> bytes:
         await trio.lowlevel.checkpoint()
+        return self._leaf(entry, index)
+
+    def _leaf(self, entry: InstanceEntry, index: int) -> bytes:
         data = self._mesh.held[entry]
         assert data is not None
         piece = data[index * LEAF_BYTES :][:LEAF_BYTES]
@@ -246,8 +249,13 @@ class FakeRetrieving:
     def is_next_ready(self) -> bool:
         return bool(self._left)
 
-    async def read_together(self, parts: Sequence[Piece]) -> bytes:
-        return b"".join([p if isinstance(p, memoryview) else await self.leaf(*p) for p in parts])
+    def blocks(self, pieces: Sequence[Piece]):
+        yield memoryview(
+            b"".join(p if isinstance(p, memoryview) else self._leaf(*p) for p in pieces)
+        )
+
+    async def in_thread(self, work):
+        return await trio.to_thread.run_sync(work)
 
     @property
     def report(self) -> CompletenessReport | None:

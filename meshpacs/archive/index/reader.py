@@ -7,7 +7,7 @@ import sqlite3
 import threading
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import date
 
 from meshpacs.archive.files.blob_store import BlobName
@@ -22,6 +22,10 @@ STATES_KEPT = 65_536
 """Study states in the cache; one takes about 300 bytes."""
 
 WEEK_US = 7 * 86_400_000_000
+
+_CONTENTS = (
+    "SELECT root, transfer_syntax, content, size_bytes, offset, fetched, leaves FROM contents"
+)
 
 _ENTRIES = (
     "SELECT sop_uid, sop_class, series_uid, modality, transfer_syntax, size_bytes, root"
@@ -174,13 +178,22 @@ def find_content(
 ) -> StoredContent | None:
     """Find a content by its root, in any transfer syntax unless one is given."""
     row = con.execute(
-        "SELECT content, transfer_syntax, size_bytes, offset, fetched, leaves FROM contents"
-        " WHERE root = ?1 AND (?2 = '' OR transfer_syntax = ?2) LIMIT 1",
+        f"{_CONTENTS} WHERE root = ?1 AND (?2 = '' OR transfer_syntax = ?2) LIMIT 1",
         (root, transfer_syntax),
     ).fetchone()
-    if row is None:
-        return None
-    number, syntax, size, offset, fetched, leaves = row
+    return None if row is None else _stored_content(row)
+
+
+def find_contents(
+    con: sqlite3.Connection, roots: Sequence[Digest]
+) -> dict[tuple[Digest, str], StoredContent]:
+    """Find some hundred contents with one query; the keys are root and transfer syntax."""
+    rows = con.execute(f"{_CONTENTS} WHERE root IN ({','.join('?' * len(roots))})", roots)
+    return {row[:2]: _stored_content(row) for row in rows}
+
+
+def _stored_content(row: tuple[Digest, str, int, int, int, int, bytes | None]) -> StoredContent:
+    root, syntax, number, size, offset, fetched, leaves = row
     return StoredContent(
         number,
         Content(syntax, size, root),

@@ -27,7 +27,7 @@ from operator import contains
 from pathlib import Path
 from typing import TypeVar
 
-from meshpacs.archive.contents import Contents
+from meshpacs.archive.contents import Contents, ReadLeaf
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.export import export_study, pack_study
 from meshpacs.archive.index.stored_corrections import Correction, without_originals
@@ -334,6 +334,10 @@ class OpenStudy:
     def reader(self, entry: InstanceEntry) -> Read:
         """A function that reads any part of an instance: for pixels and other bulk data."""
         return self._contents.reader(entry.content)
+
+    def leaf_reader(self, entries: Sequence[InstanceEntry]) -> ReadLeaf:
+        """A function that reads the stored chunks of the data sets of some hundred instances."""
+        return self._contents.leaf_reader(entries)
 
     def leaf_digests(self, root: Digest) -> bytes:
         """The digests of a content's chunks; empty if it is not here."""

@@ -3,15 +3,15 @@
 While the sender waits for the receiver, `ReadAhead` reads and verifies the next instances.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from itertools import islice
+from typing import TypeVar
 
 import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
-from meshpacs.common.disk import filled_bytes
 from meshpacs.common.errors import MeshError
 from meshpacs.common.fetch_results import NoHolderFound, StudyLost
 from meshpacs.common.instances import InstanceEntry, leaf_count
@@ -23,6 +23,8 @@ from meshpacs.node.outgoing.data_set import DataSet, Leaf, Piece, piece_size
 from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.query.query import CompletenessReport
 
+T = TypeVar("T")
+
 AHEAD_CHUNKS = 4
 """Chunks read in one thread switch, which costs about as much as reading 100 KiB. At most twice as
 many are in memory."""
@@ -30,8 +32,11 @@ many are in memory."""
 POOL_BYTES = (2 * AHEAD_CHUNKS + 1) * LEAF_BYTES
 """Memory that is used again for chunks: those ahead, and the one that is sent."""
 
-INSTANCES_PER_TURN = 16
-"""Instances returned before other tasks run, which takes half as long as finding one."""
+BLOCK_BYTES = 256 * 1024
+"""Bytes that are sent as soon as they are read, while they are in the processor's cache."""
+
+INSTANCES_PER_TURN = 64
+"""Instances returned before other tasks run: about a millisecond."""
 
 NextChunks = Callable[[Leaf, int], Sequence[Leaf]]
 """`next_chunks(leaf, count)`: up to `count` chunks that are requested after `leaf`, in order."""
@@ -153,34 +158,38 @@ class RetrievedInstances:
         """Whether the next instance can be read without waiting for other members."""
         return bool(self._ready) or self._arrived < len(self._fetch.stored)
 
-    async def read_together(self, parts: Sequence[Piece]) -> bytes:
-        """Join bytes and chunks of instances that have arrived, verified, in one thread switch.
+    def blocks(self, pieces: Sequence[Piece]) -> Iterator[memoryview]:
+        """Join bytes and chunks of instances that have arrived, verified. Iterate by `in_thread`.
+
+        All blocks are in one buffer, so each is valid until the next one is requested.
 
         Raises:
             Damaged, Unavailable: one can no longer be read.
         """
+        read = self.study.leaf_reader([piece[0] for piece in pieces if isinstance(piece, tuple)])
+        sizes = list(map(piece_size, pieces))
+        buffer = memoryview(bytearray(min(sum(sizes), BLOCK_BYTES + max(sizes))))
+        end = 0
+        for piece, size in zip(pieces, sizes, strict=True):
+            start, end = end, end + size
+            if isinstance(piece, memoryview):
+                buffer[start:end] = piece
+            else:
+                read(*piece, buffer[start:end])
+            if end >= BLOCK_BYTES:
+                yield buffer[:end]
+                end = 0
+        if end:
+            yield buffer[:end]
 
-        def fill(buffer: memoryview) -> None:
-            free = buffer
-
-            def place(size: int) -> memoryview:
-                nonlocal free
-                taken, free = free[:size], free[size:]
-                return taken
-
-            for part in parts:
-                if isinstance(part, memoryview):
-                    place(len(part))[:] = part
-                else:
-                    entry, index = part
-                    self.study.stored_leaf_into(entry.root, index, place, entry.transfer_syntax)
-
-        return await self._executor.read(partial(filled_bytes, sum(map(piece_size, parts)), fill))
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        """Run work that reads `blocks`, and perhaps sends them; see `ArchiveExecutor.stream`."""
+        return await self._executor.stream(work)
 
     def data_set(
         self, entry: InstanceEntry, syntax: str, *, even: bool = False
     ) -> AbstractAsyncContextManager[DataSet]:
-        """See `OpenStudy.data_set`. `leaf` and `read_together` read its stored pieces."""
+        """See `OpenStudy.data_set`. `leaf` and `blocks` read its stored pieces."""
         return self.study.data_set(entry, syntax, even=even)
 
     async def leaf(self, entry: InstanceEntry, index: int) -> memoryview:

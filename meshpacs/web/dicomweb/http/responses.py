@@ -1,5 +1,6 @@
 """Headers and refusals that the services of DICOMweb share."""
 
+import re
 from collections.abc import Mapping
 from urllib.parse import quote
 
@@ -20,6 +21,8 @@ COLLECTION_ROOT = "meshpacs.collection_root"
 
 MAX_NAMED = 20
 """Maximum missing members that a header names. Some proxies refuse headers above 4 KiB."""
+
+_NEEDS_QUOTING = re.compile(r"[^a-z0-9./]")
 
 NO_STORE = {"Cache-Control": "no-store"}
 """Keeps patient data out of all caches."""
@@ -54,8 +57,8 @@ def instance_address(request: Request, entry: InstanceEntry) -> str:
 
 def instance_path(study_uid: str, series_uid: str, sop_uid: str) -> str:
     """The path of an instance after the address of DICOMweb."""
-    study, series, instance = map(quote, (study_uid, series_uid, sop_uid))
-    return f"/studies/{study}/series/{series}/instances/{instance}"
+    path = f"/studies/{study_uid}/series/{series_uid}/instances/{sop_uid}"
+    return quote(path) if _NEEDS_QUOTING.search(path) else path
 
 
 def warning_header(*texts: str) -> dict[str, str]:

@@ -17,14 +17,16 @@ from meshpacs.web.callers import CALLER
 from meshpacs.web.dicomweb.http.responses import NO_STORE, no_holder
 from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.error_responses import error_response
+from meshpacs.web.http_connection import THREAD_BODY, ThreadBody
 
 
 class Reply:
     """The response of one request, sent in pieces."""
 
-    def __init__(self, send: Send) -> None:
+    def __init__(self, scope: Scope, send: Send) -> None:
         """Nothing is sent before `start`."""
         self._send = send
+        self._takes_threads = THREAD_BODY in scope.get("extensions", ())
         self.started = False
 
     async def start(self, headers: Mapping[str, str], status: int = 200) -> None:
@@ -37,6 +39,14 @@ class Reply:
 
     async def write(self, data: bytes) -> None:
         await self._send({"type": "http.response.body", "body": data, "more_body": True})
+
+    async def stream(self, body: ThreadBody) -> None:
+        """Write blocks from the thread that reads them, if the connection allows that."""
+        if self._takes_threads:
+            await self._send({"type": THREAD_BODY, "body": body})
+            return
+        while block := await body.in_thread(lambda: next(body.blocks, None)):
+            await self.write(bytes(block))
 
     async def end(self, data: bytes = b"") -> None:
         await self._send({"type": "http.response.body", "body": data})
@@ -58,7 +68,7 @@ class StreamedResponse:
         self._answer = answer
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        reply = Reply(send)
+        reply = Reply(scope, send)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
             refusal: ASGIApp | None

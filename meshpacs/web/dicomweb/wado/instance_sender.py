@@ -1,9 +1,8 @@
 """Sends whole instances as one response of WADO-RS, converted if necessary (PS3.18 10.4)."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 
-import trio
 from starlette.requests import Request
 
 from meshpacs.common.errors import MeshError, Unavailable
@@ -11,22 +10,25 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.logger import log
 from meshpacs.dataset.part10 import make_file_meta
-from meshpacs.node.outgoing.data_set import Piece, piece_size
+from meshpacs.node.outgoing.data_set import Piece, data_set_of, piece_size
 from meshpacs.node.outgoing.instance_stream import RetrievedInstances
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from meshpacs.web.dicomweb.http.responses import instance_path, root_address, warning_header
 from meshpacs.web.dicomweb.operations import DICOM
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances
+from meshpacs.web.http_connection import ThreadBody
+
+BATCH_PIECES = 512
+"""Heads and chunks that are found with one query, and handed to a thread together."""
 
 BATCH_BYTES = 4 * LEAF_BYTES
-"""Bytes that are read and sent together. Each step of the event loop takes as long as sending 1 MB,
-so small pieces would halve the speed. Up to three batches are in memory."""
+"""Bytes of converted or corrected instances that may wait in memory."""
 
 
 class InstanceSender:
     """Sends instances as the parts of one response, or a single one alone.
 
-    One task reads, verifies and converts them, while another sends.
+    The event loop lists what is to be sent, and one thread at a time reads, verifies and sends it.
     """
 
     def __init__(
@@ -53,7 +55,7 @@ class InstanceSender:
         self._warning = warning
         self._stored_if_damaged = stored_if_damaged
         self._headers: dict[str, str] = {}
-        """Headers of the response; known once the first batch is read."""
+        """Headers of the response; known once the first instance is in the batch."""
         self._batch: list[Piece] = []
         self._batch_bytes = 0
         self._failed = 0
@@ -65,14 +67,7 @@ class InstanceSender:
         Raises:
             MeshError: one cannot be sent.
         """
-        batches_in, batches = trio.open_memory_channel[bytes](0)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._read, chosen, batches_in)
-            async with batches:
-                async for data in batches:
-                    if not self._reply.started:
-                        await self._start()
-                    await self._reply.write(data)
+        await self._send_all(chosen)
         if self._failed or not self._reply.started:
             raise Unavailable(
                 f"{self._failed or self._left_out} instances could not be converted.",
@@ -90,36 +85,30 @@ class InstanceSender:
         self._headers |= warning_header(*warnings)
         await self._reply.start(self._headers, 206 if self._left_out else 200)  # PS3.18 8.5
 
-    # ------------------------------------------------------------ reading
-
-    async def _read(
-        self, chosen: Mapping[InstanceEntry, str], batches: trio.MemorySendChannel[bytes]
-    ) -> None:
+    async def _send_all(self, chosen: Mapping[InstanceEntry, str]) -> None:
         missing = dict(chosen)
         if self._writer is not None:
             self._headers["Content-Type"] = self._writer.content_type
             as_stored = all(syntax == entry.transfer_syntax for entry, syntax in chosen.items())
             if as_stored and not await self._source.is_corrected():
                 self._headers["Content-Length"] = str(self._whole_size(chosen))
-        async with batches:
-            async for entry in self._source:
-                syntax = missing.pop(entry, None)
-                if syntax is None:
-                    continue
-                await self._add(entry, syntax, batches)
-                if not self._source.is_next_ready:
-                    await self._flush(batches)
-            if missing:
-                raise missing_instances(len(missing))
-            await self._flush(batches)
+        async for entry in self._source:
+            syntax = missing.pop(entry, None)
+            if syntax == entry.transfer_syntax and not await self._source.is_corrected():
+                await self._append(entry, syntax, *data_set_of(entry))
+            elif syntax is not None:
+                await self._add(entry, syntax)
+            if not self._source.is_next_ready:
+                await self._flush()
+        if missing:
+            raise missing_instances(len(missing))
+        await self._flush()
 
-    async def _add(
-        self, entry: InstanceEntry, syntax: str, batches: trio.MemorySendChannel[bytes]
-    ) -> None:
+    async def _add(self, entry: InstanceEntry, syntax: str) -> None:
         """Add an instance to the batch. One that cannot be converted is replaced or counted."""
         is_converted = syntax != entry.transfer_syntax
         if is_converted:  # conversions take long
-            await self._flush(batches)
+            await self._flush()
         async with AsyncExitStack() as stack:
             try:
                 size, pieces = await stack.enter_async_context(self._source.data_set(entry, syntax))
@@ -129,26 +118,40 @@ class InstanceSender:
                 if self._writer is None and not send_stored:
                     raise
                 if send_stored:
-                    await self._add(entry, entry.transfer_syntax, batches)
+                    await self._add(entry, entry.transfer_syntax)
                 elif self._reply.started:
                     self._failed += 1
                 else:
                     self._left_out += 1
                 return
-            self._batch.append(memoryview(self._head(entry, syntax, size)))
-            for piece in pieces:
-                self._batch.append(piece)
-                self._batch_bytes += piece_size(piece)
-                if self._batch_bytes >= BATCH_BYTES:
-                    await self._flush(batches)
-            if is_converted:  # its memory counts only until the context ends
-                await self._flush(batches)
+            await self._append(entry, syntax, size, pieces)
+            if size > BATCH_BYTES:  # a conversion's memory counts only until the context ends
+                await self._flush()
 
-    async def _flush(self, batches: trio.MemorySendChannel[bytes]) -> None:
-        """Read the batch and have it sent."""
-        if self._batch:
-            batch, self._batch, self._batch_bytes = self._batch, [], 0
-            await batches.send(await self._source.read_together(batch))
+    async def _append(
+        self, entry: InstanceEntry, syntax: str, size: int, pieces: Sequence[Piece]
+    ) -> None:
+        self._batch.append(memoryview(self._head(entry, syntax, size)))
+        for piece in pieces:
+            self._batch.append(piece)
+            if isinstance(piece, memoryview):
+                self._batch_bytes += len(piece)
+            if self._batch_bytes >= BATCH_BYTES or len(self._batch) >= BATCH_PIECES:
+                await self._flush()
+
+    async def _flush(self) -> None:
+        """Read and send the batch."""
+        if not self._batch:
+            return
+        batch, self._batch, self._batch_bytes = self._batch, [], 0
+        size, blocks = sum(map(piece_size, batch)), self._source.blocks(batch)
+        if not self._reply.started:
+            first = await self._source.in_thread(blocks.__next__)  # an error still has a status
+            await self._start()
+            await self._reply.write(bytes(first))
+            size -= len(first)
+        if size:
+            await self._reply.stream(ThreadBody(size, blocks, self._source.in_thread))
 
     # ------------------------------------------------------------ what is between the data sets
 

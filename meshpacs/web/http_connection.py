@@ -1,0 +1,210 @@
+"""The connection under the HTTP server, with or without TLS, to which a thread can write too.
+
+anyio's streams belong to the event loop. A retrieval is faster if the thread that has read some
+bytes also sends them, while they are in the processor's cache.
+"""
+
+import select
+import socket
+import ssl
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from threading import Lock
+from time import monotonic
+from typing import Any, NamedTuple
+
+import anyio.abc
+import trio
+from anyio.streams.tls import TLSAttribute
+
+SEND_BYTES = 256 * 1024
+"""Bytes that a client must take within `send_s`: a connection of 35 kbit/s does so in 60 s."""
+
+RECEIVE_BYTES = 64 * 1024
+
+TURN_S = 0.1
+"""Seconds until a thread is given back, so that any number of responses share a few threads."""
+
+WAIT_S = 0.02
+"""Seconds that a thread waits for its client. The event loop waits for slower ones."""
+
+THREAD_BODY = "meshpacs.thread_body"
+"""An ASGI extension, and the type of its message, whose `body` is a `ThreadBody`."""
+
+
+class ThreadBody(NamedTuple):
+    """A part of a response's body that worker threads read and send."""
+
+    size: int
+    blocks: Iterator[memoryview]
+    """Exactly `size` bytes. Each block is valid until the next one is requested."""
+    in_thread: Callable[[Callable[[], memoryview | None]], Awaitable[memoryview | None]]
+    """Runs a function in a thread, which it may abandon when it is cancelled."""
+
+
+class HttpConnection(anyio.abc.ByteStream):
+    """A connection that is closed when its client stops reading.
+
+    anycorn shields each write, so that cancelling the connection's task does not end one. One task
+    may receive while another sends. Both get `anyio.BrokenResourceError` if the connection fails.
+    """
+
+    def __init__(self, sock: socket.socket, send_s: float) -> None:
+        sock.settimeout(0)
+        self._socket = sock
+        self._send_s = send_s
+        self._tls: ssl.SSLObject | None = None
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._lock = Lock()
+        """Guards the state of TLS. It also keeps a thread from writing to a closed descriptor,
+        which another client may have by then. Nothing waits while holding it."""
+
+    @property
+    def extra_attributes(self) -> Mapping[Any, Callable[[], Any]]:
+        if (tls := self._tls) is None:
+            return {anyio.abc.SocketAttribute.raw_socket: lambda: self._socket}
+        return {
+            anyio.abc.SocketAttribute.raw_socket: lambda: self._socket,
+            TLSAttribute.alpn_protocol: tls.selected_alpn_protocol,
+            TLSAttribute.tls_version: tls.version,
+            TLSAttribute.ssl_object: lambda: tls,
+        }
+
+    async def start_tls(self, context: ssl.SSLContext) -> None:
+        """Do the server's part of the handshake."""
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        with _as_broken():
+            while True:
+                try:
+                    self._tls.do_handshake()
+                    break
+                except ssl.SSLWantReadError:
+                    await self._write(memoryview(self._outgoing.read()))
+                    self._incoming.write(await self._read(RECEIVE_BYTES))
+        await self._write(memoryview(self._outgoing.read()))
+
+    # ------------------------------------------------------------ receiving
+
+    async def receive(self, max_bytes: int = RECEIVE_BYTES) -> bytes:
+        with _as_broken():
+            if self._tls is None:
+                return await self._read(max_bytes)
+            received = b""
+            while (data := self._decrypt(self._tls, received, max_bytes)) is None:
+                received = await self._read(RECEIVE_BYTES)
+        if not data:
+            raise anyio.EndOfStream
+        if not received:
+            await trio.lowlevel.cancel_shielded_checkpoint()
+        return data
+
+    def _decrypt(self, tls: ssl.SSLObject, received: bytes, max_bytes: int) -> bytes | None:
+        """The next bytes of the client; None if more must be received."""
+        with self._lock:
+            if self._outgoing.pending > SEND_BYTES:  # TLS's own answers go with the next write
+                raise anyio.BrokenResourceError
+            self._incoming.write(received)
+            try:
+                return tls.read(max_bytes)
+            except ssl.SSLWantReadError:
+                return None
+
+    async def _read(self, max_bytes: int) -> bytes:
+        while self._socket.fileno() >= 0:
+            await trio.lowlevel.wait_readable(self._socket)
+            try:
+                if data := self._socket.recv(max_bytes):
+                    return data
+            except BlockingIOError:
+                continue
+            break
+        raise anyio.EndOfStream
+
+    # ------------------------------------------------------------ sending
+
+    async def send(self, item: bytes) -> None:
+        for start in range(0, len(item), SEND_BYTES):
+            await self._write(self._encrypt(memoryview(item)[start : start + SEND_BYTES]))
+            await trio.lowlevel.cancel_shielded_checkpoint()
+
+    async def send_body(self, body: ThreadBody) -> None:
+        """Let threads send a body. Raises what its blocks raise, and closes the connection then."""
+        try:
+            while (left := await body.in_thread(partial(self._turn, body.blocks))) is not None:
+                await self._write(left)
+        except BaseException:
+            self.close()  # which also ends an abandoned thread
+            raise
+
+    def _turn(self, blocks: Iterator[memoryview]) -> memoryview | None:
+        """Send in a thread. Returns the rest of the last block; None if there are no more."""
+        until_s = monotonic() + TURN_S
+        for block in blocks:
+            left = self._write_nowait(self._encrypt(block))
+            while left and monotonic() < until_s and _is_writable_soon(self._socket.fileno()):
+                left = self._write_nowait(left)
+            if left or monotonic() >= until_s:
+                return left
+        return None
+
+    def _encrypt(self, data: memoryview) -> memoryview:
+        if self._tls is None:
+            return data
+        with self._lock, _as_broken():
+            while data:
+                data = data[self._tls.write(data) :]
+            return memoryview(self._outgoing.read())
+
+    def _write_nowait(self, data: memoryview) -> memoryview:
+        """Write what the system takes at once, and return the rest."""
+        try:
+            with self._lock:
+                return data[self._socket.send(data) :]
+        except BlockingIOError:
+            return data
+        except OSError as error:
+            raise anyio.BrokenResourceError from error
+
+    async def _write(self, data: memoryview) -> None:
+        left = data and self._write_nowait(data)
+        while left:
+            goal = max(len(left) - SEND_BYTES, 0)
+            with trio.move_on_after(self._send_s) as sending, _as_broken():
+                while len(left) > goal:
+                    await trio.lowlevel.wait_writable(self._socket)
+                    left = self._write_nowait(left)
+            if sending.cancelled_caught:
+                self.close()
+                raise anyio.BrokenResourceError
+
+    async def send_eof(self) -> None:
+        """End without the closing message of TLS, which HTTP does not need."""
+        self._socket.shutdown(socket.SHUT_WR)
+
+    async def aclose(self) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the socket, and wake the tasks that wait for it."""
+        if self._socket.fileno() >= 0:
+            trio.lowlevel.notify_closing(self._socket)
+            with self._lock:
+                self._socket.close()
+
+
+@contextmanager
+def _as_broken() -> Iterator[None]:
+    try:
+        yield
+    except (OSError, trio.ClosedResourceError) as error:
+        raise anyio.BrokenResourceError from error
+
+
+def _is_writable_soon(descriptor: int) -> bool:
+    if sys.platform == "win32" or descriptor < 0:  # Windows has no `poll`
+        return False
+    poll = select.poll()
+    poll.register(descriptor, select.POLLOUT)
+    return bool(poll.poll(WAIT_S * 1000))
