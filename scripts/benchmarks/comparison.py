@@ -34,12 +34,8 @@ class Comparison:
         before = sum(map(processor_s, pids))
         with Stopwatch() as watch:
             yield
-        self.add(program, watch.s, sum(map(processor_s, pids)) - before)
-
-    def add(self, program: str, elapsed_s: float, used_s: float) -> None:
-        """Record a measurement; `used_s` is processor time."""
-        self._elapsed_s[program].append(elapsed_s)
-        self._processor_s[program].append(used_s)
+        self._elapsed_s[program].append(watch.s)
+        self._processor_s[program].append(sum(map(processor_s, pids)) - before)
 
     def figures(self) -> list[Figure]:
         """The node's times, then each other program's, and how many times faster the node is."""

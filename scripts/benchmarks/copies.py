@@ -24,6 +24,7 @@ from benchmarks.measurement import (
     Figure,
     Unmeasurable,
     at_least,
+    ratio,
     settle_system,
     under,
 )
@@ -49,7 +50,7 @@ from meshpacs.mesh.replication.presence import ALWAYS
 from meshpacs.node.replication.database import CopyStore
 from meshpacs.node.replication.hourly_contacts import COUNTED_AT_ONCE
 from testbed.dicom_clients import NODELAY, missing_tools, store
-from testbed.images import Study, write_slices
+from testbed.images import Study
 from testbed.nodes import NodeProcess, mesh
 
 MEMBERS = [NodeId(hashlib.sha256(b"%d" % number).digest()) for number in range(20)]
@@ -152,7 +153,8 @@ def _storing(context: BenchmarkContext) -> list[Figure]:
     if missing_tools():
         context.say("DCMTK is not installed (Debian: apt-get install dcmtk); storing is left out")
         return []
-    count = context.size(INSTANCES, 10)
+    series = context.series[0]
+    count = series.count(context.size(INSTANCES, 10))
     rates: dict[str, list[float]] = {"with": [], "without": []}
     with context.temporary_folder("storing") as folder, ExitStack() as stack:
         nodes = {}
@@ -162,7 +164,7 @@ def _storing(context: BenchmarkContext) -> list[Figure]:
         for number in range(context.rounds + 1):
             context.say(f"round {number}" if number else "warming up")
             images = folder / f"images-{number}"
-            write_slices(Study(number), count, images, seed=context.seed)
+            series.write(Study(number), count, images)
             order = sorted(nodes, reverse=bool(number % 2))
             for name, (node, other) in ((name, nodes[name]) for name in order):
                 settle_system(count)
@@ -171,12 +173,11 @@ def _storing(context: BenchmarkContext) -> list[Figure]:
                     rates[name].append(count / seconds)
                 if name == "with":
                     _wait_copied(other, count * (number + 1))
-    ratios = tuple(w / wo for w, wo in zip(rates["with"], rates["without"], strict=True))
-    how = f"{count} CT instances of 0.5 MB, storescu with TCP_NODELAY=1"
+    how = f"{series.describe(count)}, storescu with TCP_NODELAY=1"
     return [
         Figure("storing, with copies", "/s", tuple(rates["with"]), how),
         Figure("storing, without copies", "/s", tuple(rates["without"]), how),
-        Figure("with copies : without", "x", ratios, "round by round", at_least(0.95)),
+        ratio("with copies : without", rates["with"], rates["without"], at_least(0.95)),
     ]
 
 

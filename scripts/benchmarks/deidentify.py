@@ -1,4 +1,4 @@
-"""`meshpacs deidentify` on CT images, compared with Orthanc's anonymization of the same study."""
+"""`meshpacs deidentify`, compared with Orthanc's anonymization of the same study."""
 
 import importlib.util
 import json
@@ -16,9 +16,9 @@ from benchmarks.measurement import (
     ratio,
     settle_system,
 )
-from testbed.images import Study, write_slices
+from testbed.images import Study
 from testbed.nodes import NotHere
-from testbed.orthanc import orthanc
+from testbed.orthanc import tuned_orthanc
 
 COUNT = 1000
 
@@ -27,11 +27,12 @@ def bench(context: BenchmarkContext) -> list[Figure]:
     """Each round runs the command, and then Orthanc if it is installed."""
     if importlib.util.find_spec("rapidocr"):
         raise Unmeasurable("This benchmark is for an installation without the extra ocr.")
-    count = context.size(COUNT, 40)
+    series = context.series[0]
+    count = series.count(context.size(COUNT, 40))
     ours: list[float] = []
     theirs: list[float] = []
     with context.temporary_folder("deidentify") as folder:
-        write_slices(Study(1), count, folder / "images", seed=context.seed)
+        series.write(Study(1), count, folder / "images")
         for number in range(context.rounds):
             context.say(f"round {number + 1}")
             ours.append(count / _command(folder, count))
@@ -39,7 +40,7 @@ def bench(context: BenchmarkContext) -> list[Figure]:
                 theirs.append(count / _orthanc(folder, count))
             except NotHere as error:
                 context.say(str(error))
-    how = f"{count} CT instances of 0.5 MB; the whole command, from files to files"
+    how = f"{series.describe(count)}; the whole command, from files to files"
     figures = [Figure("meshpacs deidentify", "/s", tuple(ours), how)]
     if theirs:
         how = "POST /studies/ID/anonymize of the stored study, without syncing; import not counted"
@@ -63,7 +64,7 @@ def _command(folder: Path, count: int) -> float:
 
 
 def _orthanc(folder: Path, count: int) -> float:
-    with orthanc(folder / "orthanc", options={"SyncStorageArea": False}, verbose=False) as server:
+    with tuned_orthanc(folder / "orthanc", options={"SyncStorageArea": False}) as server:
         server.import_files(*sorted((folder / "images").iterdir()))
         (study,) = server.ask("/studies")
         settle_system(count)

@@ -1,5 +1,6 @@
 """Figures, goals, and the folders and options that all benchmarks get."""
 
+import itertools
 import os
 import platform
 import shutil
@@ -10,13 +11,14 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from os import cpu_count
 from pathlib import Path
 from time import perf_counter
 from typing import Any, Self
 
+from testbed.images import Study
 from testbed.series import Series, from_folder, generated_ct, generated_mr
 
 Json = dict[str, Any]
@@ -146,6 +148,7 @@ class BenchmarkContext:
     """Each has a series of real images; none for generated ones."""
     only: Sequence[str] = ()
     """Parts of the names of the rows to measure; none for all rows."""
+    _study_numbers: Iterator[int] = field(default_factory=itertools.count, init=False)
 
     @property
     def images(self) -> Path | None:
@@ -184,6 +187,14 @@ class BenchmarkContext:
             yield path
         finally:
             shutil.rmtree(path, ignore_errors=True)
+
+    @contextmanager
+    def new_study(self, series: Series, count: int) -> Iterator[tuple[Study, Path]]:
+        """A study that this method has not made before, and a folder in memory with its files."""
+        study = Study(next(self._study_numbers))
+        with self.temporary_folder_in_memory("study") as folder:
+            series.write(study, count, folder / "images")
+            yield study, folder / "images"
 
 
 @contextmanager

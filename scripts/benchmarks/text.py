@@ -15,6 +15,7 @@ from benchmarks.measurement import (
     Figure,
     Stopwatch,
     Unmeasurable,
+    ratio,
     settle_system,
 )
 from benchmarks.study_list import fill_index
@@ -26,7 +27,7 @@ from meshpacs.dataset.attributes import Level
 from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import Query
 from testbed.dicom_clients import NODELAY, missing_tools, store
-from testbed.images import FAMILIES, Study, write_slices
+from testbed.images import FAMILIES, Study
 from testbed.nodes import single_node
 
 STUDIES, SERIES = 50_000, 4
@@ -106,22 +107,23 @@ def _stores(context: BenchmarkContext) -> list[Figure]:
     if missing_tools():
         context.say("DCMTK is not installed (Debian: apt-get install dcmtk); C-STORE is left out")
         return []
-    count, rates = context.size(400, 4), {"on": list[float](), "off": list[float]()}
+    series = context.series[0]
+    count = series.count(context.size(400, 4))
+    rates = {"on": list[float](), "off": list[float]()}
     with context.temporary_folder("store") as folder, ExitStack() as stack:
         nodes = {name: stack.enter_context(single_node(folder / name)) for name in rates}
         nodes["off"].configure("search.text", value=False)
         for node in nodes.values():
             node.up()
         for number in range(context.size(3 * context.rounds, 1)):
-            write_slices(Study(number), count, images := folder / str(number), seed=context.seed)
+            series.write(Study(number), count, images := folder / str(number))
             for name in sorted(nodes, reverse=bool(number % 2)):
                 settle_system(count)
                 took_s = store(nodes[name].dicom_port, "MESHPACS", [images], NODELAY)
                 rates[name].append(count / took_s)
             shutil.rmtree(images)
-    how = f"storescu, {count} images of 0.5 MB"
-    ratios = tuple(on / off for on, off in zip(*rates.values(), strict=True))
+    how = f"storescu, {series.describe(count)}"
     return [
         *(Figure(f"C-STORE, index {name}", "1/s", tuple(rates[name]), how) for name in rates),
-        Figure("on to off", "×", ratios, "of runs that follow each other"),
+        ratio("on : off", rates["on"], rates["off"]),
     ]

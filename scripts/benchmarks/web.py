@@ -1,8 +1,13 @@
-"""Retrievals by DICOMweb from the node and from Orthanc's plug-in, which have the same studies."""
+"""Retrievals by DICOMweb from the node and from Orthanc's plug-in, which have the same studies.
+
+TLS is measured at the node alone. Debian 13's Orthanc crashes at the first HTTPS request, because
+its web server calls a function that OpenSSL 3 lacks.
+"""
 
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -20,8 +25,10 @@ from benchmarks.measurement import (
 from benchmarks.startup_memory import resident_mb
 from benchmarks.web_client import FILES, FRAMES, JSON, Server, node_server, orthanc_server
 from meshpacs.node.core.home import Home
+from meshpacs.web.listeners import EVERY_NETWORK
 from testbed.images import Study
-from testbed.nodes import NodeProcess, single_node
+from testbed.namespaces import entered, namespaces
+from testbed.nodes import NodeProcess, NotHere, free_ports, single_node
 from testbed.orthanc import Orthanc, tuned_orthanc, unpacked_program
 from testbed.series import Series
 
@@ -80,23 +87,29 @@ def bench(context: BenchmarkContext) -> list[Figure]:
     """Measure row after row. Orthanc is restarted for those that need other settings."""
     unpacked_program()
     figures: list[Figure] = []
-    with context.temporary_folder("web") as folder, single_node(folder) as node:
-        with_tls, trusting = _set_up_tls(node, folder)
+    with (
+        _own_network(context) as is_isolated,
+        context.temporary_folder("web") as folder,
+        single_node(folder) as node,
+    ):
+        trusting = _set_up_tls(node) if is_isolated else None
         node.up()
         ours = node_server(node)
         samples = _fill(context, folder, node)
-        for rows, options, tls in (
-            ((METADATA, RETRIEVAL, FRAME, JPEG), {}, None),
-            ((TLS,), with_tls, trusting),
-            ((COLD,), {"MaximumStorageCacheSize": 0}, None),
-            ((CHANGED,), {}, None),
+        for rows, options in (
+            ((METADATA, RETRIEVAL, TLS, FRAME, JPEG), {}),
+            ((COLD,), {"MaximumStorageCacheSize": 0}),
+            ((CHANGED,), {}),
         ):
-            if not (wanted := list(filter(context.wants, rows))):
+            wanted = [row for row in rows if context.wants(row) and (row != TLS or trusting)]
+            if not wanted:
                 continue
-            with tuned_orthanc(folder / "orthanc", options=options, tls=tls) as peer:
-                servers = replace(ours, tls=tls), orthanc_server(peer)
+            with tuned_orthanc(folder / "orthanc", options=options) as peer:
                 for row in wanted:
                     context.say(row)
+                    servers = [ours, orthanc_server(peer)]
+                    if row == TLS:
+                        servers = [replace(ours, tls=trusting)]
                     # Parsing all headers again is slow, so one series must do.
                     for sample in samples[:1] if row == CHANGED else samples:
                         figures += _measure(context, row, sample, servers, (node, peer))
@@ -104,13 +117,28 @@ def bench(context: BenchmarkContext) -> list[Figure]:
     return [*figures, Figure("memory of the node", "MB", (peak,), "the highest", under(250))]
 
 
-def _set_up_tls(node: NodeProcess, folder: Path) -> tuple[dict[str, object], ssl.SSLContext]:
-    """Give the node a certificate. Returns Orthanc's options for it, and a client's context."""
+@contextmanager
+def _own_network(context: BenchmarkContext) -> Iterator[bool]:
+    """Enter a network namespace that has only loopback. Yields whether this host allows it.
+
+    A node offers TLS only if it listens on every network, which it must not do on the host's.
+    """
+    with ExitStack() as stack:
+        try:
+            stack.enter_context(namespaces(["web"], []))
+            stack.enter_context(entered("web"))
+            is_isolated = True
+        except NotHere as error:
+            context.say(f"TLS is left out. {error}")
+            is_isolated = False
+        yield is_isolated
+
+
+def _set_up_tls(node: NodeProcess) -> ssl.SSLContext:
+    """Give the node a certificate, and return the context of a client that trusts it."""
     node.run("dicom", "tls", "init", "--host", "127.0.0.1")
-    keys, both = Home(node.home).dicom_tls, folder / "orthanc.pem"
-    both.write_bytes((keys / "node.key").read_bytes() + (keys / "page.pem").read_bytes())
-    trusting = ssl.create_default_context(cafile=keys / "page-authority.pem")
-    return {"SslEnabled": True, "SslCertificate": str(both)}, trusting
+    node.configure("web.listen", f"{EVERY_NETWORK}:{free_ports(1)[0]}")
+    return ssl.create_default_context(cafile=Home(node.home).dicom_tls / "page-authority.pem")
 
 
 def _fill(context: BenchmarkContext, folder: Path, node: NodeProcess) -> list[Sample]:

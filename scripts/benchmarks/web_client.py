@@ -64,10 +64,11 @@ def node_server(node: NodeProcess) -> Server:
     token = subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
     running = Home(node.home).running()
     assert running is not None
-    return Server(NODE, node.pid, node.archive, running["web"], "/dicomweb", token)
+    address = f"127.0.0.1:{running['web'].rpartition(':')[2]}"
+    return Server(NODE, node.pid, node.archive, address, "/dicomweb", token)
 
 
 def orthanc_server(peer: Orthanc) -> Server:
     """The server of Orthanc's plug-in."""
     address = f"127.0.0.1:{peer.http_port}"
-    return Server(ORTHANC, peer.process.pid, peer.folder, address, "/dicom-web", tls=peer.tls)
+    return Server(ORTHANC, peer.process.pid, peer.folder, address, "/dicom-web")

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from time import perf_counter, time_ns
+from time import perf_counter
 from types import MappingProxyType
 
 from meshpacs.common.limits import MAX_PDU_BYTES
@@ -147,6 +147,10 @@ DEFAULT: Mapping[str, str] = MappingProxyType({})
 NODELAY: Mapping[str, str] = MappingProxyType({"TCP_NODELAY": "1"})
 """Environments of DCMTK's tools: by default they use Nagle's algorithm, which this turns off."""
 
+LARGE_PDUS, RAW_FILES = ("-pdu", "131072"), ("+B",)
+"""With NODELAY, DCMTK's fastest settings: its largest PDUs, and files that are written as they
+arrive instead of parsed."""
+
 
 def missing_tools() -> list[str]:
     """The tools that are not installed."""
@@ -170,27 +174,22 @@ def store(
     )
 
 
-def get(
-    port: int, called: str, study: str, target: Path, env: Mapping[str, str] = DEFAULT
-) -> tuple[float, int]:
-    """Retrieve a study by C-GET into a folder. Seconds and number of files."""
-    target.mkdir(exist_ok=True)
-    took_s = _run_together(
-        [["getscu", "-S", "-aet", "GETSCU", "-aec", called, "-od", str(target),
-          *_study_keys(study), "127.0.0.1", str(port)]],
-        env,
+def get(port: int, called: str, study: str, target: Path) -> None:
+    """Retrieve a study by C-GET into a folder, with the fastest settings."""
+    _run_together(
+        [["getscu", *LARGE_PDUS, *RAW_FILES, "-S", "-aet", "GETSCU", "-aec", called,
+          "-od", str(target), *_study_keys(study), "127.0.0.1", str(port)]],
+        NODELAY,
     )  # fmt: skip
-    return took_s, _set_aside(target)
 
 
-def move(port: int, called: str, study: str, destination: str, received: Path) -> tuple[float, int]:
-    """The same by C-MOVE to a `storescp` that writes into the folder `received`."""
-    took_s = _run_together(
+def move(port: int, called: str, study: str, destination: str) -> None:
+    """Have a study sent to another AE by C-MOVE."""
+    _run_together(
         [["movescu", "-S", "-aet", "MOVESCU", "-aec", called, "-aem", destination,
           *_study_keys(study), "127.0.0.1", str(port)]],
-        DEFAULT,
+        NODELAY,
     )  # fmt: skip
-    return took_s, _set_aside(received)
 
 
 @contextmanager
@@ -214,17 +213,6 @@ def storescp(
 
 def _study_keys(uid: str) -> list[str]:
     return ["-k", "QueryRetrieveLevel=STUDY", "-k", f"StudyInstanceUID={uid}"]
-
-
-def _set_aside(folder: Path) -> int:
-    """Replace a folder by an empty one. Returns the number of its files.
-
-    They are not removed: for minutes after that, ext4 without a journal creates files slowly.
-    """
-    files = len(list(folder.iterdir()))
-    folder.rename(folder.with_name(f"{folder.name}-{time_ns()}"))
-    folder.mkdir()
-    return files
 
 
 def _run_together(commands: Sequence[Sequence[str]], env: Mapping[str, str]) -> float:

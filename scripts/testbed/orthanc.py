@@ -8,7 +8,6 @@ import contextlib
 import json
 import os
 import shutil
-import ssl
 import subprocess
 import time
 import urllib.error
@@ -76,8 +75,6 @@ class Orthanc:
     dicom_port: int
     http_port: int
     process: subprocess.Popen[bytes] = field(repr=False)
-    tls: ssl.SSLContext | None = None
-    """The context of its clients, if it serves HTTPS."""
 
     @property
     def log(self) -> str:
@@ -98,12 +95,11 @@ class Orthanc:
     def fetch(self, path: str, body: object = None, *, method: str = "") -> bytes:
         """Send a request with JSON or bytes, and return the bytes of its response."""
         data = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
-        scheme = "https" if self.tls else "http"
         request = urllib.request.Request(
-            f"{scheme}://127.0.0.1:{self.http_port}{path}", data, method=method or None
+            f"http://127.0.0.1:{self.http_port}{path}", data, method=method or None
         )
         try:
-            with urllib.request.urlopen(request, timeout=REQUEST_S, context=self.tls) as response:
+            with urllib.request.urlopen(request, timeout=REQUEST_S) as response:
                 content: bytes = response.read()
         except urllib.error.HTTPError as error:
             text = error.read().decode("utf-8", "replace")
@@ -141,13 +137,12 @@ def orthanc(
     env: Mapping[str, str] | None = None,
     verbose: bool = True,
     path: str = "",
-    tls: ssl.SSLContext | None = None,
 ) -> Iterator[Orthanc]:
     """Run an Orthanc in a folder that is empty, or where one has run before.
 
     `options` are added to its configuration, and `env` to its environment. Benchmarks need
     `verbose=False`, as its log of each message takes time. `path` names another program than the
-    installed one. `tls` is needed to reach one whose options enable HTTPS.
+    installed one.
 
     Raises:
         NotHere: it is not installed.
@@ -164,7 +159,7 @@ def orthanc(
                 [path, *(["--verbose"] if verbose else []), str(file)],
                 stdout=log, stderr=subprocess.STDOUT, cwd=folder, env={**os.environ, **(env or {})},
             )  # fmt: skip
-        server = Orthanc(folder, title, dicom_port, http_port, process, tls)
+        server = Orthanc(folder, title, dicom_port, http_port, process)
         try:
             if server.wait_ready():
                 yield server
@@ -176,12 +171,12 @@ def orthanc(
 
 
 def tuned_orthanc(
-    folder: Path, *, options: Mapping[str, object] | None = None, tls: ssl.SSLContext | None = None
+    folder: Path, *, options: Mapping[str, object] | None = None
 ) -> AbstractContextManager[Orthanc]:
     """Run the peer of the benchmarks: Orthanc 1.12 with DICOMweb, without Nagle's algorithm."""
     return orthanc(
         folder, options={**TUNED, **(options or {})}, env={"TCP_NODELAY": "1"}, verbose=False,
-        path=unpacked_program(), tls=tls,
+        path=unpacked_program(),
     )  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""The benchmark of DICOM transfers compares the node with Orthanc and with the disk."""
+"""The benchmark of DICOM transfers compares the node with Orthanc and a bare archive."""
 
 from pathlib import Path
 
@@ -6,24 +6,21 @@ import pytest
 
 from benchmarks import dicom
 from benchmarks.measurement import BenchmarkContext
-from testbed.dicom_clients import missing_tools
+from testbed.nodes import NotHere
 
 
 @pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.no_coverage
 @pytest.mark.timeout(240)
-def test_each_transfer_is_compared_with_orthanc_and_the_disk(tmp_path: Path) -> None:
-    if missing_tools() or not dicom.has_orthanc():
-        pytest.skip("DCMTK or Orthanc is not installed")
+def test_each_transfer_is_compared_with_orthanc_and_a_bare_archive(tmp_path: Path) -> None:
     context = BenchmarkContext(tmp_path, quick=True, rounds=1, seed=1, say=lambda _: None)
-    figures = {figure.name: figure for figure in dicom.transfers(context)}
-    assert sum(figure.goal is not None for figure in figures.values()) == 8
-    for name, figure in figures.items():
-        (value,) = figure.values
-        assert value > 0
-        if name.endswith(": node : Orthanc"):
-            transfer = name.removesuffix(" : Orthanc")
-            other = figures[transfer.removesuffix("node") + "Orthanc"]
-            assert value == pytest.approx(figures[transfer].median / other.median)
+    try:
+        figures = {figure.name: figure for figure in dicom.bench(context)}
+    except NotHere as missing:
+        pytest.skip(str(missing))
+    for series in ("generated CT", "generated MR"):
+        assert figures[f"{series}, {dicom.STORE}: node : bare archive"].median > 0
+        for row in dicom.GOALS:
+            assert figures[f"{series}, {row}: node : Orthanc"].processor
     assert not list(tmp_path.iterdir())

@@ -14,13 +14,15 @@ from testbed.nodes import NotHere
 @pytest.mark.no_coverage
 @pytest.mark.timeout(240)
 def test_each_request_is_compared_with_orthanc(tmp_path: Path) -> None:
-    context = BenchmarkContext(tmp_path, quick=True, rounds=1, seed=1, say=lambda _: None)
+    said: list[str] = []
+    context = BenchmarkContext(tmp_path, quick=True, rounds=1, seed=1, say=said.append)
     try:
         figures = {figure.name: figure for figure in web.bench(context)}
     except NotHere as missing:
         pytest.skip(str(missing))
     for series, frame_goal in (("generated CT", 0.7), ("generated MR", 0.5)):
         assert figures[f"{series}, a frame: node : Orthanc"].goal == at_least(frame_goal)
-        for row in (web.RETRIEVAL, web.TLS, web.COLD, web.METADATA, web.FRAME, web.JPEG):
+        assert (f"{series}, {web.TLS}: node" in figures) != said[0].startswith("TLS is left out")
+        for row in (web.RETRIEVAL, web.COLD, web.METADATA, web.FRAME, web.JPEG):
             assert figures[f"{series}, {row}: node : Orthanc"].processor
     assert figures["memory of the node"].median > 10
