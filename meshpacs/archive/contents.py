@@ -60,6 +60,12 @@ class Contents:
         self._verified = self._storage.blobs.verified
         self.metadata = Metadata(self._storage, self.reader)
 
+    @property
+    def are_files(self) -> bool:
+        """Whether all contents are local files, so that no read waits for a bucket."""
+        blobs = self._storage.blobs
+        return blobs.open == blobs.open_local
+
     def read_file(self, name: str, root: Digest, offset: int, count: int) -> bytes:
         """A part of a content's file, visible or hidden under a name. Its receiver verifies it."""
         found = self._find(root)

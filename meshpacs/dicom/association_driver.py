@@ -1,8 +1,8 @@
 """One association over one connection: carries out what the state machine decides (PS3.8 9.2).
 
 One task receives. Several tasks may send, one message at a time. A peer that breaks the protocol
-gets an A-ABORT, and one that is silent for too long is disconnected, in whatever state. While a
-sender stores many instances, a worker thread can take the association over (`ThreadConnection`).
+gets an A-ABORT, and one that is silent for too long is disconnected, in whatever state. While
+many instances come or go, a worker thread can take the association over (`ThreadConnection`).
 """
 
 import contextlib
@@ -10,6 +10,7 @@ import socket
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from itertools import chain
 from time import monotonic
 from typing import assert_never
 
@@ -317,7 +318,7 @@ class ThreadConnection(Mutable):
     _until_s: float
     """When the thread must end, by `time.monotonic`."""
     unsent: bytes | memoryview = b""
-    """The rest of a response that could not be sent without waiting: the thread must end."""
+    """The rest of a message that could not be sent without waiting: the thread must end."""
 
     def receive(self, wait_s: float) -> PdvFragment | None:
         """Return the next fragment; None if the thread must end.
@@ -364,19 +365,27 @@ class ThreadConnection(Mutable):
         self._reading.decode(size)
         return True
 
-    def send(self, context: int, command: Command) -> None:
-        """Send a command set without waiting; `unsent` is what could not be sent.
+    def put_back(self, fragment: PdvFragment) -> None:
+        """Leave the last fragment to the event loop."""
+        self._reading.put_back(fragment)
+
+    def send(self, context: int, command: Command, data: bytes | memoryview = b"") -> None:
+        """Send a message without waiting; `unsent` is what could not be sent.
 
         Raises:
             Unavailable: the association has ended.
         """
         if not self._association.may_send():
             raise Unavailable("The association has ended.")
-        view = memoryview(command_pdus(context, command, self._max_fragment))
+        parts: list[bytes | memoryview] = [command_pdus(context, command, self._max_fragment)]
+        if command.has_data:
+            parts += chain.from_iterable(data_pdus(context, data, self._max_fragment))
         try:
-            self.unsent = view[self._transport.send_nowait(view) :]
+            sent = self._transport.send_nowait(*parts)
         except OSError as error:
             raise Unavailable("The peer has hung up.") from error
+        if sent < sum(map(len, parts)):
+            self.unsent = memoryview(b"".join(parts))[sent:]
 
 
 def encode_message(context: int, command: Command, data: bytes, max_fragment: int) -> bytes:

@@ -254,6 +254,9 @@ class FakeRetrieving:
             b"".join(p if isinstance(p, memoryview) else self._leaf(*p) for p in pieces)
         )
 
+    async def ready_like(self, _given: InstanceEntry) -> list[InstanceEntry]:
+        return []
+
     async def in_thread(self, work):
         return await trio.to_thread.run_sync(work)
 

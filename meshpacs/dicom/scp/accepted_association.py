@@ -117,6 +117,8 @@ class AcceptedAssociation(Mutable):
     operation: Operation | None = None
     sub_operations: SentRequests = field(default_factory=SentRequests)
     """C-STORE requests for a C-GET."""
+    reading_pause: trio.Event | None = None
+    """After the next C-STORE response no task reads until this is set, so that a thread can."""
     event_reports: SentRequests = field(default_factory=SentRequests)
     """N-EVENT-REPORT requests."""
     serving: bool = False

@@ -278,6 +278,8 @@ class _Dispatcher:
                 if not sent.pending or response.responded_id != sent.message_id:
                     raise _unrequested()
                 sent.take(response)
+                if association.reading_pause is not None:
+                    await association.reading_pause.wait()
             case messages.CancelRequest(responded_id=message_id), _:
                 operation = association.operation
                 if operation is not None and operation.message_id == message_id:

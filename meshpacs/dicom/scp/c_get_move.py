@@ -10,8 +10,7 @@ Responses have the Number of Remaining Sub-operations only while pending and aft
 """
 
 import unicodedata
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import nullcontext
 from typing import Generic, TypeVar
 
 import trio
@@ -22,7 +21,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
-from meshpacs.common.structs import replace
+from meshpacs.common.structs import Mutable, replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.encoding import MalformedIdentifier
 from meshpacs.dataset.uids import QUERY_RETRIEVE
@@ -34,17 +33,21 @@ from meshpacs.dicom.protocol.identifiers import (
     write_failed_uids,
 )
 from meshpacs.dicom.protocol.statuses import IdentifierMismatch
-from meshpacs.dicom.scp.accepted_association import ReceivedQuery, destination_comment
+from meshpacs.dicom.scp.accepted_association import (
+    AcceptedAssociation,
+    ReceivedQuery,
+    destination_comment,
+)
 from meshpacs.dicom.scp.retrieved_studies import find_studies
 from meshpacs.dicom.scp.sub_operations import (
     OpenDestination,
     RetrievalFailed,
-    SendInstance,
     SubOperations,
     connect_to,
     log_failures,
 )
 from meshpacs.dicom.scu.c_store import SUB_OPERATION_S, Originator, context_for, send_instance
+from meshpacs.dicom.scu.c_store_thread import SentInstance, SeriesThread
 from meshpacs.dicom.scu.requestor import endpoint_of
 from meshpacs.node.delivery import DeliveryInterrupted, DeliveryRefused
 from meshpacs.node.outgoing.gate import sending_to
@@ -217,13 +220,32 @@ class _Get(_Retrieval[messages.GetRequest]):
     """Sends on the association that the C-GET came on."""
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
-        @asynccontextmanager
-        async def open_destination(_: Sequence[InstanceEntry]) -> AsyncIterator[SendInstance]:
-            yield self._store
+        caller = _Caller(self._association, self._request.priority)
+        await self._send(selected, lambda _: nullcontext(caller))
 
-        await self._send(selected, open_destination)
 
-    async def _store(self, source: RetrievedInstances, entry: InstanceEntry) -> int:
+class _Caller(Mutable):
+    """The `Destination` of a C-GET."""
+
+    _association: AcceptedAssociation
+    _priority: int
+    _last: SentInstance | None = None
+    """The last instance that was answered."""
+    _unanswered: SentInstance | None = None
+    """The instance that a thread has sent last, until `store` is called for it."""
+
+    async def continue_in(self, thread: SeriesThread) -> None:
+        association = self._association
+        pause, association.reading_pause = association.reading_pause, None
+        if pause is None or self._last is None:
+            return
+        try:
+            await thread.run(association.connection, self._last, association.sub_operations.next_id)
+        finally:
+            pause.set()
+        self._unanswered = thread.unanswered
+
+    async def store(self, source: RetrievedInstances, entry: InstanceEntry) -> int:
         """Send one instance and return the status of the response."""
         association = self._association
         context = context_for(
@@ -234,18 +256,24 @@ class _Get(_Retrieval[messages.GetRequest]):
             prefer=association.ae_registry.prefers(association.calling_title, association.host),
         )
         sub_operations = association.sub_operations
-        request = messages.StoreRequest(
-            has_data=True,
-            message_id=sub_operations.next_id(),
-            sop_class=entry.sop_class,
-            sop_uid=entry.sop_uid,
-            priority=self._request.priority,
-        )
-        await send_instance(association.connection, context, request, source, entry)
+        sent, self._unanswered = self._unanswered, None
+        if sent is None:
+            request = messages.StoreRequest(
+                has_data=True,
+                message_id=sub_operations.next_id(),
+                sop_class=entry.sop_class,
+                sop_uid=entry.sop_uid,
+                priority=self._priority,
+            )
+            await send_instance(association.connection, context, request, source, entry)
+            sent = SentInstance(entry, context, request)
+        if sub_operations.pending and association.connection.usable_by_thread:
+            association.reading_pause = trio.Event()
         with trio.move_on_after(SUB_OPERATION_S):
             await sub_operations.responded.wait()
         if sub_operations.response is None:
             raise Unavailable("A sub-operation was not answered.")
+        self._last = sent
         return sub_operations.response.status
 
 

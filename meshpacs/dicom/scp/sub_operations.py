@@ -7,9 +7,10 @@ as it has arrived here and was verified.
 members, which cannot reach a destination themselves (PROTOCOL 12.4).
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
+from typing import Protocol
 
 import trio
 
@@ -25,6 +26,7 @@ from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.statuses import is_warning
 from meshpacs.dicom.scp.accepted_association import Operation, destination_comment, error_comment
 from meshpacs.dicom.scu.c_store import CannotSend, InstanceSender, Originator
+from meshpacs.dicom.scu.c_store_thread import SeriesThread
 from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_association, verify
 from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.outgoing.gate import Withheld
@@ -41,10 +43,21 @@ COMMENT_CHARACTERS = 200
 
 LOST = "THE STUDY IS LOST: RESTORE IT FROM A BACKUP"
 
-SendInstance = Callable[[RetrievedInstances, InstanceEntry], Awaitable[int]]
-"""Sends one instance and returns the status of the response. Raises `CannotSend`."""
 
-OpenDestination = Callable[[Sequence[InstanceEntry]], AbstractAsyncContextManager[SendInstance]]
+class Destination(Protocol):
+    """The receiver of the sub-operations."""
+
+    async def store(self, source: RetrievedInstances, entry: InstanceEntry) -> int:
+        """Send one instance and return the status of the response. Raises `CannotSend`."""
+
+    async def continue_in(self, thread: SeriesThread) -> None:
+        """Let a thread send the next instances. Call it whenever `store` has returned.
+
+        Then call `store` for the thread's unanswered instance, which is not sent again.
+        """
+
+
+OpenDestination = Callable[[Sequence[InstanceEntry]], AbstractAsyncContextManager[Destination]]
 """Connects to the destination of these instances."""
 
 
@@ -100,12 +113,12 @@ class SubOperations(Frozen):
             entries = [entry for _, of_study in selected for entry in of_study]
             if operation.cancelled or not entries:
                 return
-            async with open_destination(entries) as send:
+            async with open_destination(entries) as destination:
                 self._tally.total = len(entries)
                 for source, of_study in selected:
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(source.read_ahead)
-                        await self._send_study(source, of_study, send)
+                        await self._send_study(source, of_study, destination)
                         nursery.cancel_scope.cancel()
             if self._tally.failures and all(source.is_lost for source, _ in selected):
                 raise RetrievalFailed(
@@ -135,7 +148,7 @@ class SubOperations(Frozen):
             raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment) from fault
 
     async def _send_study(
-        self, source: RetrievedInstances, entries: Sequence[InstanceEntry], send: SendInstance
+        self, source: RetrievedInstances, entries: Sequence[InstanceEntry], to: Destination
     ) -> None:
         operation, tally = self._operation, self._tally
         missing = {entry.sop_uid: None for entry in entries}
@@ -146,21 +159,30 @@ class SubOperations(Frozen):
                 entry = await anext(arriving, None)
             if entry is None:
                 break
-            missing.pop(entry.sop_uid, None)
-            try:
-                status = await send(source, entry)
-            except CannotSend as fault:
-                tally.fail(entry.sop_uid, str(fault))
-                continue
-            if status == statuses.SUCCESS:
-                tally.completed += 1
-            elif is_warning(status):
-                tally.warning += 1
-            else:
-                tally.fail(entry.sop_uid, f"The receiver answered {status:04X}.")
+            while entry is not None:
+                missing.pop(entry.sop_uid, None)
+                try:
+                    self._count(entry, await to.store(source, entry))
+                except CannotSend as fault:
+                    tally.fail(entry.sop_uid, str(fault))
+                    break
+                thread = SeriesThread(source, lambda: operation.cancelled)
+                await to.continue_in(thread)
+                for answered, status in thread.answered:
+                    missing.pop(answered.sop_uid, None)
+                    self._count(answered, status)
+                entry = thread.unanswered.entry if thread.unanswered else None
         if not operation.cancelled:
             for sop_uid in missing:
                 tally.fail(sop_uid, "No member could send it to this node.")
+
+    def _count(self, entry: InstanceEntry, status: int) -> None:
+        if status == statuses.SUCCESS:
+            self._tally.completed += 1
+        elif is_warning(status):
+            self._tally.warning += 1
+        else:
+            self._tally.fail(entry.sop_uid, f"The receiver answered {status:04X}.")
 
 
 async def _entries(source: RetrievedInstances) -> tuple[InstanceEntry, ...]:
@@ -198,7 +220,7 @@ def connect_to(
     """Send on new associations with this AE, at most `limit` instances."""
 
     @asynccontextmanager
-    async def open_destination(entries: Sequence[InstanceEntry]) -> AsyncIterator[SendInstance]:
+    async def open_destination(entries: Sequence[InstanceEntry]) -> AsyncIterator[Destination]:
         if limit is not None and len(entries) > limit:
             comment = f"MORE THAN {limit} INSTANCES FOR ONE ORDER"
             raise RetrievalFailed(statuses.CANNOT_COUNT_MATCHES, comment)
@@ -212,7 +234,7 @@ def connect_to(
             except (Unavailable, PeerFault) as fault:
                 comment = destination_comment(fault, endpoint.called, endpoint.host)
                 raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
-            yield delivery.store
+            yield delivery
 
     return open_destination
 

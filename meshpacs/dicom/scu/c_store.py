@@ -22,6 +22,7 @@ from meshpacs.dicom.association_driver import DicomConnection
 from meshpacs.dicom.protocol import messages
 from meshpacs.dicom.protocol.negotiation import Agreement, Context
 from meshpacs.dicom.protocol.statuses import MalformedMessage
+from meshpacs.dicom.scu.c_store_thread import SentInstance, SeriesThread
 from meshpacs.dicom.scu.requestor import AeEndpoint, Pair, Requestor, open_association
 
 if TYPE_CHECKING:
@@ -89,6 +90,10 @@ class InstanceSender:
         """The presentation contexts of each association."""
         self._batch_of = {pair: number // size for number, pair in enumerate(pairs)}
         self._open: dict[int, tuple[Requestor, AsyncExitStack]] = {}
+        self._last: tuple[Requestor, SentInstance] | None = None
+        """The last instance that was answered."""
+        self._unanswered: SentInstance | None = None
+        """The instance that a thread has sent last, until `store` is called for it."""
         self._failures = 0
         self._given_up = ""
         """Why no more instances are sent."""
@@ -129,6 +134,13 @@ class InstanceSender:
                 return status
         raise CannotSend(reason)
 
+    async def continue_in(self, thread: SeriesThread) -> None:
+        """Let a thread go on after `store` has returned. Call `store` for its unanswered one."""
+        assert self._last is not None
+        requestor, last = self._last
+        await thread.run(requestor.connection, last, requestor.next_id)
+        self._unanswered = thread.unanswered
+
     async def _association(self, batch: int) -> Requestor:
         if batch not in self._open:
             stack = await self._stack.enter_async_context(AsyncExitStack())
@@ -165,20 +177,24 @@ class InstanceSender:
     async def _send(
         self, requestor: Requestor, context: Context, source: InstanceSource, entry: InstanceEntry
     ) -> int:
-        request = messages.StoreRequest(
-            has_data=True,
-            message_id=requestor.next_id(),
-            sop_class=entry.sop_class,
-            sop_uid=entry.sop_uid,
-            priority=self._priority,
-            originator=self._originator.title,
-            originator_id=self._originator.message_id,
-        )
-        await send_instance(requestor.connection, context, request, source, entry)
+        sent, self._unanswered = self._unanswered, None
+        if sent is None:
+            request = messages.StoreRequest(
+                has_data=True,
+                message_id=requestor.next_id(),
+                sop_class=entry.sop_class,
+                sop_uid=entry.sop_uid,
+                priority=self._priority,
+                originator=self._originator.title,
+                originator_id=self._originator.message_id,
+            )
+            await send_instance(requestor.connection, context, request, source, entry)
+            sent = SentInstance(entry, context, request)
         with trio.fail_after(SUB_OPERATION_S):
-            response = await requestor.receive_response(request)
+            response = await requestor.receive_response(sent.request)
         if not isinstance(response, messages.StoreResponse):
             raise MalformedMessage("A C-STORE was answered with another response.")
+        self._last = requestor, sent
         return response.status
 
 

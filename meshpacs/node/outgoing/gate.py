@@ -335,6 +335,11 @@ class OpenStudy:
         """A function that reads any part of an instance: for pixels and other bulk data."""
         return self._contents.reader(entry.content)
 
+    @property
+    def is_in_files(self) -> bool:
+        """Whether no read waits for a bucket."""
+        return self._contents.are_files
+
     def leaf_reader(self, entries: Sequence[InstanceEntry]) -> ReadLeaf:
         """A function that reads the stored chunks of the data sets of some hundred instances."""
         return self._contents.leaf_reader(entries)

@@ -6,7 +6,7 @@ While the sender waits for the receiver, `ReadAhead` reads and verifies the next
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from itertools import islice
+from itertools import islice, takewhile
 from typing import TypeVar
 
 import trio
@@ -34,6 +34,9 @@ POOL_BYTES = (2 * AHEAD_CHUNKS + 1) * LEAF_BYTES
 
 BLOCK_BYTES = 256 * 1024
 """Bytes that are sent as soon as they are read, while they are in the processor's cache."""
+
+THREAD_INSTANCES = 128
+"""Instances that an association's thread gets at a time."""
 
 INSTANCES_PER_TURN = 64
 """Instances returned before other tasks run: about a millisecond."""
@@ -186,6 +189,52 @@ class RetrievedInstances:
         """Run work that reads `blocks`, and perhaps sends them; see `ArchiveExecutor.stream`."""
         return await self._executor.stream(work)
 
+    async def ready_like(self, given: InstanceEntry) -> list[InstanceEntry]:
+        """The next instances that an association's thread can send as they are stored.
+
+        They have the SOP class and transfer syntax of `given`, an even length, and one chunk.
+        """
+
+        def is_like(entry: InstanceEntry) -> bool:
+            return (
+                (entry.sop_class, entry.transfer_syntax) == (given.sop_class, given.transfer_syntax)
+                and 0 < entry.size_bytes <= LEAF_BYTES
+                and entry.size_bytes % 2 == 0
+                and not self._read_ahead.has_failed((entry, 0))
+            )
+
+        is_next_alike = self._ready and is_like(self._ready[-1])
+        if not (is_next_alike and self.study.is_in_files) or await self.is_corrected():
+            return []
+        await self._read_ahead.wait()
+        return list(takewhile(is_like, islice(reversed(self._ready), THREAD_INSTANCES)))
+
+    def whole_data_sets(
+        self, entries: Sequence[InstanceEntry]
+    ) -> Iterator[tuple[InstanceEntry, memoryview]]:
+        """Read instances of `ready_like` into one buffer, verified. Iterate in a thread.
+
+        It ends before one that cannot be read, for which `leaf` then raises the error.
+        """
+        read = self.study.leaf_reader(entries)
+        buffer = memoryview(bytearray(max(entry.size_bytes for entry in entries)))
+        for entry in entries:
+            try:
+                read(entry, 0, buffer[: entry.size_bytes])
+            except MeshError as fault:
+                self._read_ahead.note_failure((entry, 0), fault)
+                return
+            yield entry, buffer[: entry.size_bytes]
+
+    async def in_association_thread(self, work: Callable[[], None]) -> None:
+        """Run work that uses an association; do nothing if no thread is free."""
+        await self._executor.run_in_store_thread(work)
+
+    def skip(self, count: int) -> None:
+        """Let the iteration leave out the first instances of `ready_like`, which were sent."""
+        del self._ready[len(self._ready) - count :]
+        self._awaited -= count
+
     def data_set(
         self, entry: InstanceEntry, syntax: str, *, even: bool = False
     ) -> AbstractAsyncContextManager[DataSet]:
@@ -262,6 +311,18 @@ class ReadAhead:
         if isinstance(result, MeshError):
             raise result
         return result
+
+    async def wait(self) -> None:
+        """Wait until nothing is being read. That lasts until `leaf` is called."""
+        if self._reading:
+            await self._reading_done.wait()
+
+    def has_failed(self, leaf: Leaf) -> bool:
+        return isinstance(self._read.get(leaf), MeshError)
+
+    def note_failure(self, leaf: Leaf, fault: MeshError) -> None:
+        """Keep the error of another reader: only the first read of a damaged chunk tells why."""
+        self._read[leaf] = fault
 
     def _request_after(self, last: Leaf) -> None:
         """Let `run` read the next chunks, unless enough of them are in memory."""

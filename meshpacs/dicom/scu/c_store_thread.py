@@ -1,0 +1,102 @@
+"""Sends a series by C-STORE from one worker thread, which reads, sends and takes the responses.
+
+The thread does only what is usual: instances of one chunk that are here and need no conversion,
+answered quickly. Timeouts, errors and all other messages are left to the event loop.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.structs import Frozen, Mutable, field, replace
+from meshpacs.dicom.association_driver import DicomConnection, ThreadConnection
+from meshpacs.dicom.protocol import messages
+from meshpacs.dicom.protocol.negotiation import Context
+from meshpacs.dicom.protocol.statuses import MalformedMessage
+
+if TYPE_CHECKING:
+    from meshpacs.node.outgoing.instance_stream import RetrievedInstances
+
+THREAD_S = 0.5
+"""Seconds until the thread gives the association back, so that pending responses can be sent."""
+
+RESPONSE_S = 0.1
+"""Seconds that the thread waits for a response."""
+
+
+class SentInstance(Frozen):
+    """A C-STORE request that was sent with its data set."""
+
+    entry: InstanceEntry
+    context: Context
+    request: messages.StoreRequest
+
+
+class SeriesThread(Mutable):
+    """One turn of a thread, and its result."""
+
+    _source: "RetrievedInstances"
+    _is_cancelled: Callable[[], bool]
+    answered: list[tuple[InstanceEntry, int]] = field(default_factory=list)
+    """The instances that were sent, with the status of their responses."""
+    unanswered: SentInstance | None = None
+    """The last instance that was sent, if any. The caller must receive its response."""
+
+    async def run(
+        self, connection: DicomConnection, last: SentInstance, next_id: Callable[[], int]
+    ) -> None:
+        """Send the source's next instances that are like `last`, which was answered.
+
+        It sends none if no thread is free. No task may receive meanwhile.
+        """
+        if (
+            last.context.transfer_syntax != last.entry.transfer_syntax
+            or not connection.usable_by_thread
+            or connection.messages.mid_message
+            or not (entries := await self._source.ready_like(last.entry))
+        ):
+            return
+        with suppress(Unavailable):  # whoever uses the association next finds that it has ended
+            async with connection.used_by_thread(THREAD_S) as thread:
+                await self._source.in_association_thread(
+                    lambda: self._send(thread, entries, last, next_id)
+                )
+        self._source.skip(len(self.answered) + (self.unanswered is not None))
+
+    def _send(
+        self,
+        thread: ThreadConnection,
+        entries: Sequence[InstanceEntry],
+        last: SentInstance,
+        next_id: Callable[[], int],
+    ) -> None:
+        # Each instance is read while the receiver stores the one before.
+        for entry, data in self._source.whole_data_sets(entries):
+            if self._is_cancelled():
+                return
+            if self.unanswered is not None:
+                if (status := _status(thread, self.unanswered)) is None:
+                    return
+                self.answered.append((self.unanswered.entry, status))
+            request = replace(last.request, message_id=next_id(), sop_uid=entry.sop_uid)
+            self.unanswered = SentInstance(entry, last.context, request)
+            thread.send(last.context.id, request, data)
+            if thread.unsent:
+                return
+
+
+def _status(thread: ThreadConnection, sent: SentInstance) -> int | None:
+    """Receive the response, if it is the next fragment and comes soon. Else take nothing."""
+    if (fragment := thread.receive(RESPONSE_S)) is None:
+        return None
+    if fragment.command and fragment.last and fragment.context == sent.context.id:
+        with suppress(MalformedMessage):
+            match messages.decode(fragment.data):
+                case messages.StoreResponse(
+                    has_data=False, responded_id=sent.request.message_id, status=status
+                ):
+                    return status
+    thread.put_back(fragment)
+    return None
