@@ -65,6 +65,11 @@ TESTS = {
         "test_a_thief_cannot_date_erasures_back",
         "test_what_also_came_in_elsewhere_stays",
     ),
+    "A hostile dictionary": (
+        "test_a_dictionary_is_a_chunk_that_this_link_has_carried_for_this_study",
+        "test_a_wrong_chunk_is_no_dictionary_and_only_its_own_image_is_missing",
+        "test_another_dictionary_at_the_holder_costs_one_repetition_without_it",
+    ),
     "A decompression bomb": (
         "test_only_one_frame_of_the_expected_size_is_accepted_in_bounded_memory",
         "test_a_layout_of_another_size_never_reaches_the_decoder",

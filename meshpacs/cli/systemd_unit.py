@@ -17,11 +17,12 @@ UMask=0077
 
 # Not `ProtectSystem=strict`: `copies export` writes to portable disks, wherever they are mounted.
 # Not `MemoryDenyWriteExecute`: libffi, which Python uses, makes code at run time.
+# Any program may ask for BBR once its module is loaded. The node also starts without it.
 SYSTEM_UNIT = """\
 [Unit]
 Description=meshpacs node
-Wants=network-online.target
-After=network-online.target remote-fs.target
+Wants=network-online.target modprobe@tcp_bbr.service
+After=network-online.target remote-fs.target modprobe@tcp_bbr.service
 RequiresMountsFor={home}
 ConditionPathExists=|{home}/mesh.json
 ConditionPathExists=|{home}/.local/share/meshpacs/mesh.json

@@ -90,6 +90,10 @@ class InstanceEntry(NamedTuple):
     def content(self) -> Content:
         return Content(self.transfer_syntax, self.size_bytes, self.root)
 
+    def leaf_bytes(self, index: int) -> int:
+        """The size of one chunk; the last may be shorter."""
+        return min(LEAF_BYTES, self.size_bytes - index * LEAF_BYTES)
+
 
 class InstanceReference(Frozen, order=True):
     """One instance in a request for storage commitment."""

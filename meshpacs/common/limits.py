@@ -132,6 +132,12 @@ MAX_MANIFESTS_BYTES = 64 * MIB
 """All manifests of one study at one holder; two of the largest fit."""
 MAX_WANTS_PER_REQUEST = 4_096
 """Contents or studies requested in one message on a bulk link."""
+MAX_PARALLEL_LINKS = 4
+"""Links of one fetch to one holder that lacks BBR."""
+MIN_DICTIONARY_BYTES = KIB
+"""Size of a chunk that can be a dictionary. Both ends of a link must agree (PROTOCOL 9.8.1)."""
+MAX_DICTIONARIES_BYTES = 2 * MIB
+"""All dictionaries of one link. Both ends must agree (PROTOCOL 9.8.1)."""
 MAX_BULK_LINKS = 32
 """Bulk links served at once, each with a few megabytes of memory; further ones are closed."""
 MAX_BULK_LINKS_PER_MEMBER = 16

@@ -1,6 +1,6 @@
 """The codecs that every node has: zstd, alone or with the bytes of 16-bit pixels apart.
 
-Nothing here reads a header, so any bytes come back as they were. Both functions take a few
+Nothing here reads a header, so any bytes come back as they were. The functions take a few
 milliseconds for a chunk: call them in a thread.
 """
 
@@ -40,6 +40,8 @@ class Codec(IntEnum):
     """zstd of the bytes at even positions, followed by those at odd ones."""
     JPEG_LS = 3
     """See `jpeg_ls.py`."""
+    DICTIONARY = 4
+    """`BYTE_PLANES`, with those of another chunk as zstd's dictionary; see `dictionaries.py`."""
 
 
 class Undecodable(PeerFault):
@@ -62,20 +64,36 @@ def compress(chunk: Buffer) -> tuple[Codec, Buffer]:
 
 
 def _encode(codec: Codec, data: bytes) -> bytes:
-    return zstd.compress(data[0::2] + data[1::2] if codec is Codec.BYTE_PLANES else data, LEVEL)
+    return zstd.compress(_planes(data) if codec is Codec.BYTE_PLANES else data, LEVEL)
 
 
-def decompress(codec: int, data: Buffer, size_bytes: int) -> Buffer:
+def compress_against(dictionary: bytes, chunk: Buffer) -> bytes:
+    """Compress a chunk with the codec `DICTIONARY`."""
+    return zstd.compress(_planes(bytes(chunk)), LEVEL, zstd_dict=_prefix(dictionary))
+
+
+def _planes(data: bytes) -> bytes:
+    return data[0::2] + data[1::2]
+
+
+def _prefix(dictionary: bytes) -> tuple[zstd.ZstdDict, int]:
+    # zstd never parses a prefix, even if it begins with the magic number of trained dictionaries.
+    return zstd.ZstdDict(_planes(dictionary), is_raw=True).as_prefix
+
+
+def decompress(codec: int, data: Buffer, size_bytes: int, dictionary: bytes = b"") -> Buffer:
     """Decode a chunk that must have this size. Whatever `data` says, no more is produced.
 
     Raises:
-        Undecodable: it is not exactly one zstd frame of this size, or has another codec.
+        Undecodable: it is not exactly one zstd frame of this size, has another codec, or lacks its
+            dictionary.
     """
     if codec == Codec.NONE and len(data) == size_bytes:
         return data
-    if codec not in (Codec.ZSTD, Codec.BYTE_PLANES):
+    prefix = _prefix(dictionary) if codec == Codec.DICTIONARY and dictionary else None
+    if prefix is None and codec not in (Codec.ZSTD, Codec.BYTE_PLANES):
         raise Undecodable
-    decoder = zstd.ZstdDecompressor(options=_SMALL_WINDOW)
+    decoder = zstd.ZstdDecompressor(prefix, options=_SMALL_WINDOW)
     try:
         plain = decoder.decompress(data, size_bytes + 1)
     except zstd.ZstdError as error:

@@ -16,6 +16,7 @@ from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.limits import CHUNK_CODEC_THREADS, CHUNK_CODEC_TIMEOUT_S, DECODER_IDLE_S
 from meshpacs.common.logger import log
 from meshpacs.compression.codecs import Buffer, Codec, Undecodable, compress, decompress
+from meshpacs.compression.dictionaries import DictionaryTable, SentDictionary
 from meshpacs.compression.speed import Speed
 from meshpacs.compression.worker import Decode, Encode
 from meshpacs.transcoding.transfer_syntax import installed
@@ -68,12 +69,15 @@ class Codecs:
         """End the process. Call it in a shielded scope."""
         await self._pool.close()
 
-    async def zstd(self, chunk: Buffer) -> tuple[Codec, Buffer]:
+    async def zstd(
+        self, chunk: Buffer, dictionary: SentDictionary | None = None
+    ) -> tuple[Codec, Buffer]:
         """Compress a chunk; see `compress`."""
 
         def work() -> tuple[Codec, Buffer, float]:
             began_s = time.thread_time()
-            return *compress(chunk), time.thread_time() - began_s
+            result = dictionary.compress(chunk) if dictionary else compress(chunk)
+            return *result, time.thread_time() - began_s
 
         codec, data, took_s = await trio.to_thread.run_sync(work, limiter=self._threads)
         if codec is not Codec.NONE:
@@ -91,7 +95,9 @@ class Codecs:
                 return data
         return b""
 
-    async def decode(self, codec: int, data: Buffer, size_bytes: int) -> Buffer:
+    async def decode(
+        self, codec: int, data: Buffer, size_bytes: int, dictionary: bytes = b""
+    ) -> Buffer:
         """Decode a chunk that must have this size.
 
         Raises:
@@ -103,7 +109,7 @@ class Codecs:
         if codec != Codec.JPEG_LS:
             self._start()
             return await trio.to_thread.run_sync(
-                decompress, codec, data, size_bytes, limiter=self._threads
+                decompress, codec, data, size_bytes, dictionary, limiter=self._threads
             )
         chunk = await self._run(Decode(size_bytes), data)
         if len(chunk) != size_bytes:
@@ -146,6 +152,11 @@ class Compressor:
         self._backlog_bytes = 0.0
         """Estimated bytes that the link had yet to carry at `_backlog_s`."""
         self._backlog_s = trio.current_time()
+        self._dictionaries = DictionaryTable[SentDictionary]()
+
+    def begin_study(self) -> None:
+        """Forget the dictionaries: a chunk's size must tell nothing about another study."""
+        self._dictionaries = DictionaryTable()
 
     def gains(self, offered: Collection[int], link_bytes_s: int) -> bool:
         """Whether to compress for a receiver with these codecs. An unknown speed, 0, is low."""
@@ -153,10 +164,13 @@ class Compressor:
         return link_bytes_s < fast_bytes_s and all(codec in offered for codec in ZSTD_CODECS)
 
     async def compress(
-        self, chunk: Buffer, offered: Collection[int], link_bytes_s: int
+        self, chunk: Buffer, offered: Collection[int], link_bytes_s: int, series: int = 0
     ) -> tuple[Codec, Buffer]:
-        """Compress the next chunk, if `gains`."""
-        codec, data = await self._codecs.zstd(chunk)
+        """Compress the next chunk, if `gains`. With a `series` it has or becomes a dictionary."""
+        dictionary = self._dictionaries.get(series) if Codec.DICTIONARY in offered else None
+        codec, data = await self._codecs.zstd(chunk, dictionary)
+        if codec is not Codec.NONE and self._dictionaries.takes(series, len(chunk)):
+            self._dictionaries.add(series, len(chunk), SentDictionary(chunk))
         now_s, speed = trio.current_time(), self._codecs.jpeg_ls_speed.bytes_s
         carried = (now_s - self._backlog_s) * link_bytes_s
         self._backlog_bytes, self._backlog_s = max(0, self._backlog_bytes - carried), now_s

@@ -15,10 +15,10 @@ from meshpacs.common.logger import log
 from meshpacs.common.structs import replace
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.compression.compressor import Codecs
-from meshpacs.mesh.fetching.bulk_client import RETURN_S
 from meshpacs.mesh.fetching.bulk_server import BulkServer
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
+from meshpacs.mesh.fetching.holder_sessions import RETURN_S
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.mesh.signed_notes.study_notes import WITHDRAWALS

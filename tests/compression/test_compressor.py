@@ -22,7 +22,6 @@ from meshpacs.mesh.fetching import bulk_server
 from meshpacs.mesh.fetching.bulk_client import BulkClient
 from meshpacs.mesh.protocol.codec import decode
 from meshpacs.mesh.protocol.messages import Chunk, CompressedChunk, WantChunks
-from meshpacs.mesh.transport.link import Link
 from tests.compression.pixels import pixels
 from tests.mesh.fetching.fetch_nodes import FetchNode, fetch_nodes, instance
 from tests.mesh.fetching.memory_link import SampleSource, pipe
@@ -55,22 +54,6 @@ def use(codecs: Codecs, *nodes: FetchNode) -> None:
     for node in nodes:
         node.serving._codecs = codecs
         node.fetcher._services = replace(node.fetcher._services, codecs=codecs)
-
-
-@pytest.fixture
-def sent(monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
-    """Counts the chunks of all links by codec. Every line is slow."""
-    counts: Counter[int] = Counter()
-    send = Link.send
-
-    async def counting(link: Link, *messages: Any) -> None:
-        link.measure(Speed(SLOW))
-        chunks = [each for each in messages if isinstance(each, Chunk | CompressedChunk)]
-        counts.update(getattr(each, "codec", Codec.NONE) for each in chunks)
-        await send(link, *messages)
-
-    monkeypatch.setattr(Link, "send", counting)
-    return counts
 
 
 async def answer(request: WantChunks, data: bytes) -> object:
@@ -128,7 +111,7 @@ async def test_a_bad_compressed_chunk_counts_against_its_sender_and_is_asked_els
     tmp_path: Path, size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Hostile(Codecs):
-        async def zstd(self, chunk: Any) -> tuple[Codec, bytes]:
+        async def zstd(self, chunk: Any, _dictionary: Any) -> tuple[Codec, bytes]:
             return Codec.ZSTD, zstd.compress(bytes(size or len(chunk)))
 
     async with fetch_nodes(tmp_path, "anna", "bert", "carl") as nodes:

@@ -35,6 +35,7 @@ import trio
 from meshpacs.common.errors import MeshError
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome
 from tests.fuzz.dicom_files import DicomFiles
+from tests.fuzz.dictionary_target import Dictionaries
 from tests.fuzz.engine_target import EngineTarget
 from tests.fuzz.member_targets import (
     Frames,
@@ -59,13 +60,14 @@ FRAME_TARGETS: Mapping[str, tuple[int, Callable[[SampleNode, Random], Target]]] 
     "joining": (3, Joining),
     "records": (12, Records),
     "frames": (12, Frames),
-    "codec": (20, partial(BytesTarget, "codec")),
+    "codec": (18, partial(BytesTarget, "codec")),
     "noise": (3, partial(BytesTarget, "noise")),
     "header": (1, partial(BytesTarget, "header")),
     "roster": (1, partial(BytesTarget, "roster")),
     "engine": (12, EngineTarget),
     "requests": (3, TransferRequests),
     "responses": (3, TransferResponses),
+    "dictionaries": (2, Dictionaries),
 }
 """Each with its share of `--frames`, in percent."""
 

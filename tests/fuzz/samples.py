@@ -508,6 +508,7 @@ def messages(mesh: SampleMesh) -> list[Message]:
         Leaves(1, ROOT, leaf(CONTENT)),
         WantChunks(1, ((ROOT, 0, 1), (Digest(bytes(32)), 5, 2**62))),
         WantChunks(1, ((ROOT, 0, 1),), (1, 2, 3), 2_400_000),
+        WantChunks(1, ((ROOT, 0, 1),) * 3, (1, 2, 4), 0, (1, 2**62, 1)),
         Chunk(1, ROOT, 0, CONTENT),
         CompressedChunk(1, ROOT, 0, 2, CONTENT),
         Missing(1, ROOT),

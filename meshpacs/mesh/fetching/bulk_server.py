@@ -91,6 +91,10 @@ class BulkLink(MessageChannel, Protocol):
     def peer(self) -> NodeId:
         """The member at the other end, as the handshake proved."""
 
+    @property
+    def has_bbr(self) -> bool:
+        """Whether this end sends with BBR."""
+
 
 class LeafSource(Protocol):
     """The part of this node's archive that one member may read."""
@@ -157,10 +161,12 @@ class BulkServer(Component):
             return
         served[peer] += 1
         try:
-            stall_s = COPY_STALL_S if is_paced or link.purpose is LinkPurpose.COPIES else STALL_S
+            is_paced = is_paced or link.purpose is LinkPurpose.COPIES
+            stall_s = COPY_STALL_S if is_paced else STALL_S
+            more_links = not (is_paced or link.has_bbr) and _has_spare_links(served, peer)
             others = {kind: partial(handler, peer) for kind, handler in self._handlers.items()}
             with self._source_for(link) as source:
-                await answer_requests(link, source, stall_s, others, self._codecs)
+                await answer_requests(link, source, stall_s, others, self._codecs, more_links)
         except PeerFault as fault:
             self._blame(peer, fault.what)
         except Unavailable as lost:
@@ -169,6 +175,11 @@ class BulkServer(Component):
             log.warning("bulk_failed", peer=short(peer), cause=type(fault).__name__)
         finally:
             served -= Counter((peer,))  # also removes members without links
+
+
+def _has_spare_links(served: Counter[NodeId], peer: NodeId) -> bool:
+    """Whether parallel links leave enough for other fetches, here and at a relay."""
+    return served[peer] <= limits.MAX_PARALLEL_LINKS and served.total() <= MAX_BULK_LINKS // 2
 
 
 # ---------------------------------------------------------------- requests of one link
@@ -194,11 +205,12 @@ async def answer_requests(
     stall_s: float = STALL_S,
     others: _Others = MappingProxyType({}),
     codecs: Codecs | None = None,
+    more_links: bool = False,
 ) -> None:
     """Answer one member until its link ends, or is idle or stalled for long.
 
     `others` answers requests that are not for images or rows. Without the node's `codecs`
-    only zstd is used.
+    only zstd is used. `more_links` invites the member to open parallel links.
 
     Raises:
         Unavailable: the link has ended.
@@ -211,7 +223,9 @@ async def answer_requests(
     with ungrouped():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_end_when_idle, activity, stall_s, nursery.cancel_scope)
-            nursery.start_soon(_read_answers, source, requests, answer_in, others, compressor)
+            nursery.start_soon(
+                _read_answers, source, requests, answer_in, others, compressor, more_links
+            )
             nursery.start_soon(_send_answers, link, answers, activity)
             while True:
                 message = await link.receive()
@@ -225,6 +239,8 @@ def _check(message: Message, others: _Others) -> None:
     match message:
         case WantChunks(codecs=codecs) if len(codecs) > MOST_CODECS:
             raise PeerFault(f"A request names {len(codecs)} codecs; {MOST_CODECS} are allowed.")
+        case WantChunks(ranges=ranges, series=series) if series and len(series) != len(ranges):
+            raise PeerFault(f"A request has {len(ranges)} ranges, but {len(series)} series.")
         case WantManifests(studies=wanted) | WantLeaves(roots=wanted) | WantChunks(ranges=wanted):
             if not 0 < len(wanted) <= limits.MAX_WANTS_PER_REQUEST:
                 raise PeerFault(
@@ -256,26 +272,22 @@ async def _read_answers(
     answers: trio.MemorySendChannel[list[Message]],
     others: _Others,
     compressor: Compressor,
+    more_links: bool,
 ) -> None:
     async for message in requests:
         match message:
             case WantManifests(request, studies, user):
                 source.user = user
+                compressor.begin_study()
                 for study in studies:
-                    for part in _manifest_messages(request, study, await source.manifests(study)):
+                    known = await source.manifests(study) if study else StudyManifests(())
+                    for part in _manifest_messages(request, study, known, more_links):
                         await answers.send([part])
             case WantLeaves(request, roots):
                 for root in roots:
                     await answers.send([Leaves(request, root, await source.leaves(root))])
-            case WantChunks(request, ranges, offered, link_bytes_s):
-                leaves = _RequestedChunks(ranges)
-                while wanted := leaves.next():
-                    batch = list(leaves.answers(request, await source.chunks(wanted)))
-                    if compressor.gains(offered, link_bytes_s):
-                        for answer in batch:  # each leaves as soon as it is compressed
-                            await answers.send([await _compressed(answer, message, compressor)])
-                    else:
-                        await answers.send(batch)
+            case WantChunks():
+                await _answer_chunks(source, message, answers, compressor)
             case WantRows(request, query, after):
                 await answers.send(_row_messages(request, await source.rows(query, after)))
             case WantMetadata(request, study, series, user):
@@ -291,12 +303,30 @@ async def _read_answers(
         await answers.send([])  # the end of a request
 
 
-async def _compressed(answer: Message, request: WantChunks, compressor: Compressor) -> Message:
-    if isinstance(answer, Chunk):
-        codec, data = await compressor.compress(answer.data, request.codecs, request.link_bytes_s)
-        if codec is not Codec.NONE:
-            return CompressedChunk(answer.request, answer.root, answer.index, codec, bytes(data))
-    return answer
+async def _answer_chunks(
+    source: LeafSource,
+    request: WantChunks,
+    answers: trio.MemorySendChannel[list[Message]],
+    compressor: Compressor,
+) -> None:
+    offer = request.codecs, request.link_bytes_s
+    series = dict(zip((root for root, _, _ in request.ranges), request.series or (), strict=False))
+
+    async def compressed(chunk: Chunk) -> Message:
+        number = 0 if chunk.index else series.get(chunk.root, 0)
+        codec, data = await compressor.compress(chunk.data, *offer, number)
+        if codec is Codec.NONE:
+            return chunk
+        return CompressedChunk(chunk.request, chunk.root, chunk.index, codec, bytes(data))
+
+    leaves = _RequestedChunks(request.ranges)
+    while wanted := leaves.next():
+        batch = list(leaves.answers(request.request, await source.chunks(wanted)))
+        if compressor.gains(*offer):
+            for each in batch:  # each leaves as soon as it is compressed
+                await answers.send([await compressed(each) if isinstance(each, Chunk) else each])
+        else:
+            await answers.send(batch)
 
 
 def _row_messages(request: int, page: PackedPage) -> list[Message]:
@@ -307,7 +337,9 @@ def _row_messages(request: int, page: PackedPage) -> list[Message]:
     ]
 
 
-def _manifest_messages(request: int, study: str, known: StudyManifests) -> Iterator[Manifests]:
+def _manifest_messages(
+    request: int, study: str, known: StudyManifests, more_links: bool
+) -> Iterator[Manifests]:
     """The manifests in messages that fit into a frame. The last one has `held`."""
     ready: list[bytes] = []
     free = limits.LEAF_BYTES
@@ -320,7 +352,9 @@ def _manifest_messages(request: int, study: str, known: StudyManifests) -> Itera
             ready, at, free = [], at + free, limits.LEAF_BYTES
         ready.append(signed[at:])
         free -= len(signed) - at
-    yield Manifests(request, study, tuple(ready), more=False, held=known.held)
+    yield Manifests(
+        request, study, tuple(ready), more=False, held=known.held, more_links=more_links or None
+    )
 
 
 class _RequestedChunks:

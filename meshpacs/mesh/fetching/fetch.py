@@ -31,10 +31,11 @@ from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Mutable
-from meshpacs.mesh.fetching.bulk_client import Bulk, HolderSessions, StudyTransfer
+from meshpacs.mesh.fetching.bulk_client import Bulk
 from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S, STALL_S
 from meshpacs.mesh.fetching.fetch_plan import COPY_WINDOW_BYTES, WINDOW_BYTES, FetchPlan
 from meshpacs.mesh.fetching.fetch_services import FetchServices, Located
+from meshpacs.mesh.fetching.holder_sessions import HolderSessions, StudyTransfer
 from meshpacs.mesh.fetching.manifest import StudyManifests, union
 from meshpacs.mesh.fetching.manifest_store import VerifiedManifests, contents_of
 from meshpacs.mesh.fetching.selection import Selection

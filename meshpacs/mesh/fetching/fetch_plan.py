@@ -270,12 +270,13 @@ class FetchPlan:
 
     # ------------------------------------------------------------ requests
 
-    def next_wants(self, node: NodeId) -> Wants:
-        """The next request to this holder. The caller must send it."""
+    def next_wants(self, node: NodeId, most_bytes: int | None = None) -> Wants:
+        """The next request to this holder, which ends at `most_bytes`. The caller must send it."""
         holder = self._holders.get(node)
         if holder is None or not self._may_ask(holder):
             return Wants()
         free = self._window(holder) - holder.flight_bytes
+        free = free if most_bytes is None else min(free, most_bytes)
         lists: list[Digest] = []
         ranges: list[tuple[Digest, int, int]] = []
         waiting: set[int] = set()

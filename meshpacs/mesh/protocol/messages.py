@@ -361,6 +361,8 @@ class Manifests(Message, tag=144):
     held: bytes = b""
     """In the last message: which entries the sender has. One bit for each distinct entry of these
     manifests, sorted, lowest bit first. If empty, it has all."""
+    more_links: OmittedIfNone[bool] = None
+    """In the last message: the sender lacks BBR, and accepts parallel links (9.11)."""
 
 
 class WantLeaves(Message, tag=17):
@@ -388,6 +390,8 @@ class WantChunks(Message, tag=18):
     """The codecs with which the leaves may be compressed (9.8)."""
     link_bytes_s: int = 0
     """How fast the sender has received from this member; 0 if it does not know."""
+    series: OmittedIfNone[tuple[int, ...]] = None
+    """For each range a number for its series, which selects the dictionary (9.8.1)."""
 
 
 class Chunk(Message, tag=146):

@@ -16,6 +16,7 @@ from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.limits import MAX_NOISE_RECORD_BYTES
 from meshpacs.compression.speed import Speed
 from meshpacs.mesh.protocol.codec import Payload
+from meshpacs.mesh.transport.congestion import ask_for_bbr
 from meshpacs.mesh.transport.frames import LENGTH_BYTES, FrameReader
 from meshpacs.mesh.transport.noise import TAG_BYTES, Cipher
 from meshpacs.mesh.transport.pacer import CopyPacer
@@ -73,6 +74,7 @@ class EncryptedStream:
         self.bytes_in = 0
         """Bytes read from the socket."""
         self.bytes_out = 0
+        self.has_bbr = False
         self.line = Speed()
         """How fast frames arrive once they have begun. Neither a sender that pauses between them
         nor a receiver that is busy lowers it; relays and speed limits do."""
@@ -96,6 +98,10 @@ class EncryptedStream:
         """Encrypt and decrypt all further records with AES-256-GCM."""
         self._send_cipher.use_aes()
         self._receive_cipher.use_aes()
+
+    def prefer_bbr(self) -> None:
+        """Send with BBR from now on if the system allows it."""
+        self.has_bbr = ask_for_bbr(self._stream)
 
     def optimise_for_bulk(self) -> None:
         """Use fewer and larger system calls from now on, and more memory."""

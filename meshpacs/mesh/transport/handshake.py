@@ -80,7 +80,9 @@ def _ephemeral() -> KeyPair:
 
 
 def _set_limits(channel: EncryptedStream, purpose: LinkPurpose) -> None:
-    """Set the limits that apply after `Hello`."""
+    """Set the limits that apply after `Hello`, and the congestion control."""
+    if purpose in {LinkPurpose.BULK, LinkPurpose.COPIES, LinkPurpose.VIEWER}:
+        channel.prefer_bbr()
     if purpose in {LinkPurpose.BULK, LinkPurpose.COPIES}:
         channel.limit(limits.MAX_FRAME_BYTES)
         channel.optimise_for_bulk()

@@ -142,6 +142,11 @@ class Link:
         return self._meter
 
     @property
+    def has_bbr(self) -> bool:
+        """Whether this end has asked for BBR, and got it."""
+        return self._channel.has_bbr
+
+    @property
     def closing(self) -> bool:
         """Whether `close` was called."""
         return self._close_reason is not None

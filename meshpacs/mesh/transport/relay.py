@@ -19,6 +19,7 @@ from meshpacs.common.members import Member
 from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.protocol.messages import Message
+from meshpacs.mesh.transport.congestion import ask_for_bbr
 from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.mesh.transport.pacer import TokenBucket
@@ -317,6 +318,8 @@ class Relay(Component):
         both: trio.CancelScope,
         quota: _Quota,
     ) -> None:
+        if quota is self._transfers:
+            ask_for_bbr(sink)
         buffer = memoryview(bytearray(quota.piece_bytes))
         try:
             while count := await source.socket.recv_into(buffer):

@@ -151,6 +151,7 @@ class _BegunLink:
     def __init__(self, link: Link, first: Message) -> None:
         self.peer = link.peer
         self.purpose = link.purpose
+        self.has_bbr = link.has_bbr
         self._link = link
         self._first: Message | None = first
 

@@ -206,6 +206,7 @@ class ObservedLink:
     def __init__(self, link: Link, demand: CopyDemand) -> None:
         self.peer = link.peer
         self.purpose = link.purpose
+        self.has_bbr = link.has_bbr
         self._link = link
         self._demand = demand
         self._study_uid = ""

@@ -21,6 +21,8 @@ from meshpacs.query.query import Query
 class End:
     """One end of a link. Messages are encoded and decoded."""
 
+    has_bbr = True
+
     def __init__(
         self, out: trio.MemorySendChannel[bytes], into: trio.MemoryReceiveChannel[bytes]
     ) -> None:

@@ -264,8 +264,17 @@ async def test_a_holder_that_stops_reading_counts_as_lost(
         WantChunks(1, ((NOWHERE, 0, 1),), codecs=(1,) * 33),
         WantManifests(1, ()),
         Chunk(1, NOWHERE, 0, b"x"),
+        WantChunks(1, ((NOWHERE, 0, 1),), series=(1, 2)),
     ],
-    ids=["ping", "nothing", "too much", "too many codecs", "no study", "a chunk"],
+    ids=[
+        "ping",
+        "nothing",
+        "too much",
+        "too many codecs",
+        "no study",
+        "a chunk",
+        "too many series",
+    ],
 )
 async def test_an_invalid_request_is_a_peer_fault(
     request_: Message,

@@ -24,10 +24,10 @@ from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching import fetch as fetching
 from meshpacs.mesh.fetching import stage_writer
-from meshpacs.mesh.fetching.bulk_client import HolderSessions
 from meshpacs.mesh.fetching.bulk_server import BulkServer, answer_requests
 from meshpacs.mesh.fetching.fetch_manager import FetchHandle
 from meshpacs.mesh.fetching.fetch_services import Located
+from meshpacs.mesh.fetching.holder_sessions import HolderSessions
 from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
 from meshpacs.mesh.fetching.selection import Selection
@@ -255,7 +255,7 @@ async def test_a_holder_that_is_still_dialled_does_not_count_as_lacking_the_stud
 async def test_a_fetch_waits_for_a_busy_relay_but_not_for_ever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, busy_for: int
 ) -> None:
-    monkeypatch.setattr("meshpacs.mesh.fetching.bulk_client.FIRST_PAUSE_S", 0.01)
+    monkeypatch.setattr("meshpacs.mesh.fetching.holder_sessions.FIRST_PAUSE_S", 0.01)
     async with fetch_nodes(tmp_path, "anna", "bert") as nodes:
         anna, bert = nodes
         anna.take(*series(2))

@@ -247,6 +247,14 @@ async def test_a_change_on_the_way_is_noticed(members: Members):
             await theirs.receive()
 
 
+async def test_a_relay_asks_for_bbr_towards_both_members(members: Members, monkeypatch):
+    asked = set()
+    monkeypatch.setattr("meshpacs.mesh.transport.relay.ask_for_bbr", asked.add)
+    await members.wait_for_calls(EAST)
+    await members.call(WEST, EAST)
+    assert len(asked) == 2
+
+
 async def test_a_caller_that_can_be_dialled_is_called_back_without_a_relayed_byte(members: Members):
     await members.wait_for_calls(EAST)
     reachable = members[MIDDLE]

@@ -1,0 +1,84 @@
+"""`ChunkDecoder`: the codecs that one fetch offers, and the chunks that it decodes (PROTOCOL 9.8).
+
+A chunk that fails with a dictionary, or because the process for JPEG-LS has failed, need not be
+wrong. It is requested again, and its holder is not offered that codec any more.
+"""
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from meshpacs.common.errors import Unavailable
+from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.instances import InstanceEntry
+from meshpacs.compression.codecs import Buffer, Codec
+from meshpacs.compression.compressor import Codecs
+from meshpacs.compression.dictionaries import DictionaryTable, ReceivedDictionary
+from meshpacs.mesh.protocol.messages import CompressedChunk
+
+LeafKey = tuple[NodeId, Digest, int]
+"""A received chunk: holder, root and index."""
+
+
+class ChunkDecoder:
+    """Decodes the chunks of all links of one fetch."""
+
+    def __init__(self, codecs: Codecs) -> None:
+        self._codecs = codecs
+        self._failed: defaultdict[NodeId, set[int]] = defaultdict(set)
+        """The codecs that each holder is not offered."""
+        self._series: dict[str, int] = {}
+        self._unverified: defaultdict[LeafKey, list[ReceivedDictionary]] = defaultdict(list)
+        """The dictionaries that wait for `checked`."""
+        self._excused: dict[LeafKey, int] = {}
+        """Chunks whose failure would count against their codec instead of their holder."""
+
+    def offer(self, holder: NodeId) -> tuple[Codec, ...]:
+        """The codecs for the next request."""
+        codecs = *self._codecs.ready, Codec.DICTIONARY
+        return tuple(codec for codec in codecs if codec not in self._failed[holder])
+
+    def series(self, entry: InstanceEntry) -> int:
+        """The number that requests give an instance's series."""
+        return self._series.setdefault(entry.series_uid, len(self._series) + 1)
+
+    def receive(
+        self,
+        holder: NodeId,
+        table: DictionaryTable[ReceivedDictionary],
+        entry: InstanceEntry,
+        chunk: CompressedChunk,
+    ) -> Callable[[], Awaitable[Buffer]]:
+        """Note a chunk in its link's `table`, in the order of arrival. `checked` must follow.
+
+        Return a function that decodes it, and raises as `Codecs.decode`.
+        """
+        key, size = (holder, chunk.root, chunk.index), entry.leaf_bytes(chunk.index)
+        series = 0 if chunk.index else self.series(entry)
+        dictionary = None
+        if chunk.codec == Codec.DICTIONARY:
+            dictionary, self._excused[key] = table.get(series), chunk.codec
+        elif table.takes(series, size):
+            table.add(series, size, new := ReceivedDictionary())
+            self._unverified[key].append(new)
+        return partial(self._decode, key, chunk, size, dictionary)
+
+    async def _decode(
+        self, key: LeafKey, chunk: CompressedChunk, size: int, dictionary: ReceivedDictionary | None
+    ) -> Buffer:
+        verified = await dictionary.wait() if dictionary else b""
+        try:
+            return await self._codecs.decode(chunk.codec, chunk.data, size, verified)
+        except Unavailable:
+            self._excused[key] = chunk.codec
+            raise
+
+    def checked(self, key: LeafKey, verified: Buffer) -> bool:
+        """Note a chunk's verified bytes; empty without any. Return whether its codec has failed."""
+        for dictionary in self._unverified.pop(key, ()):
+            dictionary.set(verified)
+        codec = self._excused.pop(key, None)
+        if verified or codec is None:
+            return False
+        self._failed[key[0]].add(codec)
+        return True
