@@ -150,11 +150,6 @@ class BenchmarkContext:
     """Parts of the names of the rows to measure; none for all rows."""
     _study_numbers: Iterator[int] = field(default_factory=itertools.count, init=False)
 
-    @property
-    def images(self) -> Path | None:
-        """The first folder of real images."""
-        return next(iter(self.image_folders), None)
-
     @cached_property
     def series(self) -> tuple[Series, ...]:
         """The images to measure with. A benchmark that needs one series takes the first."""

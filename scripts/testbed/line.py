@@ -1,13 +1,15 @@
 """A slow line with a delay between two network namespaces.
 
 Many kernels have no `netem`. So each namespace gets a TUN device, and a process forwards the
-packets between them. TCP sees what it would see behind a router: the speed, the round trip, and
-losses when the router's queue is full.
+packets between them. TCP sees what it would see behind a router: the speed, the round trip, random
+losses, and those when the router's queue is full. Both ends default to CUBIC, as most hosts do.
 
-    python -m testbed.line DEVICE DEVICE MBIT     the forwarder; reads round trips in ms from stdin
+    python -m testbed.line DEVICE DEVICE MBIT     the forwarder; reads "ROUND_TRIP_MS LOSS" lines
 """
 
+import json
 import os
+import random
 import select
 import struct
 import subprocess
@@ -45,15 +47,26 @@ class Line:
     """The names of the namespaces, in the order of `ADDRESSES`."""
     forwarder: subprocess.Popen[bytes]
 
-    def set_round_trip(self, round_trip_ms: float) -> None:
-        """Delay packets from now on by half of this time."""
+    def set_quality(self, round_trip_ms: float, loss: float = 0.0) -> None:
+        """From now on delay packets by half of this time, and lose this share in each direction."""
         assert self.forwarder.stdin is not None
-        self.forwarder.stdin.write(f"{round_trip_ms}\n".encode())
+        self.forwarder.stdin.write(f"{round_trip_ms} {loss}\n".encode())
+
+    def carried_bytes(self) -> int:
+        """The bytes of all IP packets that have reached the second end."""
+        (device,) = json.loads(
+            ip("-n", namespace_of(self.ends[1]), "-j", "-s", "link", "show", DEVICE)
+        )
+        return int(device["stats64"]["rx"]["bytes"])
 
 
 @contextmanager
-def slow_line(name: str, mbit: float, round_trip_ms: float) -> Iterator[Line]:
+def slow_line(
+    name: str, mbit: float, round_trip_ms: float, *, only_cubic: bool = False
+) -> Iterator[Line]:
     """Two new namespaces, and a line between them with this speed in each direction.
+
+    With `only_cubic`, programs cannot choose another congestion control.
 
     Raises:
         NotHere: this host cannot do that.
@@ -61,16 +74,18 @@ def slow_line(name: str, mbit: float, round_trip_ms: float) -> Iterator[Line]:
     ends = f"{name}-north", f"{name}-south"
     with namespaces(ends, ()), ExitStack() as stack:
         devices = []
-        for end, address in zip(ends, ADDRESSES, strict=True):
+        for end, address, other in zip(ends, ADDRESSES, ADDRESSES[::-1], strict=True):
             devices.append(stack.enter_context(_tun_device(end)))
             add_address(end, DEVICE, address)
             ip("-n", namespace_of(end), "link", "set", DEVICE, "up")
+            cubic = ("lock", "cubic") if only_cubic else ("cubic",)
+            ip("-n", namespace_of(end), "route", "add", other, "dev", DEVICE, "congctl", *cubic)
         command = sys.executable, "-m", "testbed.line", *map(str, (*devices, mbit))
         with subprocess.Popen(
             command, 0, stdin=subprocess.PIPE, pass_fds=devices, cwd=Path(__file__).parents[1]
         ) as forwarder:  # it ends with its stdin
             line = Line(ends, forwarder)
-            line.set_round_trip(round_trip_ms)
+            line.set_quality(round_trip_ms)
             yield line
 
 
@@ -99,16 +114,19 @@ class Direction:
 
     bytes_per_s: float
     delay_s: float = 0.0
+    loss: float = 0.0
+    draw: random.Random = field(default_factory=lambda: random.Random(1))
     free_s: float = 0.0
     """When the line has sent all that it has accepted."""
     packets: deque[tuple[float, bytes]] = field(default_factory=deque)
     """Each with the time of its arrival."""
 
     def send(self, packet: bytes, now_s: float) -> None:
-        """Accept a packet, unless the queue is full."""
+        """Accept a packet, unless the queue is full. A lost one takes its time on the line, too."""
         if self.free_s <= now_s + QUEUE_S:
             self.free_s = max(self.free_s, now_s) + len(packet) / self.bytes_per_s
-            self.packets.append((self.free_s + self.delay_s, packet))
+            if self.draw.random() >= self.loss:
+                self.packets.append((self.free_s + self.delay_s, packet))
 
     def arrived(self, now_s: float) -> Iterator[bytes]:
         """Take the packets that have reached the other end."""
@@ -124,10 +142,10 @@ def forward(one: int, other: int, mbit: float) -> None:
         wait_s = max(min(due) - monotonic(), 0) if due else None
         readable, _, _ = select.select((0, one, other), (), (), wait_s)
         if 0 in readable:
-            if not (round_trips := os.read(0, PACKET_BYTES).split()):
+            if not (words := os.read(0, PACKET_BYTES).split()):
                 return
             for way, _, _ in ways:
-                way.delay_s = float(round_trips[-1]) / 2000
+                way.delay_s, way.loss = float(words[-2]) / 2000, float(words[-1])
         now_s = monotonic()
         for way, source, destination in ways:
             with suppress(BlockingIOError):

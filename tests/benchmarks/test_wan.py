@@ -30,6 +30,13 @@ def test_the_line_delays_packets_keeps_its_speed_and_drops_what_its_queue_cannot
     assert [packet[0] for packet in way.arrived(9.0)] == [2]
 
 
+def test_the_line_loses_its_share_of_packets() -> None:
+    way = Direction(bytes_per_s=1e9, loss=0.01)
+    for _ in range(10_000):
+        way.send(b"x", now_s=0.0)
+    assert 9_870 < len(list(way.arrived(1.0))) < 9_930
+
+
 def test_without_the_program_for_namespaces_it_says_what_it_needs(tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(Unmeasurable, match="It needs Linux, root"):
@@ -51,3 +58,5 @@ def test_each_sample_is_compared_with_plain_tcp_on_the_same_line(tmp_path: Path)
     assert figures["generated CT: plain TCP"].median > 8 * 0.524 * 8 / wan.MBIT
     ratios = [figure for name, figure in figures.items() if name.endswith(" : plain TCP")]
     assert sum(figure.goal is not None for figure in ratios) == 7
+    assert figures[f"generated MR, fewer bytes: {wan.DEFAULT} : plain TCP"].median > 4
+    assert {"1 % loss : no loss", "1 % loss: without BBR : one link"} <= figures.keys()
