@@ -450,11 +450,11 @@ class Archive:
 
         self._storage.index.write(change)
 
-    def study_entries(self, study_uid: str) -> tuple[InstanceEntry, ...]:
-        """A study's visible instances, sorted."""
+    def study_entries(self, study_uid: str, series_uid: str = "") -> tuple[InstanceEntry, ...]:
+        """The visible instances of a study, or of one of its series, sorted."""
         self.compare_study(study_uid)
         with self._storage.index.reading() as con:
-            return index_reader.entries(con, study_uid)
+            return index_reader.entries(con, study_uid, series_uid=series_uid)
 
     def compare_study(self, study_uid: str) -> None:
         """Compare one study with its files on demand, while the full comparison is not done."""

@@ -80,7 +80,8 @@ def read_lines(compressed: bytes) -> Iterator[tuple[str, bytes]]:
         Refused: another member has sent something else.
     """
     decompressor = zlib.decompressobj()
-    line, size = bytearray(), 0
+    line: list[bytes] = []
+    size = 0
     try:
         while not decompressor.eof:
             piece = decompressor.decompress(compressed, LEAF_BYTES)
@@ -88,12 +89,12 @@ def read_lines(compressed: bytes) -> Iterator[tuple[str, bytes]]:
             size += len(piece)
             if not (piece or compressed or decompressor.eof) or size > MAX_SERIES_METADATA_BYTES:
                 raise Refused(Reason.MALFORMED, "The metadata is cut short, or too large.")
-            *ends, rest = piece.split(b"\n")
-            for end in ends:
-                sop_uid, _, document = bytes(line + end).partition(b"\t")
-                line.clear()
+            start = 0
+            while (end := piece.find(b"\n", start)) >= 0:  # `split` searches more slowly
+                sop_uid, _, document = b"".join((*line, piece[start:end])).partition(b"\t")
+                line, start = [], end + 1
                 yield sop_uid.decode("ascii"), document
-            line += rest
+            line.append(piece[start:])
     except (zlib.error, UnicodeDecodeError) as error:
         raise Refused(Reason.MALFORMED, "The metadata cannot be read.") from error
 

@@ -108,7 +108,8 @@ class MetadataFinder(Component):
         """The selected images that are here."""
         archive, study = self._context.archive, selection.study_uid
         some = partial(archive.entries_of, study, selection.instances)
-        read = some if selection.instances else partial(archive.study_entries, study)
+        (series,) = selection.series if len(selection.series) == 1 else ("",)
+        read = some if selection.instances else partial(archive.study_entries, study, series)
         return selection.of(await self._context.executor.read(read))
 
     async def _lacking(

@@ -34,7 +34,7 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
         pieces = _write(
             writer, found.documents(), f"{responses.root_address(request)}/studies/{study}"
         )
-        first = await trio.to_thread.run_sync(next, pieces)  # an error still has a status
+        piece, is_last = await trio.to_thread.run_sync(next, pieces)  # an error still has a status
         reasons = found.reasons
         if len(reasons) >= len(found.wanted):
             raise Unavailable(_left_out(reasons), "Try again, or retrieve the whole instance.")
@@ -43,11 +43,10 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
             warnings.append(_left_out(reasons))
         headers = {"Content-Type": writer.content_type} | responses.warning_header(*warnings)
         await reply.start(headers, 206 if reasons else 200)
-        piece: bytes | None = first
-        while piece:
+        while not is_last:
             await reply.write(piece)
-            piece = await trio.to_thread.run_sync(next, pieces, None)
-        await reply.end()
+            piece, is_last = await trio.to_thread.run_sync(next, pieces)
+        await reply.end(piece)
 
     return instance_lookup.StreamedResponse(answer)
 
@@ -58,18 +57,20 @@ def _left_out(reasons: Mapping[str, str]) -> str:
     return f"{len(reasons)} instances are left out: they cannot be read. {named}{rest}"
 
 
-def _write(writer: DataSetWriter, documents: Iterator[bytes], address: str) -> Iterator[bytes]:
-    """Write documents in large pieces, with the whole address of all bulk data."""
+def _write(
+    writer: DataSetWriter, documents: Iterator[bytes], address: str
+) -> Iterator[tuple[bytes, bool]]:
+    """Write documents with whole addresses of bulk data: large pieces, and which is the last."""
     whole = ADDRESS + address.encode() + b"/"
     lines: list[bytes] = []
     size = 0
     for document in documents:
-        complete = document.replace(ADDRESS, whole)
+        complete = whole.join(document.split(ADDRESS))  # `replace` searches twice
         is_large = len(complete) > LEAF_BYTES
         for piece in writer.pieces(complete) if is_large else (writer.write(complete),):
             lines.append(piece)
             size += len(piece)
             if size > LEAF_BYTES:
-                yield b"".join(lines)
+                yield b"".join(lines), False
                 lines, size = [], 0
-    yield b"".join((*lines, writer.end()))
+    yield b"".join((*lines, writer.end())), True
