@@ -179,9 +179,8 @@ class _Requests(TCPServer):
         state: ConnectionState,
         connection: HttpConnection,
     ) -> None:
-        super().__init__(
-            ASGIWrapper(partial(self._answer, app)), config, context, state, connection
-        )  # type: ignore[arg-type]
+        wrapped = ASGIWrapper(partial(self._answer, app))
+        super().__init__(wrapped, config, context, state, connection)  # type: ignore[arg-type]
         self._connection = connection
         self._body: ThreadBody | None = None
 

@@ -93,10 +93,12 @@ def _status(thread: ThreadConnection, sent: SentInstance) -> int | None:
         return None
     if fragment.command and fragment.last and fragment.context == sent.context.id:
         with suppress(MalformedMessage):
-            match messages.decode(fragment.data):
-                case messages.StoreResponse(
-                    has_data=False, responded_id=sent.request.message_id, status=status
-                ):
-                    return status
+            response = messages.decode(fragment.data)
+            if (
+                isinstance(response, messages.StoreResponse)
+                and response.responded_id == sent.request.message_id
+                and not response.has_data
+            ):
+                return response.status
     thread.put_back(fragment)
     return None
