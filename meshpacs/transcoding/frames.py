@@ -11,7 +11,7 @@ from array import array
 from collections.abc import Iterator, Sequence
 
 from meshpacs.common.errors import Reason, Refused
-from meshpacs.common.limits import MAX_CONVERTED_BYTES, MAX_HEADER_BYTES, MIB
+from meshpacs.common.limits import MAX_CONVERTED_BYTES, MAX_HEADER_BYTES
 from meshpacs.common.structs import Frozen, field
 from meshpacs.dataset import uids
 from meshpacs.dataset.attributes import first_text
@@ -29,9 +29,24 @@ MAX_FRAMES = 10_000_000
 
 MAX_TABLE_BYTES = 8 * MAX_FRAMES
 
-WHOLE_HEADER_BYTES = 8 * MIB
-DISPLAY_GROUPS = frozenset({0x0008, 0x0018, 0x0028, 0x2050, 0x5200, *range(0x6000, 0x6020, 2)})
-"""The groups that say how pixels are shown. Of a larger header only they are read for that."""
+DISPLAY_TAGS = (
+    *(0x0008_2144, 0x0018_0040, 0x0018_1063),  # frame rates
+    0x0008_9205,  # Pixel Presentation
+    *(0x0018_1164, 0x0018_2010),  # pixel spacings
+    *range(0x0028_0002, 0x0028_0126),  # the pixels' format, spacing and padding
+    *range(0x0028_1050, 0x0028_1225),  # window, rescaling and palettes
+    *(0x0028_3000, 0x0028_3010, 0x2050_0020),  # modality, VOI and presentation LUT
+    *(0x5200_9229, 0x5200_9230),  # functional groups
+    *(
+        overlay << 16 | element
+        for overlay in range(0x6000, 0x6020, 2)
+        for element in (0x10, 0x11, 0x15, 0x40, 0x50, 0x51, 0x100, 0x102, 0x3000)
+    ),
+)
+"""The attributes that say how pixels are shown. `rendering/` gets no others."""
+
+_DISPLAY: Wanted = {tag: {} for tag in DISPLAY_TAGS}
+"""The scanner's fast path stops at what is wanted as a sequence."""
 
 DESCRIPTION: Wanted = {
     0x00280002: "US",  # Samples per Pixel
@@ -257,18 +272,16 @@ class FrameIndex:
         return b"".join((*elements, *_encapsulated([frame])))
 
     def _header(self, read: Read) -> bytes:
-        """The elements before the pixels; of a large header only those of `DISPLAY_GROUPS`."""
-        if self._pixels.head <= WHOLE_HEADER_BYTES:
-            return read(0, self._pixels.head)
+        """The elements of `DISPLAY_TAGS`."""
         scanner = _DisplayScanner(FileWindow(read, self._size))
-        scanner.run({}, self._syntax)
+        scanner.run(_DISPLAY, self._syntax)
         if sum(length for _, length in scanner.pieces) > MAX_HEADER_BYTES:
             what = "The attributes of its pixels are too large to render them."
             raise Refused(Reason.TOO_LARGE, what, "Retrieve its frames.")
         return b"".join(read(*piece) for piece in scanner.pieces)
 
     def excerpt(self, read: Read, numbers: Sequence[int]) -> list[bytes]:
-        """A data set with the header, but with only these frames, in pieces.
+        """A data set with only these frames and what says how to show them, in pieces.
 
         It is in explicit little endian, unless the frames are compressed.
 
@@ -379,14 +392,14 @@ class _PixelScanner(Scanner):
 
 
 class _DisplayScanner(_PixelScanner):
-    """Also notes where the elements of `DISPLAY_GROUPS` are."""
+    """Also notes where the elements of `DISPLAY_TAGS` are."""
 
     pieces: list[Piece] = field(default_factory=list)
     _start: int | None = None
-    """Position of the last element, if it is in `DISPLAY_GROUPS`."""
+    """Position of the last element, if it is one of them and has no known length."""
 
     def _read_ordinary_elements(self, position) -> None:  # type: ignore[no-untyped-def]
-        if position is not self.stack[0]:  # the others must pass `_element`
+        if position is not self.stack[0] or self._start is None:  # else `_element` notes its end
             super()._read_ordinary_elements(position)
 
     def _element(self, position, *, top: bool) -> bool:  # type: ignore[no-untyped-def]
@@ -394,6 +407,12 @@ class _DisplayScanner(_PixelScanner):
             at = self.window.at
             if self._start is not None:
                 self.pieces.append((self._start, at - self._start))
-            (group,) = struct.unpack(f"{position.order}H", self.window.peek(2))
-            self._start = at if group in DISPLAY_GROUPS else None
+                self._start = None
+            tag, _, length = self._header(position)
+            if tag in _DISPLAY and length != UNDEFINED:
+                self._skip(position, length)
+                self.pieces.append((at, self.window.at - at))
+                return False
+            self._start = at if tag in _DISPLAY else None
+            self.window.at = at
         return super()._element(position, top=top)

@@ -36,6 +36,9 @@ HEAD = struct.Struct("<IQ")
 ANSWER = struct.Struct("<?Q")
 """Whether the job succeeded, and the length of the result or error message that follows."""
 
+ANSWER_BUFFER_BYTES = 256 * 1024
+"""A picture of a slice is written together with its `ANSWER`, and wakes the node once."""
+
 ALARM_DELAY_S = 10
 """Time between the node's timeout and the alarm, so that normally the node ends the process."""
 
@@ -101,7 +104,7 @@ def serve_jobs(
     `imports` are the modules that `run` would import late. A process `for_chunks` reads no data
     sets, and keeps the node's priority, because a link waits for it.
     """
-    jobs, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
+    jobs, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb", ANSWER_BUFFER_BYTES)
     null = os.open(os.devnull, os.O_WRONLY)
     for stream in (1, 2):
         os.dup2(null, stream)

@@ -86,18 +86,19 @@ class Transcoder:
         return self._decoders.renderable
 
     async def rendered(
-        self, rendering: Rendering, read: Callable[[], Sequence[bytes]]
+        self, rendering: Rendering, data: Sequence[bytes] | Callable[[], Sequence[bytes]]
     ) -> list[memoryview]:
         """Render frames. Returns a picture for each, or one GIF.
 
-        `read` is called in a thread and returns a data set with only these frames, in pieces.
+        `data` is a data set with only these frames, in pieces, or returns one in a thread.
 
         Raises:
             MeshError: they cannot be read or rendered.
         """
         # A conversion may wait for this: the data set of a deflated instance counts as one.
         async with self._renderings:
-            result = memoryview(await self._decoders.run(rendering, await self._in_thread(read)))
+            pieces = await self._in_thread(data) if callable(data) else data
+            result = memoryview(await self._decoders.run(rendering, pieces))
         pictures: list[memoryview] = []
         while len(result) > LENGTH.size:
             (size,) = LENGTH.unpack_from(result)
@@ -302,8 +303,10 @@ async def _request(
     """Send a job to a process and receive its answer, which may be anything."""
     assert process.stdin is not None
     assert process.stdout is not None
-    await process.stdin.send_all(job_header(job, sum(map(len, data))))
-    for piece in data:
+    size = sum(map(len, data))
+    pieces = job_header(job, size), *data
+    # Each write wakes the process, which costs more than copying a small image.
+    for piece in (b"".join(pieces),) if size < RECEIVE_BYTES else pieces:
         await process.stdin.send_all(piece)
     succeeded, size = ANSWER.unpack(await _receive(process.stdout, ANSWER.size))
     if size > (limits.MAX_DECODED_BYTES if succeeded else limits.MAX_DECODER_ERROR_BYTES):

@@ -1,13 +1,13 @@
 """Reads single frames of an instance in the archive, verified, as stored or decoded."""
 
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.instances import InstanceEntry
-from meshpacs.common.limits import MAX_CONVERTED_BYTES
+from meshpacs.common.limits import LEAF_BYTES, MAX_CONVERTED_BYTES
 from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.byte_stream import Read, memory_reader
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
@@ -19,7 +19,7 @@ from meshpacs.transcoding.worker_pool import Transcoder
 class InstanceFrames(Component):
     """The frames of one instance. Only one task may use it at a time.
 
-    Use `open_frames`. `_read` reads the data set and is called in threads.
+    Use `open_frames`. `_read` reads the data set, in threads unless that is in memory.
     """
 
     _entry: InstanceEntry
@@ -27,6 +27,10 @@ class InstanceFrames(Component):
     _read: Read
     _executor: ArchiveExecutor
     _transcoder: Transcoder
+    _first: Frame | None = None
+    """The first frame, if the data set is in memory."""
+    _excerpt: Sequence[bytes] = ()
+    """The data set for rendering the first frame, if it was made in advance."""
 
     def __post_init__(self) -> None:
         self.count = self._index.count
@@ -44,6 +48,8 @@ class InstanceFrames(Component):
             Refused: the pixels are malformed.
             Damaged, Unavailable: it can no longer be read.
         """
+        if number == 1 and self._first is not None:
+            return self._first
         return await self._executor.read(lambda: self._index.frame(self._read, number))
 
     async def stored(self, frame: Frame, start: int, end: int) -> bytes:
@@ -59,7 +65,8 @@ class InstanceFrames(Component):
             whole = b"".join(self._read(*piece) for piece in frame.pieces)
             return frame.convert(whole)[start:end]
 
-        return await self._executor.read(work)
+        is_at_hand = frame is self._first and frame.is_plain and len(frame.pieces) == 1
+        return work() if is_at_hand else await self._executor.read(work)
 
     async def decoded(self, frame: Frame) -> bytes:
         """The pixels of a frame without compression, in little endian, as its metadata says.
@@ -82,9 +89,10 @@ class InstanceFrames(Component):
         """
         index = self._index
         source = self._entry.transfer_syntax if index.is_compressed else EXPLICIT_LITTLE
+        ready = self._excerpt if rendering.frames == (1,) else ()
         return await self._transcoder.rendered(
             replace(rendering, source=source),
-            lambda: index.excerpt(self._read, rendering.frames),
+            ready or partial(index.excerpt, self._read, rendering.frames),
         )
 
 
@@ -100,9 +108,16 @@ def _cut(pieces: Sequence[Piece], start: int, end: int) -> Iterator[Piece]:
 
 @asynccontextmanager
 async def open_frames(
-    executor: ArchiveExecutor, transcoder: Transcoder, entry: InstanceEntry, read: Read
+    executor: ArchiveExecutor,
+    transcoder: Transcoder,
+    entry: InstanceEntry,
+    read: Read,
+    *,
+    to_render: bool,
 ) -> AsyncIterator[InstanceFrames]:
     """Open the instance that `read` reads; a deflated one is in memory until the context ends.
+
+    `to_render` saves a thread switch if it will be rendered.
 
     Raises:
         Damaged, Unavailable: it can no longer be read.
@@ -116,5 +131,18 @@ async def open_frames(
             index = await executor.read(lambda: FrameIndex(read, len(data), EXPLICIT_LITTLE))
             yield InstanceFrames(entry, index, read, executor, transcoder)
         return
-    index = await executor.read(lambda: FrameIndex(read, entry.size_bytes, syntax))
-    yield InstanceFrames(entry, index, read, executor, transcoder)
+
+    def work() -> InstanceFrames:
+        size = entry.size_bytes
+        if size > LEAF_BYTES:
+            return InstanceFrames(entry, FrameIndex(read, size, syntax), read, executor, transcoder)
+        # Most images have one chunk and one frame. This is then their only thread switch.
+        in_memory, first = memory_reader(read(0, size)), None
+        index = FrameIndex(in_memory, size, syntax)
+        excerpt: Sequence[bytes] = ()
+        with suppress(Refused):  # `find` and `rendered` report it
+            first = index.frame(in_memory, 1)
+            excerpt = index.excerpt(in_memory, (1,)) if to_render else ()
+        return InstanceFrames(entry, index, in_memory, executor, transcoder, first, excerpt)
+
+    yield await executor.read(work)

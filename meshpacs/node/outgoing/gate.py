@@ -328,8 +328,12 @@ class OpenStudy:
 
     # ------------------------------------------------------------ as stored
 
-    def frames(self, entry: InstanceEntry) -> AbstractAsyncContextManager[InstanceFrames]:
-        return open_frames(self._executor, self._transcoder, entry, self.reader(entry))
+    def frames(
+        self, entry: InstanceEntry, *, to_render: bool = False
+    ) -> AbstractAsyncContextManager[InstanceFrames]:
+        return open_frames(
+            self._executor, self._transcoder, entry, self.reader(entry), to_render=to_render
+        )
 
     def reader(self, entry: InstanceEntry) -> Read:
         """A function that reads any part of an instance: for pixels and other bulk data."""

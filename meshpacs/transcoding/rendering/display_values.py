@@ -34,9 +34,7 @@ def displayed_frame(image: Dataset, index: int, rendering: Rendering) -> Pixels:
         Refused: its kind of colour is not supported.
     """
     source, number = rendering.source, rendering.frames[index]
-    decoder, options = frame_decoder(source)
-    frame, properties = decoder.as_array(image, index=index, **options)
-    colours = str(properties["photometric_interpretation"])
+    frame, colours = _decoded(image, index, source)
     if frame.dtype.kind != "f":
         first_bit = _first_bit(image) if source in PLAIN_SYNTAXES else 0
         values = _stored_values(frame, first_bit, int(image.BitsStored))
@@ -57,6 +55,22 @@ def displayed_frame(image: Dataset, index: int, rendering: Rendering) -> Pixels:
     for overlay in _overlays(image, number, frame) if rendering.overlays else ():
         shown = np.where(overlay if shown.ndim == 2 else overlay[..., None], 255, shown)
     return np.ascontiguousarray(shown, np.uint8)
+
+
+def _decoded(image: Dataset, index: int, source: str) -> tuple[NDArray[Any], str]:
+    """The samples of a frame, and their Photometric Interpretation."""
+    colours = str(image.PhotometricInterpretation)
+    if (
+        source == EXPLICIT_LITTLE
+        and colours in ("MONOCHROME1", "MONOCHROME2")
+        and (image.BitsAllocated, image.SamplesPerPixel) == (16, 1)
+        and 0 < image.BitsStored <= 16
+    ):  # pydicom's checks would take longer than encoding such a slice
+        samples = np.frombuffer(image.PixelData, "<i2" if image.PixelRepresentation else "<u2")
+        return samples.reshape(-1, image.Rows, image.Columns)[index], colours
+    decoder, options = frame_decoder(source)
+    frame, properties = decoder.as_array(image, index=index, **options)
+    return frame, str(properties["photometric_interpretation"])
 
 
 def _palette_colours(image: Dataset, values: NDArray[Any]) -> Pixels:

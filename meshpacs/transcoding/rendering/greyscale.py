@@ -14,6 +14,9 @@ from meshpacs.transcoding.jobs import Window, WindowFunction
 
 Values = NDArray[Any]
 
+ROWS_TOGETHER = 64
+"""numpy widens indexes to 8 bytes. Those of so many rows still fit into the processor's cache."""
+
 
 def frame_macro(image: Dataset, number: int, macro: str) -> Dataset:
     """The attributes of one frame that a functional group macro has (PS3.3 C.7.6.16).
@@ -54,7 +57,11 @@ def greys(image: Dataset, number: int, stored: Values, window: Window | None) ->
     used = np.r_[np.iinfo(stored.dtype).min, int(stored.min()) : int(stored.max()) + 1]
     table = np.zeros(1 << 8 * unsigned.itemsize, np.uint8)
     table[used] = mapping.greys(used)  # negative indexes count from the end, as the view does
-    return np.take(table, stored.view(unsigned))
+    shown = np.empty(stored.shape, np.uint8)
+    for row in range(0, len(stored), ROWS_TOGETHER):
+        rows = slice(row, row + ROWS_TOGETHER)
+        table.take(stored[rows].view(unsigned), out=shown[rows], mode="wrap")
+    return shown
 
 
 class _Mapping:

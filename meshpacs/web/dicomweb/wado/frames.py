@@ -186,11 +186,10 @@ async def _send_parts(
     """Send each frame as a part."""
     content_type = frame_content_type(syntax, decoded=decoded)
     writer = MultipartWriter(content_type.partition(";")[0])
+    headers = {"Content-Type": writer.content_type}
     for number in numbers:
         value = await frame_value(frames, number, decoded=decoded)
         first = await value.read(0, min(value.size, LEAF_BYTES))  # an error still has a status
-        if not reply.started:
-            await reply.start({"Content-Type": writer.content_type})
         head = writer.part_head(
             {
                 "Content-Type": content_type,
@@ -198,6 +197,11 @@ async def _send_parts(
                 "Content-Location": f"{address}{number}",
             }
         )
+        if len(numbers) == 1 and len(first) == value.size:
+            await reply.whole(headers, b"".join((head, first, writer.end())))
+            return
+        if not reply.started:
+            await reply.start(headers)
         await reply.write(head + first)
         await value.send(reply, len(first), value.size)
     await reply.end(writer.end())

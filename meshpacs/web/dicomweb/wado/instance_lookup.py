@@ -29,6 +29,11 @@ class Reply:
         self._takes_threads = THREAD_BODY in scope.get("extensions", ())
         self.started = False
 
+    async def whole(self, headers: Mapping[str, str], body: bytes) -> None:
+        """Send a response of one piece. With its length, the server need not copy it."""
+        await self.start({**headers, "Content-Length": str(len(body))})
+        await self.end(body)
+
     async def start(self, headers: Mapping[str, str], status: int = 200) -> None:
         self.started = True
         encoded = [

@@ -199,7 +199,7 @@ class _Pictures:
         if refusal := self._refusal(entry):
             return refusal
         try:
-            async with source.study.frames(entry) as frames:
+            async with source.study.frames(entry, to_render=True) as frames:
                 try:
                     numbers = self._select(frames)
                 except LocalFault as fault:
@@ -249,7 +249,7 @@ class _Pictures:
                 await self._send_part(reply, writer, entry, "text/plain", what.encode())
                 continue
             try:
-                async with source.study.frames(entry) as frames:
+                async with source.study.frames(entry, to_render=True) as frames:
                     await self._send_parts(reply, writer, entry, frames, self._select(frames))
             except LocalFault as fault:
                 # The others are still useful, but the client must learn of this gap.
