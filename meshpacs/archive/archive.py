@@ -80,7 +80,7 @@ from meshpacs.common.ids import Digest, Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.dataset.character_sets import default_codec
-from meshpacs.query.query import Query
+from meshpacs.query.query import Query, Row
 from meshpacs.transcoding.patient_issuer import with_issuer
 
 INDEX_FILE = "index.sqlite"
@@ -416,6 +416,11 @@ class Archive:
         """Find the next matches after a position, in the order of their unique keys."""
         with self._search(query, withheld) as search:
             return search.page(after)
+
+    def list_rows(self, query: Query, withheld: Collection[str]) -> list[Row]:
+        """All rows of a query for one UID, however many; see `Search.listed`."""
+        with self._search(query, withheld) as search:
+            return search.listed()
 
     @contextmanager
     def _search(self, query: Query, withheld: Collection[str]) -> Iterator[Search]:

@@ -9,6 +9,7 @@ PS3.3.
 import re
 from collections.abc import Callable, Mapping
 from enum import StrEnum
+from functools import cache
 
 from meshpacs.common.structs import Frozen
 
@@ -316,6 +317,7 @@ _TO_LEVEL: Mapping[Level, tuple[Attribute, ...]] = {
 }
 
 
+@cache
 def tag_of(keyword: str) -> int:
     """The tag of an attribute that the index has."""
     found = attribute_by_keyword(keyword)

@@ -493,8 +493,14 @@ class FakeNodeService:
     def failed_to_decode(self, entry: InstanceEntry) -> bool:
         return False
 
-    async def prepare_viewing(self, study_uid: str) -> None:
+    async def list_instances(self, study_uid: str, returns: tuple[int, ...]) -> QueryResult:
+        return replace(self.found, report=None)
+
+    async def confirm_listed(self, study_uid: str, listed: QueryResult, budget_us: object) -> None:
         pass
+
+    async def prepare_viewing(self, study_uid: str) -> bool:
+        return False
 
     async def begin_viewing(self, study_uid: str, order: Sequence[str], first: object) -> None:
         pass

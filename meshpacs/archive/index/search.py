@@ -274,6 +274,15 @@ class Search:
             rows.append(self._row(position[1], study, candidate))
         return Page(tuple(rows), None)
 
+    def listed(self) -> list[Row]:
+        """All rows of a query whose only key is a UID, which SQL matches. They have no states."""
+        tags = sorted(self._tags)
+        return [
+            Row({tag: record[tag] for tag in tags if tag in record}, (), self._origin)
+            for _, study, record in self._candidates()
+            if not self._hides(study)
+        ]
+
     def _studies_of(self, patient: object) -> list[str]:
         """A patient's studies, as far as any study may be left out."""
         if not self._withheld and self._reader is None:

@@ -17,6 +17,7 @@ from meshpacs.node.outgoing.gate import Gate, OpenStudy, recipient
 from meshpacs.node.outgoing.instance_stream import HeldInstances, RetrievedInstances
 from meshpacs.node.outgoing.metadata import MetadataFinder, StudyMetadata
 from meshpacs.node.search.finder import Finder
+from meshpacs.query.merge import QueryResult
 
 VIEWED_SERIES = 256
 """Series of other clinics that are remembered as being viewed."""
@@ -31,6 +32,7 @@ class Retrievals:
     def __init__(self, finder: Finder, gate: Gate, fetcher: FetchManager) -> None:
         """Studies are opened at the gate for `recipient()`."""
         self._context = finder.context
+        self._finder = finder
         self._gate = gate
         self._fetcher = fetcher
         self._metadata = MetadataFinder(finder.context, finder.ask_everyone, fetcher)
@@ -125,11 +127,17 @@ class Retrievals:
                 if viewing and fetch.stored:  # its metadata is requested next
                     fetch.runs_to_end = True
 
-    async def prepare_viewing(self, study_uid: str) -> None:
-        """Connect to the holders of a study that is not here, while its page is still loading."""
+    async def list_instances(self, study_uid: str, returns: tuple[int, ...]) -> QueryResult:
+        """The instances here that this clinic's users may open, with the attributes `returns`."""
+        await self._gate.wait_hidden(study_uid)
+        return await self._finder.list_here(study_uid, returns)
+
+    async def prepare_viewing(self, study_uid: str) -> bool:
+        """Connect to the holders of a study while its page is loading. False if it is here."""
         executor = self._context.executor
-        if await executor.read(executor.archive.absent_studies, (study_uid,)):
+        if absent := await executor.read(executor.archive.absent_studies, (study_uid,)):
             self._fetcher.prepare(study_uid)
+        return bool(absent)
 
     async def begin_viewing(
         self, study_uid: str, order: Sequence[str], first: tuple[str, str] | None

@@ -13,7 +13,7 @@ from meshpacs.mesh.fetching.fetch_services import Located
 from meshpacs.mesh.pending_query import AskHolders, PendingQuery, merge_answers, no_holdings
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.search.match_pages import MatchPages
-from meshpacs.query.merge import Progress, QueryResult
+from meshpacs.query.merge import Match, Progress, QueryResult
 from meshpacs.query.naming import named_in
 from meshpacs.query.query import (
     CompletenessReport,
@@ -106,6 +106,31 @@ class Finder:
             unreadable = await self.unreadable(query)
             unnamed = replace(query, named=None)
             yield MatchPages(self.context, unnamed, pending, holdings, stack, unreadable)
+
+    async def list_here(self, study_uid: str, returns: tuple[int, ...]) -> QueryResult:
+        """A study's instances in this archive, unsorted: nothing has to be matched or merged."""
+        context, holders = self.context, (self.context.node,)
+        query = replace(_by_uid(study_uid), level=Level.IMAGE, returns=returns)
+        unreadable = self._naming.unreadable()
+        rows = await context.executor.read(context.archive.list_rows, query, unreadable)
+        matches = tuple(Match(row.record, holders, origin=row.origin) for row in rows)
+        return QueryResult(matches, None, truncated=False, unresolved=0)
+
+    async def confirm_listed(
+        self, study_uid: str, listed: QueryResult, budget_us: Micros | None
+    ) -> QueryResult | None:
+        """Ask the mesh at study level, and add its report to the result of `list_here`.
+
+        None if a holder has other instances or values, or if this archive has changed since.
+        """
+        returns = tuple(listed.matches[0].record)
+        pending = await self._pending_query(replace(_by_uid(study_uid), returns=returns))
+        async with self._sent(pending, None, budget_us):
+            rows, report = await pending.answers()
+        own = [(row.studies, row.record) for row in rows.get(self.context.node, ())]
+        counts = {state.count for states, _ in own for state in states}
+        agree = all((row.studies, row.record) in own for some in rows.values() for row in some)
+        return replace(listed, report=report) if agree and counts == {len(listed.matches)} else None
 
     async def unreadable(self, query: Query) -> Collection[str]:
         """Grant the patients whom a query names; return what a local search leaves out."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import trio
@@ -11,11 +12,11 @@ from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp
 
 from meshpacs.common.errors import LocalFault, MeshError
-from meshpacs.common.ids import SECOND, Micros, NodeId, short
+from meshpacs.common.ids import SECOND, Micros, short
 from meshpacs.common.logger import log
 from meshpacs.common.structs import replace
 from meshpacs.dataset import attributes
-from meshpacs.dataset.attributes import Level, Record, first_text, tag_of
+from meshpacs.dataset.attributes import Level, first_text, tag_of
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
@@ -23,14 +24,15 @@ from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.research.datasets.studies import CollectionStudies
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import is_uid
-from meshpacs.query.merge import Match, QueryResult
+from meshpacs.query.merge import Match, QueryResult, reading_order
 from meshpacs.query.query import Query, Status
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.annotations import MOST_STATES, STATE_CLASSES, read_states
+from meshpacs.web.page.early_listing import EarlyListings
 from meshpacs.web.page.stacks import Kind, Stack, arrange, instance_number, main_stack, text
 from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, get, texts_of
+from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, get, post, texts_of
 
 RETURNED = tuple(
     sorted(
@@ -44,6 +46,10 @@ RETURNED = tuple(
         )
     )
 )  # fmt: skip
+
+OF_PATIENT = tuple(
+    each.tag for each in attributes.attributes_to(Level.PATIENT) if each.tag in RETURNED
+)
 
 FIRST_ANSWERS_US: Micros = SECOND // 2
 """Images are shown once the clinics that answer in this time have done so."""
@@ -59,6 +65,7 @@ class Images(Views):
         """`writer` writes the view; the images in it are drawn by `static/images/`."""
         super().__init__(writer)
         self._served: NodeService | CollectionStudies = writer.node
+        self._early = EarlyListings()
 
     @get("/images/{study}/copies")
     async def copies(self, request: Request) -> Response:
@@ -72,7 +79,21 @@ class Images(Views):
         studies = [check_uid(uid) for uid in (request.path_params["study"], *priors_of(request))]
         for uid in studies:
             await self._prepare(uid)
+            self._early.note_opened(uid)
         return self._writer.page(request, "images.html", studies=studies)
+
+    @post("/images/{study}/prepare")
+    async def prepare(self, request: Request) -> Response:
+        """The user has pressed the mouse button on a link to the study."""
+        study, texts = check_uid(request.path_params["study"]), texts_of(request)
+
+        async def begin_viewing(result: QueryResult) -> None:
+            await self._begin_viewing(study, self.describe(texts, result))
+
+        if await self._node.retrievals.prepare_viewing(study):
+            find = partial(self.find, study, {"budget_us": FIRST_ANSWERS_US})
+            await self._early.run(study, find, begin_viewing)
+        return Response(status_code=204, headers=HEADERS)
 
     async def _prepare(self, study: str) -> None:
         with suppress(MeshError):  # the request for its contents reports the error
@@ -104,21 +125,33 @@ class Images(Views):
 
         async def work(send: SendEvents) -> None:
             sent: Json = {}
-            result = QueryResult((), None, truncated=False, unresolved=0)
+            result = listed = await self._node.retrievals.list_instances(study, RETURNED)
 
             async def send_annotations(*, here: bool = False) -> None:
                 marks = await self.annotations(texts, study, result, here=here)
                 if marks["states"] or not marks["complete"]:
                     await send({"event": "marks", **marks})
 
-            # This archive answers at once, most clinics soon, and one that is off never.
-            for options in ({"local_only": True}, {"budget_us": FIRST_ANSWERS_US}, {}):
-                result = await self.find(study, options)
+            async def send_contents() -> None:
+                nonlocal sent
                 if result.matches and (found := self.describe(texts, result)) != sent:
                     await self._begin_viewing(study, found)
                     await send({"event": "contents", **found})
                     sent = found
                     await send_annotations(here=True)
+
+            # This archive answers at once, most clinics soon, and one that is off never.
+            await send_contents()
+            early = await self._early.take(study)
+            for budget_us in (FIRST_ANSWERS_US, None):
+                is_own = listed.matches and result.matches is listed.matches
+                confirm = self._node.finder.confirm_listed
+                if is_own and (confirmed := await confirm(study, listed, budget_us)):
+                    result = confirmed
+                else:
+                    result = early or await self.find(study, {"budget_us": budget_us})
+                    await send_contents()
+                early = None
                 if result.report is not None and result.complete:
                     break
             members = () if result.report is None else result.report.members
@@ -164,29 +197,35 @@ class Images(Views):
         """All series, and the patients that they show: normally one."""
         names = self._node.names()
         people: list[Json] = []
+        places: dict[tuple[object, ...], int] = {}
+
+        def place_of_patient(match: Match) -> int:
+            key = match.origin, *map(match.record.get, OF_PATIENT)
+            if key not in places:
+                if (person := self._person(texts, match)) not in people:
+                    people.append(person)
+                places[key] = people.index(person)
+            return places[key]
+
         series = []
         by_uid = {_uid(match): match for match in result.matches}
         # The annotations of presentation states are on the images; alone, the states are listed.
         shown = [match for match in result.matches if not _is_state(match)] or result.matches
         stacks = arrange(match.record for match in shown)
         for stack in stacks:
-            entries = []
-            for entry in stack.entries:
-                match = by_uid[first_text(entry.record, attributes.SOP_INSTANCE_UID)]
-                person = self._person(texts, match)
-                if person not in people:
-                    people.append(person)
-                entries.append(
-                    {
-                        "uid": first_text(entry.record, attributes.SOP_INSTANCE_UID),
-                        "number": instance_number(entry.record),
-                        "frames": entry.frames,
-                        "position": entry.position,
-                        "person": people.index(person),
-                    }
-                )
-            holders = {node for e in stack.entries for node in _holders(by_uid, e.record)}
-            here = all(self._node.node in _holders(by_uid, e.record) for e in stack.entries)
+            uids = [first_text(each.record, attributes.SOP_INSTANCE_UID) for each in stack.entries]
+            entries = [
+                {
+                    "uid": uid,
+                    "number": instance_number(entry.record),
+                    "frames": entry.frames,
+                    "position": entry.position,
+                    "person": place_of_patient(by_uid[uid]),
+                }
+                for uid, entry in zip(uids, stack.entries, strict=True)
+            ]
+            holders = {by_uid[uid].holders for uid in uids}
+            others = {node for some in holders for node in some} - {self._node.node}
             series.append(
                 {
                     "uid": stack.uid,
@@ -196,16 +235,12 @@ class Images(Views):
                     "modality": text(stack.entries[0].record, "Modality"),
                     "frame_of_reference": text(stack.entries[0].record, "FrameOfReferenceUID"),
                     "normal": stack.normal,
-                    "here": here,
-                    "clinics": [
-                        names.get(node) or short(node)
-                        for node in sorted(holders)
-                        if node != self._node.node
-                    ],
+                    "here": all(self._node.node in some for some in holders),
+                    "clinics": [names.get(node) or short(node) for node in sorted(others)],
                     "instances": entries,
                 }
             )
-        record, main = result.matches[0].record, main_stack(stacks)
+        record, main = stacks[0].entries[0].record, main_stack(stacks)
         return {
             "title": text(record, "StudyDescription"),
             "day": texts.day_time(text(record, "StudyDate"), text(record, "StudyTime")),
@@ -230,6 +265,7 @@ class Images(Views):
         ]
         if not states:
             return {"states": [], "complete": True}
+        states.sort(key=reading_order)
         people = {_uid(match): self._node.patients.person(match) for match in states[:MOST_STATES]}
         images = {_uid(match): match for match in result.matches}
 
@@ -304,10 +340,6 @@ def _first_image(stack: Stack) -> tuple[str, str] | None:
         return None
     middle = stack.entries[(len(stack.entries) - 1) // 2]
     return stack.uid, first_text(middle.record, attributes.SOP_INSTANCE_UID)
-
-
-def _holders(by_uid: Mapping[str, Match], record: Record) -> tuple[NodeId, ...]:
-    return by_uid[first_text(record, attributes.SOP_INSTANCE_UID)].holders
 
 
 def _title(stack: Stack) -> str:

@@ -137,9 +137,8 @@ def _reading_order(stack: Stack) -> tuple[object, ...]:
 def _stack(uid: str, kind: Kind, records: Sequence[Record]) -> Stack:
     ordered = sorted(records, key=_by_number)
     frames = [max(int(_number(text(each, "NumberOfFrames"))), 1) for each in ordered]
-    normals = [_normal(each) for each in ordered]
-    normal = normals[0]
-    if kind is Kind.IMAGE and normal and all(_is_parallel(normal, each) for each in normals):
+    normal, *others = dict.fromkeys(map(_normal, ordered))
+    if kind is Kind.IMAGE and all(_is_parallel(normal, each) for each in (normal, *others)):
         places = [_place(each, normal) for each in ordered]
         slices = sorted(zip(places, range(len(ordered)), strict=True))
         # Images of several times or echoes at one place stay in the order of their numbers.
@@ -182,8 +181,9 @@ def _position(record: Record) -> tuple[float, ...]:
 
 
 def _numbers(record: Record, keyword: str) -> tuple[float, ...]:
+    texts = record.get(tag_of(keyword), ())
     try:
-        found = tuple(map(float, _values(record, keyword)))
+        found = tuple(map(float, map(str, texts)))
     except ValueError:
         return ()
     return found if all(map(isfinite, found)) else ()
@@ -191,7 +191,7 @@ def _numbers(record: Record, keyword: str) -> tuple[float, ...]:
 
 def _number(value: str) -> float:
     try:
-        number = float(value)
+        number = float(value or 0)
     except ValueError:
         return 0.0
     return number if isfinite(number) else 0.0

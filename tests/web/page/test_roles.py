@@ -25,7 +25,7 @@ ROUTES = {
         GET /studies  POST /studies  GET /studies/found  POST /studies/page
         POST /studies/filters  POST /studies/emergency  GET /display/{name}
         GET /images/{study}  GET /images/{study}/contents  GET /images/{study}/copies
-        GET /images/{study}/count  GET /images/{study}/reports
+        POST /images/{study}/prepare  GET /images/{study}/count  GET /images/{study}/reports
         GET /images/{study}/others  GET /attribute-names  GET /viewer  GET /viewer/{path:path}
         GET /cases  GET /cases/{name}/{study}
         GET /timeline/{study}  GET /patients/{study}  GET /scheduled

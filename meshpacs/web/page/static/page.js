@@ -34,6 +34,12 @@ for (const part of document.querySelectorAll("[data-refresh]")) {
   setInterval(() => refresh(part).catch(ignoreLostConnection), REFRESH_MS);
 }
 
+// The node connects to the clinics that have a study while the button is still down.
+addEventListener("mousedown", ({ target, button }) => {
+  const link = button === 0 && target.closest?.("a[data-prepares]");
+  if (link) fetch(`${link.pathname}/prepare`, { method: "POST", keepalive: true }).catch(ignoreLostConnection);
+});
+
 // An open menu closes with Escape and with a click beside it.
 addEventListener("click", ({ target }) => {
   for (const menu of document.querySelectorAll("header details[open], .menu-button[open]")) {

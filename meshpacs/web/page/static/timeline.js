@@ -1,7 +1,9 @@
 // The patient's timeline above an opened study. It opens priors in the viewer's panes.
 
-import { follow, viewer } from "./images/main.js";
+import { firstPicture, follow, viewer } from "./images/main.js";
 import { offer } from "./images/placing.js";
+
+const YIELD_MS = 1000;
 
 const timeline = document.querySelector(".timeline");
 const priors = () => viewer.studies.slice(1);
@@ -68,4 +70,6 @@ function change(card, work) {
   load(card.dataset.uid);
 }
 
+// The search yields to the first image, unless it must say whether priors are of this patient.
+if (!priors().length) await Promise.race([firstPicture, new Promise((resolve) => setTimeout(resolve, YIELD_MS))]);
 load();

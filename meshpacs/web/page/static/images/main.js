@@ -9,7 +9,7 @@ const view = document.querySelector(".images");
 export const viewer = new Viewer(view, source);
 const { texts } = viewer;
 
-const firstPicture = new Promise((resolve) => (viewer.onFirstPicture = resolve));
+export const firstPicture = new Promise((resolve) => (viewer.onFirstPicture = resolve));
 
 const JSON_TYPE = "application/json";
 const BACKGROUND = { "X-Background": "1" }; // it does not prolong the session

@@ -122,8 +122,9 @@ export class DicomWebSource {
   /** Begin to load an image of one frame. Its metadata is at hand if the node has the image. */
   anticipate(instance, isHere) {
     if (this.#hasBegun) return;
-    this.#anticipated.set(instance.uid, this.frame(instance, 1).catch(() => null));
-    if (isHere) this.metadata(instance).catch(() => {});
+    const frame = this.frame(instance, 1).catch(() => null);
+    this.#anticipated.set(instance.uid, frame);
+    Promise.resolve(isHere || frame).then((hasImage) => hasImage && this.metadata(instance)).catch(() => {});
   }
 
   /** One frame as it is stored: {data, syntax}. The first is 1. */
