@@ -1,5 +1,6 @@
 """Keys, tokens and invites that have passed through an editor, a mail or a word processor."""
 
+import re
 import unicodedata
 
 QUOTES = "\"'`“”„‘’‚«»"
@@ -15,5 +16,7 @@ def plain_key(text: str) -> str:
 
     Not for passwords, in which each character counts.
     """
+    if re.fullmatch(r"[\w-]*", text, re.ASCII):  # as a program sends it with each request
+        return text
     letters = "".join(visible(text).split()).strip(QUOTES)
     return "".join("-" if e == "−" or unicodedata.category(e) == "Pd" else e for e in letters)

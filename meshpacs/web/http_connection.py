@@ -24,6 +24,9 @@ SEND_BYTES = 256 * 1024
 
 RECEIVE_BYTES = 64 * 1024
 
+WRITES_PER_TURN = 8
+"""Writes after which other tasks run, even if the client takes everything at once."""
+
 TURN_S = 0.1
 """Seconds until a thread is given back, so that any number of responses share a few threads."""
 
@@ -55,6 +58,7 @@ class HttpConnection(anyio.abc.ByteStream):
         sock.settimeout(0)
         self._socket = sock
         self._send_s = send_s
+        self._writes = 0
         self._tls: ssl.SSLObject | None = None
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._lock = Lock()
@@ -126,8 +130,10 @@ class HttpConnection(anyio.abc.ByteStream):
 
     async def send(self, item: bytes) -> None:
         for start in range(0, len(item), SEND_BYTES):
+            self._writes += 1
+            if self._writes % WRITES_PER_TURN == 0:
+                await trio.lowlevel.cancel_shielded_checkpoint()
             await self._write(self._encrypt(memoryview(item)[start : start + SEND_BYTES]))
-            await trio.lowlevel.cancel_shielded_checkpoint()
 
     async def send_body(self, body: ThreadBody) -> None:
         """Let threads send a body. Raises what its blocks raise, and closes the connection then."""

@@ -19,7 +19,7 @@ import anyio
 import trio
 from anycorn import Config
 from anycorn.app_wrappers import ASGIWrapper
-from anycorn.events import Closed, Event, SendFile
+from anycorn.events import Closed, Event, RawData, SendFile, Updated
 from anycorn.tcp_server import TCPServer
 from anycorn.typing import ConnectionState
 from anycorn.worker_context import WorkerContext
@@ -183,6 +183,23 @@ class _Requests(TCPServer):
         super().__init__(wrapped, config, context, state, connection)  # type: ignore[arg-type]
         self._connection = connection
         self._body: ThreadBody | None = None
+        self.send_lock = anyio.Lock(fast_acquire=True)
+        self._idle_until_s = trio.current_time() + config.keep_alive_timeout
+        """Infinite during a request."""
+
+    async def _idle_timeout(self) -> None:
+        """Close an idle connection. anycorn would start a task for that after each request."""
+        stopping, most_s = self.context.terminated, self.config.keep_alive_timeout
+        while not stopping.is_set() and (left_s := self._idle_until_s - trio.current_time()) > 0:
+            with trio.move_on_after(min(left_s, most_s)):
+                await stopping.wait()
+        if self._idle_until_s < math.inf:  # else it is closed after its response
+            with trio.move_on_after(FINISH_S, shield=True):
+                await self._initiate_server_close()
+
+    async def _read_data(self) -> None:
+        await super()._read_data()
+        await self.idle_task.stop()
 
     async def _answer(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
         extensions = scope.setdefault("extensions", {})
@@ -204,6 +221,12 @@ class _Requests(TCPServer):
             self._body = None
 
     async def protocol_send(self, event: Event) -> None:
+        if isinstance(event, Updated):
+            idle_s = self.config.keep_alive_timeout if event.idle else math.inf
+            self._idle_until_s = trio.current_time() + idle_s
+            return
+        if isinstance(event, RawData) and not event.data:
+            return
         if not isinstance(event, SendFile):
             await super().protocol_send(event)
             return

@@ -26,6 +26,7 @@ from benchmarks.measurement import (
     wait_idle,
 )
 from meshpacs.node.core.home import Home
+from meshpacs.node.outgoing import metadata_preparation
 from meshpacs.web.users import UserRole, add_user
 from testbed.images import Study
 from testbed.line import ADDRESSES, slow_line
@@ -129,10 +130,14 @@ def bench(context: BenchmarkContext) -> list[Figure]:
         context.say("starting and filling the clinics")
         with ThreadPoolExecutor() as pool:
             list(pool.map(partial(_start, folder), meshes))
+        prepared_s = perf_counter() + metadata_preparation.QUIET_S + 2 * metadata_preparation.LOOK_S
         playwright = stack.enter_context(_playwright())
         users = [(south, _sign_in(playwright, south)) for _, south in meshes]
-        for south, page in users:
+        for _, page in users:
             _click(page, WARM_UP.uid)  # the browser keeps the page's scripts
+        if not context.quick:  # wait for the metadata that nodes write after an import
+            sleep(max(0, prepared_s - perf_counter()))
+        for south, _ in users:
             wait_idle(south.pid)
         for name, study, series, count, goal in wanted:
             context.say(name)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
@@ -16,6 +17,7 @@ from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.dicom import x509_certificates as certificates
 from meshpacs.web.admin_api import admin_app
+from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.server import serve_http
 from tests.node.fake_node_service import FakeNodeService
 from tests.web.asgi_client import TOKEN, no_such_host
@@ -77,6 +79,29 @@ async def test_the_work_stops_when_the_client_disconnects() -> None:
         await stream.aclose()
         with trio.fail_after(30):
             await mesh.left.wait()
+        stop.set()
+
+
+async def test_a_connection_is_closed_when_idle_but_not_during_a_slow_request(mock_clock) -> None:
+    async def slow(scope: Scope, receive: Receive, send: Send) -> None:
+        scope["state"][ON_TOKEN]()
+        await pass_time(60)
+        await Response(status_code=204)(scope, receive, send)
+
+    async def pass_time(seconds: float) -> None:
+        await trio.testing.wait_all_tasks_blocked()
+        mock_clock.jump(seconds)
+        await trio.testing.wait_all_tasks_blocked()
+
+    stop = trio.Event()
+    async with trio.open_nursery() as nursery:
+        bound = await nursery.start(serve_http, slow, "127.0.0.1:0", stop)
+        async with await trio.open_tcp_stream(*parse_address(bound)) as stream:
+            for idle_s in (4, 4, 6):
+                await stream.send_all(b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+                assert (await stream.receive_some()).startswith(b"HTTP/1.1 204")
+                await pass_time(idle_s)
+            assert await stream.receive_some() == b""
         stop.set()
 
 
