@@ -79,6 +79,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import Digest, Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.character_sets import default_codec
 from meshpacs.query.query import Query, Row
 from meshpacs.transcoding.patient_issuer import with_issuer
@@ -417,10 +418,12 @@ class Archive:
         with self._search(query, withheld) as search:
             return search.page(after)
 
-    def list_rows(self, query: Query, withheld: Collection[str]) -> list[Row]:
-        """All rows of a query for one UID, however many; see `Search.listed`."""
-        with self._search(query, withheld) as search:
-            return search.listed()
+    def instance_rows(
+        self, study_uid: str, returns: tuple[int, ...], withheld: Collection[str]
+    ) -> list[Row]:
+        """The rows of a study's instances, however many; none if it is `withheld`."""
+        with self._search(Query(Level.IMAGE, (), returns), withheld) as search:
+            return list(search.listed(study_uid))
 
     @contextmanager
     def _search(self, query: Query, withheld: Collection[str]) -> Iterator[Search]:

@@ -274,14 +274,18 @@ class Search:
             rows.append(self._row(position[1], study, candidate))
         return Page(tuple(rows), None)
 
-    def listed(self) -> list[Row]:
-        """All rows of a query whose only key is a UID, which SQL matches. They have no states."""
-        tags = sorted(self._tags)
-        return [
-            Row({tag: record[tag] for tag in tags if tag in record}, (), self._origin)
-            for _, study, record in self._candidates()
-            if not self._hides(study)
-        ]
+    def listed(self, study_uid: str) -> Iterator[Row]:
+        """The rows of all instances of a study, without matching them, and without states."""
+        if self._is_left_out(study_uid):
+            return
+        all_series = f"SELECT {COLUMNS[Level.SERIES]} {FROM[Level.SERIES]} WHERE t.study_uid = ?"
+        instances, tags = "SELECT record FROM instances WHERE series = ?", self._tags
+        for series in self._con.execute(all_series, (study_uid,)).fetchall():
+            above = self._study(series) | self._series(series)
+            shared = {tag: value for tag, value in above.items() if tag in tags}
+            for (packed,) in self._con.execute(instances, (series[9],)).fetchall():
+                own = {tag: value for tag, value in unpack(packed).items() if tag in tags}
+                yield Row(shared | own, (), self._origin)
 
     def _studies_of(self, patient: object) -> list[str]:
         """A patient's studies, as far as any study may be left out."""

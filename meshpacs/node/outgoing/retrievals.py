@@ -1,6 +1,6 @@
 """`Retrievals`: fetches, retrieves and exports studies of the whole mesh."""
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial
@@ -39,6 +39,8 @@ class Retrievals:
         self._viewed: OrderedDict[Selection, Selection] = OrderedDict()
         """The first instance that a viewer has requested of each series of another clinic."""
         self._orders: OrderedDict[str, Sequence[str]] = OrderedDict()
+        self._first_images: deque[Selection] = deque(maxlen=ORDERED_STUDIES)
+        """Images that a page shows first, until it requests their metadata."""
 
     @asynccontextmanager
     async def fetch(self, study_uid: str, *, to: Path | None = None) -> AsyncIterator[FetchHandle]:
@@ -154,8 +156,12 @@ class Retrievals:
         self._orders.move_to_end(study_uid)
         if len(self._orders) > ORDERED_STUDIES:
             self._orders.popitem(last=False)
-        if first is not None and self._fetcher.is_prepared(study_uid):
-            series, instances = (frozenset({uid}) for uid in first)
+        if first is None:
+            return
+        series, instances = (frozenset({uid}) for uid in first)
+        if (image := Selection(study_uid, series, instances)) not in self._first_images:
+            self._first_images.append(image)
+        if self._fetcher.is_prepared(study_uid):
             async with self.retrieve(study_uid, series=series, instances=instances, viewing=True):
                 pass
 
@@ -189,6 +195,12 @@ class Retrievals:
             NoHolderFound: no member that answered holds any.
             MeshError: the index cannot be read, or the mesh cannot be asked.
         """
+        if (image := Selection(study_uid, series, instances)) in self._first_images:
+            # It is on its way, and comes sooner than the metadata of its whole series.
+            self._first_images.remove(image)
+            retrieval = self.retrieve(study_uid, series=series, instances=instances, viewing=True)
+            async with retrieval as source:
+                await anext(source, None)
         await self._gate.wait_hidden(study_uid)
         await self._gate.check_reader(recipient(), study_uid)
         open_study = partial(self._open, study_uid)

@@ -110,20 +110,22 @@ class Finder:
     async def list_here(self, study_uid: str, returns: tuple[int, ...]) -> QueryResult:
         """A study's instances in this archive, unsorted: nothing has to be matched or merged."""
         context, holders = self.context, (self.context.node,)
-        query = replace(_by_uid(study_uid), level=Level.IMAGE, returns=returns)
-        unreadable = self._naming.unreadable()
-        rows = await context.executor.read(context.archive.list_rows, query, unreadable)
+        read = context.archive.instance_rows
+        rows = await context.executor.read(read, study_uid, returns, self._naming.unreadable())
         matches = tuple(Match(row.record, holders, origin=row.origin) for row in rows)
         return QueryResult(matches, None, truncated=False, unresolved=0)
 
     async def confirm_listed(
-        self, study_uid: str, listed: QueryResult, budget_us: Micros | None
+        self,
+        study_uid: str,
+        returns: tuple[int, ...],
+        listed: QueryResult,
+        budget_us: Micros | None,
     ) -> QueryResult | None:
         """Ask the mesh at study level, and add its report to the result of `list_here`.
 
         None if a holder has other instances or values, or if this archive has changed since.
         """
-        returns = tuple(listed.matches[0].record)
         pending = await self._pending_query(replace(_by_uid(study_uid), returns=returns))
         async with self._sent(pending, None, budget_us):
             rows, report = await pending.answers()

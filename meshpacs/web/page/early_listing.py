@@ -1,7 +1,7 @@
-"""Lists a study of another clinic between the press of the mouse button and the loaded page.
+"""Lists a study between the press of the mouse button and the loaded page.
 
-That time is enough for several round trips. A press may not become a click, so no image is
-requested before the page is.
+That time is enough for a long list, or several round trips. A press may not become a click, so no
+image is requested before the page is.
 """
 
 from collections.abc import Awaitable, Callable

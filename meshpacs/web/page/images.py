@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import trio
@@ -87,12 +86,16 @@ class Images(Views):
         """The user has pressed the mouse button on a link to the study."""
         study, texts = check_uid(request.path_params["study"]), texts_of(request)
 
-        async def begin_viewing(result: QueryResult) -> None:
-            await self._begin_viewing(study, self.describe(texts, result))
+        async def find() -> QueryResult:
+            if await self._node.retrievals.prepare_viewing(study):
+                return await self.find(study, {"budget_us": FIRST_ANSWERS_US})
+            return await self._node.retrievals.list_instances(study, RETURNED)
 
-        if await self._node.retrievals.prepare_viewing(study):
-            find = partial(self.find, study, {"budget_us": FIRST_ANSWERS_US})
-            await self._early.run(study, find, begin_viewing)
+        async def begin_viewing(result: QueryResult) -> None:
+            if result.report is not None:  # it is elsewhere
+                await self._begin_viewing(study, self.describe(texts, result))
+
+        await self._early.run(study, find, begin_viewing)
         return Response(status_code=204, headers=HEADERS)
 
     async def _prepare(self, study: str) -> None:
@@ -125,7 +128,8 @@ class Images(Views):
 
         async def work(send: SendEvents) -> None:
             sent: Json = {}
-            result = listed = await self._node.retrievals.list_instances(study, RETURNED)
+            early = await self._early.take(study)
+            result = early or await self._node.retrievals.list_instances(study, RETURNED)
 
             async def send_annotations(*, here: bool = False) -> None:
                 marks = await self.annotations(texts, study, result, here=here)
@@ -142,18 +146,16 @@ class Images(Views):
 
             # This archive answers at once, most clinics soon, and one that is off never.
             await send_contents()
-            early = await self._early.take(study)
+            is_own = bool(result.matches) and result.report is None
+            confirm = self._node.finder.confirm_listed
             for budget_us in (FIRST_ANSWERS_US, None):
-                is_own = listed.matches and result.matches is listed.matches
-                confirm = self._node.finder.confirm_listed
-                if is_own and (confirmed := await confirm(study, listed, budget_us)):
-                    result = confirmed
-                else:
-                    result = early or await self.find(study, {"budget_us": budget_us})
-                    await send_contents()
-                early = None
                 if result.report is not None and result.complete:
                     break
+                if is_own and (confirmed := await confirm(study, RETURNED, result, budget_us)):
+                    result = confirmed
+                else:
+                    result, is_own = await self.find(study, {"budget_us": budget_us}), False
+                    await send_contents()
             members = () if result.report is None else result.report.members
             lost = {"lost": True} if any(member.lost for member in members) else {}
             limited = {"limited": True} if result.withholding else {}

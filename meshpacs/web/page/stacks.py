@@ -137,8 +137,13 @@ def _reading_order(stack: Stack) -> tuple[object, ...]:
 def _stack(uid: str, kind: Kind, records: Sequence[Record]) -> Stack:
     ordered = sorted(records, key=_by_number)
     frames = [max(int(_number(text(each, "NumberOfFrames"))), 1) for each in ordered]
-    normal, *others = dict.fromkeys(map(_normal, ordered))
-    if kind is Kind.IMAGE and all(_is_parallel(normal, each) for each in (normal, *others)):
+    normal = _normal(ordered[0])
+    positions = {str(each.get(tag_of("ImagePositionPatient"))) for each in ordered}
+    if (
+        kind is Kind.IMAGE
+        and len(positions) == len(ordered)  # quickly rules out the long series of MR
+        and all(_is_parallel(normal, each) for each in set(map(_normal, ordered)))
+    ):
         places = [_place(each, normal) for each in ordered]
         slices = sorted(zip(places, range(len(ordered)), strict=True))
         # Images of several times or echoes at one place stay in the order of their numbers.

@@ -99,12 +99,35 @@ async def test_a_list_is_not_confirmed_after_another_image_has_arrived(clinics, 
     north, _ = clinics
     listed = await north.service.retrievals.list_instances(STUDY, RETURNED)
     await north.take_in(tmp_path / "more", image(3))
-    assert await north.service.finder.confirm_listed(STUDY, listed, None) is None
+    assert await north.service.finder.confirm_listed(STUDY, RETURNED, listed, None) is None
 
 
 async def press(person):
     headers = {"sec-fetch-site": "same-origin"}
     assert (await person._ask("POST", f"/images/{STUDY}/prepare", b"", headers)).status == 204
+
+
+async def test_a_list_from_the_press_gets_the_images_that_have_arrived_since(
+    clinics, tmp_path, monkeypatch
+):
+    north, _ = clinics
+    person, listed = await browser(north.service, tmp_path), trio.Event()
+    list_here = Finder.list_here
+
+    async def noting(*arguments):
+        try:
+            return await list_here(*arguments)
+        finally:
+            listed.set()
+
+    monkeypatch.setattr(Finder, "list_here", noting)
+    monkeypatch.setattr(early_listing, "KEPT_S", 60)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(press, person)
+        await listed.wait()
+        await north.take_in(tmp_path / "more", image(3))
+        await person.get(f"/images/{STUDY}")
+        assert await shown(person) == [ANNA, ANNA | {3: "Berg, Anna"}]
 
 
 async def test_a_press_lists_a_study_and_only_its_page_fetches_it(
@@ -124,3 +147,15 @@ async def test_a_press_lists_a_study_and_only_its_page_fetches_it(
         await person.get(f"/images/{STUDY}")
         await fetch.selected.wait()
         assert (await shown(person), len(searches)) == ([ANNA], 2)
+
+
+async def test_the_first_images_metadata_comes_with_it_and_not_from_another_query(
+    clinics, tmp_path
+):
+    _, south = clinics
+    person = await browser(south.service, tmp_path)
+    await person.get(f"/images/{STUDY}")
+    first = (await person.get(f"/images/{STUDY}/contents")).lines[0]["first"]
+    series, instances = (frozenset({uid}) for uid in first)
+    found = await south.service.retrievals.find_metadata(STUDY, series=series, instances=instances)
+    assert (len([*found.documents()]), found.report) == (1, None)

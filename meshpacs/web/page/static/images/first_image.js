@@ -12,8 +12,8 @@ export const source = new DicomWebSource(dicomweb);
 export const opened = fetch(contents);
 
 async function anticipate(response) {
-  const { first, series, main } = JSON.parse((await lines(response.body).next()).value);
-  if (first && !location.hash) source.anticipate({ study, series: first[0], uid: first[1] }, series[main].here);
+  const { first } = JSON.parse((await lines(response.body).next()).value);
+  if (first && !location.hash) source.anticipate({ study, series: first[0], uid: first[1] });
 }
 
 opened.then((response) => anticipate(response.clone())).catch(() => {}); // the viewer says what is wrong

@@ -119,12 +119,10 @@ export class DicomWebSource {
     return this.#documents.get(instance.uid);
   }
 
-  /** Begin to load an image of one frame. Its metadata is at hand if the node has the image. */
-  anticipate(instance, isHere) {
-    if (this.#hasBegun) return;
-    const frame = this.frame(instance, 1).catch(() => null);
-    this.#anticipated.set(instance.uid, frame);
-    Promise.resolve(isHere || frame).then((hasImage) => hasImage && this.metadata(instance)).catch(() => {});
+  /** Begin to load the image that the node has named as the first, and its metadata. */
+  anticipate(instance) {
+    if (!this.#hasBegun) this.#anticipated.set(instance.uid, this.frame(instance, 1).catch(() => null));
+    this.metadata(instance).catch(() => {});
   }
 
   /** One frame as it is stored: {data, syntax}. The first is 1. */
