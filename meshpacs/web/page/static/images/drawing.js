@@ -72,8 +72,9 @@ export function draw({ pixels, samples }, look, rgba) {
       target[i] = (OPAQUE | (colour ^ flip)) >>> 0;
     }
   } else if (pixels.BYTES_PER_ELEMENT <= 2) {
-    const colours = new Uint32Array(65536); // of the values that occur, by their lowest 16 bits
-    for (let i = 0; i < count; i++) target[i] = colours[pixels[i] & 0xffff] ||= colourOf(pixels[i], look);
+    // As signed numbers, opaque colours are small integers, which need no memory of their own.
+    const colours = new Int32Array(65536); // of the values that occur, by their lowest 16 bits
+    for (let i = 0; i < count; i++) target[i] = colours[pixels[i] & 0xffff] ||= colourOf(pixels[i], look) | 0;
   } else {
     for (let i = 0; i < count; i++) target[i] = colourOf(pixels[i], look);
   }
