@@ -254,7 +254,7 @@ class FakeRetrieving:
             b"".join(p if isinstance(p, memoryview) else self._leaf(*p) for p in pieces)
         )
 
-    async def ready_like(self, _given: InstanceEntry) -> list[InstanceEntry]:
+    async def ready_like(self, given: InstanceEntry) -> list[InstanceEntry]:
         return []
 
     async def in_thread(self, work):

@@ -16,8 +16,8 @@ ROUTES.call("POST /v1/questions/withdraw", "questions", Questions.withdraw)
 
 
 @ROUTES.add("GET /v1/questions")
-async def _list(questions: Questions, *, offset: str = "0") -> object:
+async def _list(questions: Questions, *, offset: str = "") -> object:
     """50 at a time."""
-    if not re.fullmatch("[0-9]{1,9}", offset):
+    if not re.fullmatch("[0-9]{0,9}", offset):
         raise LocalFault("`offset` is no whole number.")
-    return await questions.page(int(offset))
+    return await questions.page(int(offset or 0))

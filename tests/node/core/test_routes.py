@@ -11,6 +11,9 @@ from tests.node.whole_nodes import local_mesh
 RELEASED = Path(__file__).parents[2] / "web" / "released_routes.txt"
 LINES = {line for line in RELEASED.read_text("utf-8").splitlines() if not line.startswith("#")}
 
+ADDED = ", not_ticked: [text, …] = []"
+"""An optional key that a released object has got since."""
+
 
 def name_of(route: Route) -> str:
     return f"{route.method} {route.path}"
@@ -22,7 +25,7 @@ def heading(route: Route) -> str:
 
 def key_lines(route: Route) -> set[str]:
     keys = described_keys(route.body_type)
-    return {f"{name_of(route)} {key}: {kind}" for key, kind in keys.items()}
+    return {f"{name_of(route)} {key}: {kind.replace(ADDED, '')}" for key, kind in keys.items()}
 
 
 def test_released_routes_keep_their_keys_types_defaults_and_last_events() -> None:
