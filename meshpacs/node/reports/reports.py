@@ -74,10 +74,11 @@ class Reports(Component):
         if not is_uid(study_uid):
             raise LocalFault("This is no Study Instance UID.", "Copy one from a search.")
         waiting, found = await self.store.signed(study_uid), []
+        has_written = bool(await self.store.origins(study_uid))
         try:
             found = await self._in_mesh(study_uid)
         except Withheld:
-            if not await self.store.origins(study_uid):
+            if not has_written:
                 raise
         known = {each.uid for each in found}
         return found + [self.submissions.view(e) for e in waiting if e.report.uid not in known]

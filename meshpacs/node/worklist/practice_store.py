@@ -11,6 +11,7 @@ from sqlite3 import Connection
 from typing import Any, TypeVar
 
 import msgspec
+import trio
 
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault, MeshError
@@ -260,7 +261,8 @@ class PracticeStore(Component):
             await self.retries[refused.source.format](refused, rows[0][1])
         except LocalFault as fault:
             document = msgspec.json.encode(replace(refused, reason=_reason(fault)))
-            await self._rows("UPDATE refused SET document = ? WHERE name = ?", document, name)
+            with trio.CancelScope(shield=True):
+                await self._rows("UPDATE refused SET document = ? WHERE name = ?", document, name)
             raise
         await self.remove([name])
 
