@@ -496,7 +496,7 @@ class FakeNodeService:
     async def list_instances(self, study_uid: str, returns: tuple[int, ...]) -> QueryResult:
         return replace(self.found, report=None)
 
-    async def confirm_listed(self, study_uid: str, *listed: object) -> None:
+    async def confirm_listed(self, study_uid, returns, listed, budget_us) -> None:
         pass
 
     async def prepare_viewing(self, study_uid: str) -> bool:

@@ -77,6 +77,8 @@ class ChunkDecoder:
         """Note a chunk's verified bytes; empty without any. Return whether its codec has failed."""
         for dictionary in self._unverified.pop(key, ()):
             dictionary.set(verified)
+            if not verified:  # the holder would go on compressing against it
+                self._failed[key[0]].add(Codec.DICTIONARY)
         codec = self._excused.pop(key, None)
         if verified or codec is None:
             return False
