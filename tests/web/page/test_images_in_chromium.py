@@ -195,7 +195,8 @@ def test_compressed_images_are_decoded_in_the_browser(nodes, open_page):
         study = pydicom.dcmread(get_testdata_file(name), stop_before_pixels=True).StudyInstanceUID
         page.goto(f"/images/{study}")
         page.get_by_text("Image ", exact=False).first.wait_for()
-        page.get_by_role("status").wait_for(state="hidden")  # it says "Loading…", or what is wrong
+        # It says "Loading…", or what is wrong.
+        page.get_by_label("Picture 1").get_by_role("status").wait_for(state="hidden")
 
 
 def test_a_distance_is_the_same_by_mouse_and_keys_and_follows_the_image(nodes, open_page):
