@@ -56,8 +56,8 @@ async def two_clinics(mesh, folder):
 async def test_an_opened_study_is_fetched_from_the_shown_image_outwards(tmp_path, monkeypatch):
     requested, next_wants = [], FetchPlan.next_wants
 
-    def note(plan, node):
-        wants = next_wants(plan, node)
+    def note(plan, *arguments, **options):
+        wants = next_wants(plan, *arguments, **options)
         uids = {entry.root: entry.sop_uid for entry in plan.entries}
         requested.extend(uids[root] for root, _, _ in wants.ranges)
         return wants
