@@ -10,6 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from threading import Lock
 from typing import BinaryIO, NamedTuple
@@ -31,6 +32,9 @@ AHEAD_FILES, AHEAD_BYTES = 32, 16 * MIB
 """Maximum read-ahead for one reader. It begins with two files."""
 
 MEMORY_BYTES = 48 * MIB
+
+UNREAD_S = 10.0
+"""Seconds for which a segment that was requested ahead is evicted last, until it is read."""
 
 STUDIES = 8
 """Maximum number of studies whose order of files is remembered."""
@@ -77,6 +81,8 @@ class Downloads:
         self._segments: OrderedDict[tuple[BlobName, int], tuple[Future[Segment], int]]
         self._segments = OrderedDict()
         self._bytes = 0
+        self._unread: dict[tuple[BlobName, int], float] = {}
+        """Segments that were requested ahead, and until when their readers are expected."""
         self._studies: list[_Study] = []
         self._copies: dict[BlobName, Copy] = {}
         self._used: set[BlobName] = set()
@@ -97,6 +103,8 @@ class Downloads:
         with suppress(FileNotFoundError):
             file = blobs.open_local(name)
             if (name, 0) in self._segments:
+                with self._lock:
+                    self._unread = {key: s for key, s in self._unread.items() if key[0] != name}
                 self._read_ahead(name)
             return file
         self._request(name, 0, first=True)
@@ -117,30 +125,38 @@ class Downloads:
                 self.forget(name)
                 raise
             if number:  # more than the header is read
-                last = min(number + AHEAD_BYTES // SEGMENT_BYTES, segment_count(segment.file_bytes))
-                for following in range(number + 1, last):
+                last = number + self._window_bytes() // SEGMENT_BYTES
+                for following in range(number + 1, min(last, segment_count(segment.file_bytes))):
                     self._request(name, following)
             return segment
 
     def _request(
-        self, name: BlobName, number: int, size: int = SEGMENT_BYTES, *, first: bool = False
+        self, name: BlobName, number: int, size: int = 0, *, first: bool = False
     ) -> Future[Segment]:
+        """Download a segment unless it is in memory. With `first`, a reader waits for it."""
         with self._lock:
             self._active_s = time.monotonic()
+            if first:
+                self._unread.pop((name, number), None)
             if known := self._segments.get((name, number)):
                 if not (known[0].done() and known[0].exception()):
                     self._segments.move_to_end((name, number))
                     return known[0]
                 self._drop((name, number))
             future = self._workers.submit(partial(self._download, name, number), first=first)
+            size = size or SEGMENT_BYTES
             self._segments[name, number] = future, size
             self._bytes += size
+            if not first:
+                self._unread[name, number] = self._active_s + UNREAD_S
             while self._bytes > MEMORY_BYTES:
-                self._drop(next(iter(self._segments)))
+                read = (k for k in self._segments if k not in self._unread and k != (name, number))
+                self._drop(next(chain(read, self._segments)))
             return future
 
     def _drop(self, key: tuple[BlobName, int]) -> None:
         future, size = self._segments.pop(key)
+        self._unread.pop(key, None)
         future.cancel()
         self._bytes -= size
 
@@ -152,6 +168,17 @@ class Downloads:
 
     # ------------------------------------------------------------ the next files
 
+    def _window_bytes(self) -> int:
+        """How far one reader may read ahead: half of the memory that no unread segment takes.
+
+        So any number of readers get equal shares, and some memory is left for the next one.
+        """
+        with self._lock:
+            now_s = time.monotonic()
+            self._unread = {key: s for key, s in self._unread.items() if s > now_s}
+            taken = sum(self._segments[key][1] for key in self._unread)
+        return min(AHEAD_BYTES, (MEMORY_BYTES - taken) // 2)
+
     def _read_ahead(self, name: BlobName) -> None:
         """Request the files after this one: of its series, unless the reader has just left one."""
         study = next((each for each in self._studies if name in each.positions), None)
@@ -162,9 +189,9 @@ class Downloads:
         series = study.files[at].series
         stays = not study.reads or study.files[study.last].series == series
         study.reads, study.last = study.reads + 1, at
-        count, size = min(2 * study.reads, AHEAD_FILES), 0
+        count, size, window = min(2 * study.reads, AHEAD_FILES), 0, self._window_bytes()
         for file in study.files[at + 1 : at + 1 + 16 * AHEAD_FILES]:
-            if count <= 0 or size >= AHEAD_BYTES:
+            if count <= 0 or size >= window:
                 return
             if stays and file.series != series:
                 continue

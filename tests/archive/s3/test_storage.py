@@ -1,5 +1,6 @@
 """An archive with its images in a real object store."""
 
+import math
 import random
 import sqlite3
 from contextlib import closing, contextmanager
@@ -10,6 +11,7 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.index.writer import StoreOutcome
+from meshpacs.archive.s3 import downloads
 from meshpacs.archive.s3.client import Credentials, S3Client
 from meshpacs.archive.s3.home_files import BucketAddress, S3Files
 from meshpacs.common.disk import BucketUnavailable, DiskReserveReached
@@ -174,6 +176,25 @@ def test_one_chunk_needs_a_range_and_a_series_is_requested_ahead(site, monkeypat
     for future, _ in [*site.archive.s3._downloads._segments.values()]:
         future.result()
     assert len(asked) == len(set(asked)) == 21
+
+
+@pytest.mark.parametrize("speeds", [(1, 1, 1), (1, 12)])
+def test_readers_do_not_evict_what_was_requested_ahead_for_each_other(site, monkeypatch, speeds):
+    studies = [
+        site.put_away(*(image(100 * n + at, 40_000, study=f"1.{n}") for at in range(36)))
+        for n in range(1, len(speeds) + 1)
+    ]
+    for name, files in (("SEGMENT_BYTES", 1), ("AHEAD_BYTES", 6), ("MEMORY_BYTES", 18)):
+        monkeypatch.setattr(downloads, name, files * 41_000)
+    monkeypatch.setattr(downloads, "UNREAD_S", math.inf)
+    asked, workers = [], site.archive.s3._downloads._workers
+    submit = workers.submit
+    monkeypatch.setattr(workers, "submit", lambda job, **how: asked.append(1) or submit(job, **how))
+    for turn in range(36):
+        for roots, speed in zip(studies, speeds, strict=True):
+            for root in roots[turn * speed :][:speed]:
+                site.read(root)
+    assert len(asked) == 36 * len(speeds)
 
 
 @pytest.mark.parametrize("damage", [flipped, lambda data: data[:100]])
