@@ -476,6 +476,12 @@ MAX_SERIES_METADATA_BYTES = GIB
 """Metadata of one series as DICOM JSON: 100,000 images with 10 KiB each."""
 MAX_KEPT_METADATA_BYTES = 256 * MIB
 """Compressed metadata of all series that the index keeps: about a thousand CT series."""
+FRAME_INDEXES_BYTES = 8 * MIB
+"""Memory for the positions of frames: those of 2,000 instances, or of one slide image."""
+
+FRAME_INDEX_IDLE_S = 300.0
+"""Seconds without a request after which the frames of an instance are searched again."""
+
 MAX_FRAMES_PER_REQUEST = 1_000
 """Frames in one request. Viewers ask for one."""
 MAX_STORED_PARTS = 20_000

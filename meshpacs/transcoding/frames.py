@@ -29,6 +29,9 @@ MAX_FRAMES = 10_000_000
 
 MAX_TABLE_BYTES = 8 * MAX_FRAMES
 
+KEPT_HEADER_BYTES = 2048
+"""An index keeps its `DISPLAY_TAGS` up to this size: not with overlays or functional groups."""
+
 DISPLAY_TAGS = (
     *(0x0008_2144, 0x0018_0040, 0x0018_1063),  # frame rates
     0x0008_9205,  # Pixel Presentation
@@ -106,7 +109,7 @@ class Frame(Frozen):
 
 
 class FrameIndex:
-    """Where the frames of one data set are. It keeps no pixels in memory."""
+    """Where the frames of one data set are. It keeps no pixels, and threads may share it."""
 
     def __init__(self, read: Read, size: int, transfer_syntax: str) -> None:
         """Read the header of a data set that is not deflated and has `size` bytes.
@@ -133,6 +136,9 @@ class FrameIndex:
         """Position of the first fragment of each encapsulated frame."""
         if self._encapsulated:
             self._starts = self._find_starts(read, size, scanner.table)
+        self._kept_header = b""
+        self.memory_bytes = 2 * KEPT_HEADER_BYTES + 8 * len(self._starts)
+        """About how much memory this index takes."""
 
     @property
     def is_compressed(self) -> bool:
@@ -272,13 +278,19 @@ class FrameIndex:
         return b"".join((*elements, *_encapsulated([frame])))
 
     def _header(self, read: Read) -> bytes:
-        """The elements of `DISPLAY_TAGS`."""
+        """The elements of `DISPLAY_TAGS`, in explicit little endian."""
+        if self._kept_header:
+            return self._kept_header
         scanner = _DisplayScanner(FileWindow(read, self._size))
         scanner.run(_DISPLAY, self._syntax)
         if sum(length for _, length in scanner.pieces) > MAX_HEADER_BYTES:
             what = "The attributes of its pixels are too large to render them."
             raise Refused(Reason.TOO_LARGE, what, "Retrieve its frames.")
-        return b"".join(read(*piece) for piece in scanner.pieces)
+        stored = b"".join(read(*piece) for piece in scanner.pieces)
+        header = bytes(rewrite(stored, self._syntax, uids.EXPLICIT_LITTLE))
+        if len(header) <= KEPT_HEADER_BYTES:
+            self._kept_header = header
+        return header
 
     def excerpt(self, read: Read, numbers: Sequence[int]) -> list[bytes]:
         """A data set with only these frames and what says how to show them, in pieces.
@@ -294,7 +306,7 @@ class FrameIndex:
         stored = [
             frame.convert(b"".join(read(*piece) for piece in frame.pieces)) for frame in frames
         ]
-        header = bytes(rewrite(self._header(read), self._syntax, uids.EXPLICIT_LITTLE))
+        header = self._header(read)
         if self.is_compressed:
             return [header, *_encapsulated(stored)]
         if bits := max(frame.bits for frame in frames):  # they do not end at a byte

@@ -19,6 +19,7 @@ import msgspec
 import trio
 
 from meshpacs.common import limits
+from meshpacs.common.cache import Cache
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry
@@ -29,7 +30,9 @@ from meshpacs.common.limits import (
     UNCOUNTED_CONVERSION_BYTES,
 )
 from meshpacs.dataset import uids
+from meshpacs.dataset.byte_stream import Read
 from meshpacs.dataset.uids import syntax_keyword
+from meshpacs.transcoding.frames import FrameIndex
 from meshpacs.transcoding.jobs import LENGTH, Decoding, FrameDecoding, Photo, Rendering
 from meshpacs.transcoding.transfer_syntax import can_render, convert, installed
 from meshpacs.transcoding.worker import ANSWER, job_header
@@ -37,6 +40,9 @@ from meshpacs.transcoding.worker import ANSWER, job_header
 COMMAND = (sys.executable, "-P", "-m", "meshpacs.transcoding.worker")
 """`-P` keeps Python from importing modules of the current folder, which may be on a medium of
 unknown origin."""
+
+SMALL_ANSWER_BYTES = 64 * 1024
+"""Bytes that are read before the size of an answer is known."""
 
 RECEIVE_BYTES = 1024 * 1024
 
@@ -70,6 +76,23 @@ class Transcoder:
         self._threads = trio.CapacityLimiter(MAX_CONVERSIONS)
         self._failed: OrderedDict[Digest, None] = OrderedDict()
         """The most recent contents whose pixels could not be decoded."""
+        self._indexes = Cache[FrameIndex](limits.FRAME_INDEXES_BYTES, limits.FRAME_INDEX_IDLE_S)
+
+    def frame_index(self, entry: InstanceEntry, read: Read) -> FrameIndex:
+        """Find the frames of an instance that is not deflated. Call it in a thread.
+
+        The result is cached, because viewers request frames one by one, and without an offset table
+        the whole instance must be read to find one.
+
+        Raises:
+            Refused: it has no pixels, or is malformed.
+        """
+        key = entry.root + entry.transfer_syntax.encode()
+        if (index := self._indexes.get(key)) is None:
+            index = FrameIndex(read, entry.size_bytes, entry.transfer_syntax)
+            if index.memory_bytes <= limits.FRAME_INDEXES_BYTES:
+                self._indexes.add(key, index, index.memory_bytes)
+        return index
 
     def has_failed(self, entry: InstanceEntry) -> bool:
         """Whether the pixels of this instance could not be decoded before."""
@@ -308,21 +331,25 @@ async def _request(
     # Each write wakes the process, which costs more than copying a small image.
     for piece in (b"".join(pieces),) if size < RECEIVE_BYTES else pieces:
         await process.stdin.send_all(piece)
-    succeeded, size = ANSWER.unpack(await _receive(process.stdout, ANSWER.size))
+    answer = bytearray()
+    await _receive(process.stdout, answer, ANSWER.size)
+    succeeded, size = ANSWER.unpack_from(answer)
+    del answer[: ANSWER.size]
     if size > (limits.MAX_DECODED_BYTES if succeeded else limits.MAX_DECODER_ERROR_BYTES):
         raise EOFError
-    return succeeded, await _receive(process.stdout, size)
+    await _receive(process.stdout, answer, size)
+    if len(answer) > size:  # the rest would be taken for the next job's answer
+        raise EOFError
+    return succeeded, answer
 
 
-async def _receive(stream: trio.abc.ReceiveStream, size: int) -> bytearray:
-    """Receive exactly `size` bytes."""
-    data = bytearray()
+async def _receive(stream: trio.abc.ReceiveStream, data: bytearray, size: int) -> None:
+    """Receive until `data` has at least `size` bytes. A small picture comes with its header."""
     while len(data) < size:
-        piece = await stream.receive_some(min(RECEIVE_BYTES, size - len(data)))
-        if not piece:
+        wanted = max(size - len(data), SMALL_ANSWER_BYTES)
+        if not (piece := await stream.receive_some(min(wanted, RECEIVE_BYTES))):
             raise EOFError
         data += piece
-    return data
 
 
 def _exit_text(code: int | None) -> str:

@@ -135,10 +135,11 @@ async def open_frames(
     def work() -> InstanceFrames:
         size = entry.size_bytes
         if size > LEAF_BYTES:
-            return InstanceFrames(entry, FrameIndex(read, size, syntax), read, executor, transcoder)
+            index = transcoder.frame_index(entry, read)
+            return InstanceFrames(entry, index, read, executor, transcoder)
         # Most images have one chunk and one frame. This is then their only thread switch.
         in_memory, first = memory_reader(read(0, size)), None
-        index = FrameIndex(in_memory, size, syntax)
+        index = transcoder.frame_index(entry, in_memory)
         excerpt: Sequence[bytes] = ()
         with suppress(Refused):  # `find` and `rendered` report it
             first = index.frame(in_memory, 1)

@@ -131,9 +131,10 @@ def selected_uids(request: Request) -> tuple[str, frozenset[str], frozenset[str]
 
 
 def log_retrieval(request: Request, study_uid: str, instances: int) -> None:
-    """Log who retrieves what."""
+    """Log who retrieves what; single instances only at level debug, as viewers want thousands."""
+    write = log.debug if "instance" in request.path_params else log.info
     caller = request.scope[CALLER].name
-    log.info("dicomweb_retrieval", caller=caller, study=study_uid, instances=instances)
+    write("dicomweb_retrieval", caller=caller, study=study_uid, instances=instances)
 
 
 def missing_instances(count: int) -> Unavailable:

@@ -225,8 +225,8 @@ class _Pictures:
         (picture,) = await self._render(frames, numbers)
         head = {"Content-Type": self._format.media_type, "Content-Length": str(len(picture))}
         await reply.start({**self._headers, **head})
-        await _write(reply, picture)
-        await reply.end()
+        await _write(reply, picture[:-LEAF_BYTES])
+        await reply.end(bytes(picture[-LEAF_BYTES:]))
 
     async def send_all(
         self, source: RetrievedInstances, entries: tuple[InstanceEntry, ...], reply: Reply

@@ -1,0 +1,50 @@
+"""The cache keeps to its weight and its idle time."""
+
+from meshpacs.common.cache import Cache
+
+
+class Clock:
+    now = 0.0
+
+    def __call__(self) -> float:
+        return self.now
+
+
+def test_the_least_recently_used_value_is_removed() -> None:
+    cache = Cache[str](10, 60.0, Clock())
+    cache.add(b"a", "A", 5)
+    cache.add(b"b", "B", 5)
+    assert cache.get(b"a") == "A"
+    cache.add(b"c", "C", 5)
+    assert cache.get(b"b") is None
+    assert (cache.get(b"a"), cache.get(b"c")) == ("A", "C")
+
+
+def test_an_unused_value_is_removed_after_a_time() -> None:
+    clock = Clock()
+    cache = Cache[str](10, 60.0, clock)
+    cache.add(b"a", "A", 1)
+    cache.add(b"b", "B", 1)
+    clock.now = 59.0
+    assert cache.get(b"b") == "B"
+    clock.now = 60.0
+    assert cache.get(b"c") is None
+    assert len(cache) == 1
+    assert cache.get(b"b") == "B"
+
+
+def test_the_newest_value_stays_even_if_it_is_too_large() -> None:
+    cache = Cache[str](10, 60.0, Clock())
+    cache.add(b"a", "A", 5)
+    cache.add(b"b", "B", 50)
+    assert (cache.get(b"a"), cache.get(b"b")) == (None, "B")
+    cache.add(b"c", "C", 5)
+    assert (cache.get(b"b"), cache.get(b"c")) == (None, "C")
+
+
+def test_a_value_that_is_added_again_counts_once() -> None:
+    cache = Cache[str](10, 60.0, Clock())
+    for _ in range(5):
+        cache.add(b"a", "A", 6)
+    cache.add(b"b", "B", 4)
+    assert (cache.get(b"a"), cache.get(b"b")) == ("A", "B")
