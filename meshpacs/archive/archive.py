@@ -310,6 +310,7 @@ class Archive:
     instance = _on_index(index_reader.instance)
     changed_studies = _on_index(index_reader.changed_studies)
     conflicts = _on_index(index_reader.conflicts)
+    inactive_versions = _on_index(index_reader.inactive_versions)
     reused_uids = _on_index(reused_uids)
     count_unfilled = _on_index(count_unfilled)
     fill_new_attributes = _on_storage(fill_new_attributes)

@@ -3,6 +3,7 @@
 The functions take a connection, so that several reads can see the same state of the index.
 """
 
+import json
 import sqlite3
 import threading
 from bisect import bisect_left
@@ -232,6 +233,16 @@ def is_uploaded(con: sqlite3.Connection, name: BlobName) -> bool:
     """Whether the bucket has a content, so that it needs no local file."""
     query = "SELECT 1 FROM uploaded WHERE root = ? AND transfer_syntax = ?"
     return con.execute(query, (name.root, name.transfer_syntax)).fetchone() is not None
+
+
+def inactive_versions(con: sqlite3.Connection, sop_uids: Iterable[str]) -> set[tuple[str, Content]]:
+    """The contents that conflicts keep of these instances, each with its SOP Instance UID."""
+    rows = con.execute(
+        "SELECT sop_uid, transfer_syntax, size_bytes, root FROM conflicts JOIN contents"
+        " USING (content) WHERE sop_uid IN (SELECT value FROM json_each(?))",
+        (json.dumps(list(sop_uids)),),
+    )
+    return {(sop_uid, Content(*content)) for sop_uid, *content in rows}
 
 
 def conflicts(con: sqlite3.Connection) -> tuple[StoredConflict, ...]:

@@ -259,12 +259,14 @@ class Fetch:
             unlisted = (entry for entry in stored if entry.sop_uid not in listed)
             entries = self.selection.of((*study.entries, *unlisted))
             others = self.selection.of(e for c in study.conflicts for e in c.others)
-            here = contents_of(stored)
-            here |= {(c.sop_uid, c.aside) for c in archive.conflicts()}
-            wanted = tuple(e for e in (*entries, *others) if (e.sop_uid, e.content) not in here)
-            missing = contents_of(wanted)
-            present = [e.size_bytes for e in entries if (e.sop_uid, e.content) not in missing]
+            missing = contents_of((*entries, *others)) - contents_of(stored)
+            if missing:
+                missing -= archive.inactive_versions(sop_uid for sop_uid, _ in missing)
             size = sum(entry.size_bytes for entry in entries)
+            if not missing:
+                return _Goal(entries, others, (), {}, size), (len(entries), size)
+            wanted = tuple(e for e in (*entries, *others) if (e.sop_uid, e.content) in missing)
+            present = [e.size_bytes for e in entries if (e.sop_uid, e.content) not in missing]
             goal = _Goal(entries, others, wanted, {}, size)
             for aside, some in ((False, entries), (True, others)):
                 if contents_of(some) & missing:
@@ -381,7 +383,7 @@ class Fetch:
             # Store the manifests before the instances become visible. After a crash in between they
             # list instances that are not here, which is allowed, while other nodes could not count
             # instances that no manifest lists.
-            for fork in self._services.manifest_store.keep(uid, received):
+            for fork in self._services.manifest_store.keep(uid, received) if received else ():
                 log.warning("manifest_forked", origin=short(fork.origin), version=fork.version)
                 trio.from_thread.run_sync(self._services.report_fault, fork.origin, fork.what)
             conflicts = 0
