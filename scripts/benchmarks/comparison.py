@@ -34,8 +34,12 @@ class Comparison:
         before = sum(map(processor_s, pids))
         with Stopwatch() as watch:
             yield
-        self._elapsed_s[program].append(watch.s)
-        self._processor_s[program].append(sum(map(processor_s, pids)) - before)
+        self.add(program, watch.s, sum(map(processor_s, pids)) - before)
+
+    def add(self, program: str, elapsed_s: float, used_s: float) -> None:
+        """Note a measurement: the elapsed time and the processor time."""
+        self._elapsed_s[program].append(elapsed_s)
+        self._processor_s[program].append(used_s)
 
     def figures(self) -> list[Figure]:
         """The node's times, then each other program's, and how many times faster the node is."""

@@ -17,6 +17,7 @@ from benchmarks.measurement import (
     Figure,
     Unmeasurable,
     at_least,
+    paused,
     percentile,
     settle_system,
     wait_idle,
@@ -116,15 +117,16 @@ class Transfers:
         """Each round has new instances. The bare archive writes into the folder `disk`."""
         comparison = self._comparison(row, self._stored)
         associations = ASSOCIATIONS if row == STORE_PARALLEL else 1
+        pids = {server.pid for server in self._servers}
         for number in range(self._context.rounds + 1):
             with self._new_studies(associations) as folders:
                 for server in in_turn(self._servers, number):
                     settle_system(self._stored)
-                    with comparison.measure(server.name, server.pid):
+                    with paused(*pids - {server.pid}), comparison.measure(server.name, server.pid):
                         server.store(folders)
                 files = [path for folder in folders for path in folder.iterdir()]
                 settle_system(self._stored)
-                with comparison.measure(BARE):
+                with paused(*pids), comparison.measure(BARE):
                     store_bare(files, disk, threads=associations, by_socket=True)
         return comparison.figures()
 

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 from pathlib import Path
 from shutil import unpack_archive, which
 from time import perf_counter, sleep
@@ -139,15 +140,16 @@ def bench(context: BenchmarkContext) -> list[Figure]:
             sleep(max(0, prepared_s - perf_counter()))
         for south, _ in users:
             wait_idle(south.pid)
-        for name, study, series, count, goal in wanted:
-            context.say(name)
-            rounds = [[_measure(*user, study) for user in users] for _ in range(context.rounds)]
+        for (row, study, series, count, goal), press_ms in product(wanted, (PRESS_MS, 0)):
+            context.say(name := row if press_ms else f"{row}, instant click")
+            measure = partial(_measure, study=study, press_ms=press_ms)
+            rounds = [[measure(*user) for user in users] for _ in range(context.rounds)]
             old, new = zip(*rounds, strict=True)
             how = f"from the click until the first image; {series.name}, {series.describe(count)}"
             figures += [
                 Figure(name, "s", new, how),
                 Figure(f"{name}, {RELEASE}", "s", old, how),
-                ratio(f"{name} : {RELEASE}", old, new, at_least(goal)),
+                ratio(f"{name} : {RELEASE}", old, new, at_least(goal) if press_ms else None),
             ]
     return figures
 
@@ -187,9 +189,9 @@ def _start(folder: Path, clinics: Sequence[NodeProcess]) -> None:
         wait_complete([south], members=2)
 
 
-def _measure(node: NodeProcess, page: Page, study: Study) -> float:
+def _measure(node: NodeProcess, page: Page, study: Study, press_ms: int) -> float:
     """The seconds until the first image. What the node has fetched for it is deleted again."""
-    first_s = _click(page, study.uid)
+    first_s = _click(page, study.uid, press_ms)
     page.goto("about:blank")
     if study is ELSEWHERE:
         until = perf_counter() + WAIT_MS / 1000
@@ -247,13 +249,13 @@ def _sign_in(playwright: Playwright, node: NodeProcess) -> Page:
     return page
 
 
-def _click(page: Page, study_uid: str) -> float:
+def _click(page: Page, study_uid: str, press_ms: int = PRESS_MS) -> float:
     """Click on a study in the list; returns the seconds until its first image is drawn."""
     page.goto("/studies")
     link = page.locator(f'a.patient[href$="/{study_uid}"]')
     link.wait_for()
     page.wait_for_timeout(LOOK_MS)
-    link.click(delay=PRESS_MS, no_wait_after=True)
+    link.click(delay=press_ms, no_wait_after=True)
     page.wait_for_timeout(LOOK_MS)  # asking the page would slow it down
     page.wait_for_url("**/images/*", wait_until="commit")
     return _seconds(page, "window.drawn")

@@ -4,6 +4,7 @@ import itertools
 import os
 import platform
 import shutil
+import signal
 import statistics
 import subprocess
 import sys
@@ -240,6 +241,18 @@ def wait_idle(pid: int, limit_s: float = 60.0) -> None:
         time.sleep(0.3)
         if processor_s(pid) - before < 0.015:
             return
+
+
+@contextmanager
+def paused(*pids: int) -> Iterator[None]:
+    """Stop processes during the block, so that their background work does not slow another one."""
+    try:
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        yield
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
 
 
 def drop_from_page_cache(*files: Path) -> None:

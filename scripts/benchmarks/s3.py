@@ -6,13 +6,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from time import sleep
 
+from benchmarks.comparison import NODE, Comparison
 from benchmarks.measurement import (
     BenchmarkContext,
     Figure,
-    Stopwatch,
     Unmeasurable,
     at_least,
-    ratio,
+    paused,
     settle_system,
 )
 from benchmarks.web_client import FILES, node_server
@@ -27,13 +27,18 @@ from testbed.seaweedfs import BUCKET, ENVIRONMENT, SeaweedFS, seaweedfs
 IMAGES = 400
 """Of each study."""
 
+LOCAL, PLAIN = "local files", f"boto3 in {REQUESTS} threads"
+
 
 def bench(context: BenchmarkContext) -> list[Figure]:
     """Each round stores a new study at both nodes, and reads it when it has left the cache."""
     series = context.series[0]
     count = series.count(context.size(IMAGES, 10))
     os.environ.update(ENVIRONMENT)
-    took: dict[str, list[float]] = {name: [] for name in ("local", "s3", "upload", "read", "get")}
+    how = f"per instance; {series.describe(count)}"
+    storing = Comparison("C-STORE with a cache of a tenth", count, how, {LOCAL: at_least(0.8)})
+    uploading = Comparison("the same until all is uploaded and read back", count, how, {})
+    reading = Comparison("WADO-RS, not cached", count, how, {PLAIN: at_least(0.7)})
     with context.temporary_folder("s3") as folder, ExitStack() as stack:
         try:
             server = stack.enter_context(seaweedfs(folder / "store"))
@@ -50,35 +55,26 @@ def bench(context: BenchmarkContext) -> list[Figure]:
             study, images = Study(number), folder / "images"
             size = series.write(study, count, images)
             node.run("s3", "move", url, "--cache-gib", str(size * (number + 1) / 10 / GIB))
-            for name, each in (("local", local), ("s3", node)):
-                settle_system(count)
-                took[name].append(store(each.dicom_port, "MESHPACS", [images], NODELAY))
-            with Stopwatch() as watch:
+            settle_system(count)
+            with paused(node.pid), storing.measure(LOCAL, local.pid):
+                store(local.dicom_port, "MESHPACS", [images], NODELAY)
+            settle_system(count)
+            with paused(local.pid), uploading.measure(NODE, node.pid):
+                with storing.measure(NODE, node.pid):
+                    store(node.dicom_port, "MESHPACS", [images], NODELAY)
                 _wait_for_zero(node, "waiting")
-            took["upload"].append(watch.s + took["s3"][-1])
             node.run("s3", "move", url, "--cache-gib", "0")
             _wait_for_zero(node, "cached_bytes")
             keys = set(server.versions(url)) - known
             known |= keys
-            took["get"].append(_plain_gets(server, keys))
-            with Stopwatch() as watch:
+            settle_system(count)
+            with paused(local.pid, node.pid), reading.measure(PLAIN):
+                _plain_gets(server, keys)
+            settle_system(count)
+            with paused(local.pid), reading.measure(NODE, node.pid):
                 web.get([f"/studies/{study.uid}"], FILES, size * 0.99)
-            took["read"].append(watch.s)
             shutil.rmtree(images)
-    took = {name: seconds[1:] for name, seconds in took.items()}
-
-    def rate(name: str, key: str, how: str) -> Figure:
-        return Figure(name, "MB/s", tuple(size / 1e6 / s for s in took[key]), how)
-
-    return [
-        rate("C-STORE with local files", "local", f"{series.describe(count)}, TCP_NODELAY=1"),
-        rate("C-STORE with S3", "s3", "the same, with a cache of a tenth"),
-        ratio("C-STORE: S3 : local", took["local"], took["s3"], at_least(0.8)),
-        rate("until all is uploaded", "upload", "from the first C-STORE; with reading it back"),
-        rate("plain GETs", "get", f"the study's objects, by boto3 in {REQUESTS} threads"),
-        rate("a study that is not cached", "read", "by WADO-RS"),
-        ratio("not cached : plain GETs", took["get"], took["read"], at_least(0.7)),
-    ]
+    return [*storing.figures(), *uploading.figures(), *reading.figures()]
 
 
 def _wait_for_zero(node: NodeProcess, key: str) -> None:
@@ -88,10 +84,9 @@ def _wait_for_zero(node: NodeProcess, key: str) -> None:
         sleep(0.3)
 
 
-def _plain_gets(server: SeaweedFS, keys: set[str]) -> float:
+def _plain_gets(server: SeaweedFS, keys: set[str]) -> None:
     def get(key: str) -> int:
         return len(server.client.get_object(Bucket=BUCKET, Key=key)["Body"].read())
 
-    with ThreadPoolExecutor(REQUESTS) as pool, Stopwatch() as watch:
+    with ThreadPoolExecutor(REQUESTS) as pool:
         sum(pool.map(get, keys))
-    return watch.s

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
+from itertools import product
 from pathlib import Path
 
 from benchmarks.comparison import ORTHANC, Comparison, in_turn
@@ -35,8 +36,11 @@ from testbed.series import Series
 IMAGES = 400
 """Of each study, which has one series."""
 
+SMALL_IMAGES = 30
+"""Of a second study of each series, which shows the cost of a request and the effect of caches."""
+
 SINGLE_REQUESTS = 50
-"""Frames or JPEG images of a round. Each round requests others."""
+"""Frames or JPEG images of a round. Each round requests others, except in a small study."""
 
 RETRIEVAL, TLS, COLD = "WADO-RS without TLS", "WADO-RS with TLS", "WADO-RS from the disk"
 METADATA, FRAME, JPEG = "metadata of a series", "a frame", "a rendered JPEG"
@@ -54,6 +58,7 @@ class Sample:
     study: Study
     count: int
     size: int
+    is_small: bool
 
     def request(self, row: str, round_number: int) -> tuple[list[str], str, float]:
         """The paths of a round, their media type, and the fewest bytes of complete answers."""
@@ -75,7 +80,8 @@ class Sample:
         if row in {FRAME, JPEG}:
             count = min(SINGLE_REQUESTS, self.count)
             how = f"per request; {count} on one connection"
-        return Comparison(f"{self.series.name}, {row}", count, how, {ORTHANC: self._goal(row)})
+        name = f"{self.series.name}{', small' if self.is_small else ''}, {row}"
+        return Comparison(name, count, how, {ORTHANC: self._goal(row)})
 
     def _goal(self, row: str) -> Goal | None:
         frame = 0.5 if self.series.modality == "MR" else 0.7
@@ -110,11 +116,16 @@ def bench(context: BenchmarkContext) -> list[Figure]:
                     servers = [ours, orthanc_server(peer)]
                     if row == TLS:
                         servers = [replace(ours, tls=trusting)]
-                    # Parsing all headers again is slow, so one series must do.
-                    for sample in samples[:1] if row == CHANGED else samples:
+                    for sample in _samples_of(row, samples):
                         figures += _measure(context, row, sample, servers, (node, peer))
         peak = resident_mb(node, "VmHWM")
     return [*figures, Figure("memory of the node", "MB", (peak,), "the highest", under(250))]
+
+
+def _samples_of(row: str, samples: list[Sample]) -> list[Sample]:
+    if row == CHANGED:  # parsing all headers again is slow, so one series must do
+        return samples[:1]
+    return [each for each in samples if not (each.is_small and row in {TLS, COLD})]
 
 
 @contextmanager
@@ -145,10 +156,11 @@ def _fill(context: BenchmarkContext, folder: Path, node: NodeProcess) -> list[Sa
     context.say("filling the node and Orthanc")
     samples = []
     with context.temporary_folder_in_memory("web") as images:
-        for number, series in enumerate(context.series):
-            study, count = Study(number), series.count(context.size(IMAGES, 30))
+        for number, (is_small, series) in enumerate(product((False, True), context.series)):
+            wanted = context.size(SMALL_IMAGES, 5) if is_small else context.size(IMAGES, 30)
+            study, count = Study(number), series.count(wanted)
             size = series.write(study, count, images / str(number))
-            samples.append(Sample(series, study, count, size))
+            samples.append(Sample(series, study, count, size, is_small))
         with (
             tuned_orthanc(folder / "orthanc", options=UNSYNCED) as peer,
             ThreadPoolExecutor(1) as pool,

@@ -25,4 +25,5 @@ def test_each_request_is_compared_with_orthanc(tmp_path: Path) -> None:
         assert (f"{series}, {web.TLS}: node" in figures) != said[0].startswith("TLS is left out")
         for row in (web.RETRIEVAL, web.COLD, web.METADATA, web.FRAME, web.JPEG):
             assert figures[f"{series}, {row}: node : Orthanc"].processor
+        assert figures[f"{series}, small, {web.JPEG}: node : Orthanc"].goal == at_least(0.8)
     assert figures["memory of the node"].median > 10
