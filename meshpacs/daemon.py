@@ -27,7 +27,7 @@ from meshpacs.common.errors import LocalFault, MeshError, only_fault
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Problem
-from meshpacs.common.structs import Mutable, field
+from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.common.workers import Worker
 from meshpacs.dicom import tls_key_store
 from meshpacs.dicom.access_control import AccessControl
@@ -98,6 +98,15 @@ class Process(Mutable):
     """Whether the last start has succeeded."""
 
 
+class _DicomParts(Frozen):
+    """What the DICOM server shares with the other servers, and with a migration."""
+
+    credentials: Callable[[], tls_key_store.TlsCredentials | None]
+    registry: AeRegistry
+    reporter: CommitmentReporter
+    requests: CommitmentRequests
+
+
 async def serve(
     home: Home,
     config: ConfigFile,
@@ -156,82 +165,11 @@ async def _serve_once(
     ):
         await watchers.start(_obey_signals, node)
         await node.history.load()
-        tls_keys = tls_key_store.CredentialsWatcher(home)
-        await tls_keys.refresh()
-
-        def credentials() -> tls_key_store.TlsCredentials | None:
-            return tls_keys.current
-
-        async def share(titles: tuple[str, ...]) -> None:
-            await node.delivery.share(titles, delivery_sender)
-
-        registry = AeRegistry(home.ae_registry_file, share)
-        delivery_sender = DeliverySender(
-            node, registry, lambda: config.config.ae_titles, credentials
-        )
-        await registry.load()
-        node.rejections.allow(registry.may_reject)
-        reporter = CommitmentReporter(
-            node,
-            registry,
-            lambda: config.config.private_classes,
-            credentials,
-            lambda: config.config.commit_copies,
-        )
-        workers = (*_process_workers(node), tls_keys.worker, *registry.workers, reporter.worker)
-        await watchers.start(node.context.workers.run, *workers)
-        await reporter.worker.catch_up()  # before a modality can repeat its request
-        requests, gdt = CommitmentRequests(), GdtFolder(node)
+        parts = await _start_dicom_parts(node, watchers)
+        credentials, gdt = parts.credentials, GdtFolder(node)
         await keep_removed(node)
-        callers = _web_callers(node, process.sessions)
-        sharing = Sharing(node, callers)
-        page = web_app(
-            node,
-            callers,
-            config.config.web_public_url,
-            config.config.web_cors_origins,
-            ViewerFiles(home.viewer),
-            sharing.app,
-            config.config.web_trusted_proxies,
-            gdt,
-        )
-        app = admin_app(
-            node,
-            token=home.admin_token(),
-            host=parse_address(config.config.http_listen, any_port=True)[0],
-            requests=requests,
-            credentials=credentials,
-            sharing=sharing.requests,
-        )
-        worklist = Worklist.of(home, config.config)
-        node.context.checks.add(
-            Report.BOTH,
-            partial(_key_problems, home, config),
-            registry.problems,
-            worklist.problems,
-            in_thread=True,
-        )
-        access = AccessControl(
-            lambda: config.config.ae_titles,
-            registry,
-            node.dicom_callers,
-            lambda: config.config.trust_host,
-        )
-        node.context.checks.add(Report.HEALTH, access.problems, partial(waiting.problems, node))
-        watchers.start_soon(node.prefetch.run, partial(appointments, worklist, node))
-        dicom_server = DicomServer(
-            ScpContext(
-                node,
-                access,
-                lambda: config.config.default_charset,
-                lambda: config.config.private_classes,
-                worklist,
-                reporter,
-                requests,
-                credentials,
-                config.config.issuer,  # like the archive, which has this value until a restart
-            )
-        )
+        page, app = _http_apps(node, parts, gdt, process.sessions)
+        dicom_server = _dicom_server(node, parts, watchers)
         stopping = trio.Event()
         async with trio.open_nursery() as servers:
             http = await servers.start(serve_http, app, config.config.http_listen, stopping)
@@ -240,7 +178,7 @@ async def _serve_once(
                 dicom_server.serve_tls, config.config.dicom_tls_listen, stopping
             )
             hl7 = await servers.start(Hl7Server(node, credentials, trim).serve, stopping)
-            watchers.start_soon(node.migration.run, partial(_source, config, registry, tls_keys))
+            watchers.start_soon(node.migration.run, partial(_source, config, parts))
             web = await servers.start(_serve_web, node, page, credentials, stopping, process.web)
             process.web, process.is_ready = {config.started_with.web_listen: web}, True
             await watchers.start(node.context.workers.run, gdt.worker, *_result_senders(node, web))
@@ -254,6 +192,96 @@ async def _serve_once(
     if node.restarting:
         limit.cancel()
     return node.restarting
+
+
+async def _start_dicom_parts(node: NodeService, watchers: trio.Nursery) -> _DicomParts:
+    """Read the TLS keys and the AEs, and start their workers and those of the process."""
+    home, config = node.context.home, node.context.config
+    tls_keys = tls_key_store.CredentialsWatcher(home)
+    await tls_keys.refresh()
+
+    def credentials() -> tls_key_store.TlsCredentials | None:
+        return tls_keys.current
+
+    async def share(titles: tuple[str, ...]) -> None:
+        await node.delivery.share(titles, delivery_sender)
+
+    registry = AeRegistry(home.ae_registry_file, share)
+    delivery_sender = DeliverySender(node, registry, lambda: config.config.ae_titles, credentials)
+    await registry.load()
+    node.rejections.allow(registry.may_reject)
+    reporter = CommitmentReporter(
+        node,
+        registry,
+        lambda: config.config.private_classes,
+        credentials,
+        lambda: config.config.commit_copies,
+    )
+    workers = (*_process_workers(node), tls_keys.worker, *registry.workers, reporter.worker)
+    await watchers.start(node.context.workers.run, *workers)
+    await reporter.worker.catch_up()  # before a modality can repeat its request
+    return _DicomParts(credentials, registry, reporter, CommitmentRequests())
+
+
+def _http_apps(
+    node: NodeService, parts: _DicomParts, gdt: GdtFolder, sessions: Sessions
+) -> tuple[ASGIApp, ASGIApp]:
+    """The page with DICOMweb, and the admin API."""
+    home, config = node.context.home, node.context.config.config
+    callers = _web_callers(node, sessions)
+    sharing = Sharing(node, callers)
+    page = web_app(
+        node,
+        callers,
+        config.web_public_url,
+        config.web_cors_origins,
+        ViewerFiles(home.viewer),
+        sharing.app,
+        config.web_trusted_proxies,
+        gdt,
+    )
+    return page, admin_app(
+        node,
+        token=home.admin_token(),
+        host=parse_address(config.http_listen, any_port=True)[0],
+        requests=parts.requests,
+        credentials=parts.credentials,
+        sharing=sharing.requests,
+    )
+
+
+def _dicom_server(node: NodeService, parts: _DicomParts, watchers: trio.Nursery) -> DicomServer:
+    """Make the DICOM server, add the health checks, and start the prefetch for its worklist."""
+    home, config = node.context.home, node.context.config
+    worklist = Worklist.of(home, config.config)
+    node.context.checks.add(
+        Report.BOTH,
+        partial(_key_problems, home, config),
+        parts.registry.problems,
+        worklist.problems,
+        in_thread=True,
+    )
+    access = AccessControl(
+        lambda: config.config.ae_titles,
+        parts.registry,
+        node.dicom_callers,
+        lambda: config.config.trust_host,
+    )
+    node.context.checks.add(Report.HEALTH, access.problems, partial(waiting.problems, node))
+    watchers.start_soon(node.prefetch.run, partial(appointments, worklist, node))
+    return DicomServer(
+        ScpContext(
+            node,
+            access,
+            lambda: config.config.default_charset,
+            lambda: config.config.private_classes,
+            worklist,
+            parts.reporter,
+            parts.requests,
+            parts.credentials,
+            config.config.issuer,  # like the archive, which has this value until a restart
+        )
+    )
 
 
 async def _wait_for_stop(node: NodeService) -> threading.Timer:
@@ -288,21 +316,16 @@ def _key_problems(home: Home, config: ConfigFile) -> tuple[Problem, ...]:
     return tuple(tls_key_store.credential_problems(home, listening=listening, https=https))
 
 
-async def _source(
-    config: ConfigFile,
-    registry: AeRegistry,
-    tls_keys: tls_key_store.CredentialsWatcher,
-    settings: Settings,
-) -> Source:
+async def _source(config: ConfigFile, parts: _DicomParts, settings: Settings) -> Source:
     """The source of a migration."""
     if settings.is_web:
         return await trio.to_thread.run_sync(WebSource, settings, config.config.ca)
-    await registry.refresh()  # the AE may have been added a moment ago
+    await parts.registry.refresh()  # the AE may have been added a moment ago
     return AeSource(
         settings,
-        registry,
+        parts.registry,
         config.config.ae_titles[0],
-        tls_keys.current,
+        parts.credentials(),
         lambda: config.config.private_classes,
     )
 
@@ -461,9 +484,8 @@ async def _reload(node: NodeService) -> None:
 def _exit_after(seconds: float) -> threading.Timer:
     """End the process if the clean stop takes longer.
 
-    An HTTP client that has stopped reading blocks the HTTP server, and a worker thread may wait for
-    a failing disk. Neither may prevent a restart of the service. This uses a thread, since the
-    event loop itself may be blocked.
+    A worker thread may wait for a failing disk, which must not prevent a restart of the service.
+    This uses a thread, since the event loop itself may be blocked.
     """
 
     def end() -> None:
