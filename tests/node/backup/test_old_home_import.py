@@ -44,8 +44,21 @@ async def imported(node, path):
 
 
 async def same_notes(*nodes):
-    tables = [node.service.holds._store.table for node in nodes]
-    await until(lambda: len({table.groups(1)[0] for table in tables}) == 1)
+    """Wait for all notes but the digests of audit logs, which wait for the hourly contact."""
+
+    async def digests(store):
+        def read(con):
+            recorded = (store.table.disk.recorded(each) for each in members)
+            stored = frozenset(digest for (digest,) in con.execute("SELECT digest FROM notes"))
+            return stored - {each.digest for notes in recorded for each in notes}
+
+        return await store.do(read)
+
+    async def are_equal():
+        return len({await digests(node.service.holds._store) for node in nodes}) == 1
+
+    members = [*nodes[0].context.roster.members()]
+    await until(are_equal)
 
 
 async def correct(node, uid, number):
