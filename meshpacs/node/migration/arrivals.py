@@ -123,11 +123,10 @@ class Arrivals(Component):
 
     def _local(self, study_uid: str) -> Local:
         archive = self._context.archive
-        here, entries = archive.study_entries(study_uid), {}
         owned = self._ownership.parts(study_uid).get(self._context.node, ())
-        if owned:
-            uids = {each.sop_uid for each in owned}
-            entries = {each.sop_uid: each for each in here if each.sop_uid in uids}
+        # Read after `owned`, or a study that is deleted meanwhile would seem another clinic's.
+        here, uids = archive.study_entries(study_uid), {each.sop_uid for each in owned}
+        entries = {each.sop_uid: each for each in here if each.sop_uid in uids}
         erasures = self._erasures(study_uid)  # read last, to explain what has just vanished
         local = Local(entries, frozenset(part for _, parts in erasures for part in parts))
         if reasons := {note.reason for note, parts in erasures if not parts}:

@@ -1,7 +1,9 @@
 """Whole nodes migrate a source, and keep its studies inside the clinic until their release."""
 
+import itertools
 import time
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -291,6 +293,23 @@ async def test_follow_takes_new_instances_but_none_that_were_erased_or_deleted(n
     assert [(e.study_uid, e.reason[:12]) for e in view.tally.not_done] == [
         ("1.1", "Erased here."), ("1.4", "Deleted here"),
     ]  # fmt: skip
+
+
+async def test_a_study_that_is_deleted_while_it_is_compared_stays_deleted(nord, pacs):
+    arrivals, reads = nord.service.migration._arrivals, itertools.count(1)
+    ownership = arrivals._ownership
+    delete = partial(nord.service.deletion.delete, even_if_last=True, confirmed=True)
+
+    def delete_and_read_parts(uid):
+        if pacs.sent and next(reads) == 2:  # the first is that after the retrieval
+            trio.from_thread.run(delete, uid)
+        return ownership.parts(uid)
+
+    arrivals._ownership = Mock(wraps=ownership, parts=delete_and_read_parts)
+    pacs.counts = False
+    pacs.add("1.1", 2)
+    view = await migrate(nord.service.migration, parallel=1)
+    assert (view.left_out, held(nord, "1.1"), len(pacs.sent)) == (1, 0, 2)
 
 
 async def test_images_that_were_erased_before_the_migration_are_not_guessed(nord, pacs, tmp_path):
