@@ -8,8 +8,8 @@ import select
 import socket
 import ssl
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import partial
 from threading import Lock
 from time import monotonic
@@ -23,6 +23,9 @@ SEND_BYTES = 256 * 1024
 """Bytes that a client must take within `send_s`: a connection of 35 kbit/s does so in 60 s."""
 
 RECEIVE_BYTES = 64 * 1024
+
+ENCRYPT_BYTES = 64 * 1024
+"""Bytes encrypted at once. OpenSSL keeps a buffer of that size, and a slow client another."""
 
 WRITES_PER_TURN = 8
 """Writes after which other tasks run, even if the client takes everything at once."""
@@ -133,12 +136,14 @@ class HttpConnection(anyio.abc.ByteStream):
             self._writes += 1
             if self._writes % WRITES_PER_TURN == 0:
                 await trio.lowlevel.cancel_shielded_checkpoint()
-            await self._write(self._encrypt(memoryview(item)[start : start + SEND_BYTES]))
+            for data in self._encrypted([memoryview(item)[start : start + SEND_BYTES]]):
+                await self._write(data)
 
     async def send_body(self, body: ThreadBody) -> None:
         """Let threads send a body. Raises what its blocks raise, and closes the connection then."""
+        turn = partial(self._turn, self._encrypted(body.blocks))
         try:
-            while (left := await body.in_thread(partial(self._turn, body.blocks))) is not None:
+            while (left := await body.in_thread(turn)) is not None:
                 await self._write(left)
         except BaseException:
             self.close()  # which also ends an abandoned thread
@@ -148,19 +153,31 @@ class HttpConnection(anyio.abc.ByteStream):
         """Send in a thread. Returns the rest of the last block; None if there are no more."""
         until_s = monotonic() + TURN_S
         for block in blocks:
-            left = self._write_nowait(self._encrypt(block))
-            while left and monotonic() < until_s and _is_writable_soon(self._socket.fileno()):
+            left = block
+            # The event loop meets this error again. Raised here, it would form a reference cycle
+            # in trio, which keeps the buffer until the next garbage collection.
+            with suppress(anyio.BrokenResourceError):
                 left = self._write_nowait(left)
+                while left and monotonic() < until_s and _is_writable_soon(self._socket.fileno()):
+                    left = self._write_nowait(left)
             if left or monotonic() >= until_s:
                 return left
         return None
 
-    def _encrypt(self, data: memoryview) -> memoryview:
-        if self._tls is None:
-            return data
+    def _encrypted(self, blocks: Iterable[memoryview]) -> Iterator[memoryview]:
+        """The bytes to write for these blocks; without TLS, the blocks themselves."""
+        if (tls := self._tls) is None:
+            return iter(blocks)
+        return (
+            self._encrypt(tls, block[start : start + ENCRYPT_BYTES])
+            for block in blocks
+            for start in range(0, len(block), ENCRYPT_BYTES)
+        )
+
+    def _encrypt(self, tls: ssl.SSLObject, data: memoryview) -> memoryview:
         with self._lock, _as_broken():
             while data:
-                data = data[self._tls.write(data) :]
+                data = data[tls.write(data) :]
             return memoryview(self._outgoing.read())
 
     def _write_nowait(self, data: memoryview) -> memoryview:

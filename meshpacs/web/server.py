@@ -11,8 +11,8 @@ import re
 import socket
 import ssl
 import sys
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 
 import anyio
@@ -93,14 +93,15 @@ async def serve_http(
         listener = await _listen(write_address(parse_address(address)[0], 0))
     name = listener.socket.getsockname()
     server = _Server(app, callers or connection_limits.admin_connection_limiter(), tls, send_s)
-    async with trio.open_nursery() as connections, trio.open_nursery() as accepting:
-        accept = partial(server.callers.accept, connections=connections)
-        await accepting.start(accept, [listener], server.serve)
-        task_status.started(write_address(name[0], name[1]))
-        await stop.wait()
-        accepting.cancel_scope.cancel()
-        await server.context.terminated.set()
-        connections.cancel_scope.deadline = trio.current_time() + FINISH_S
+    async with trio.open_nursery() as connections:
+        async with trio.open_nursery() as accepting:
+            accept = partial(server.callers.accept, connections=connections)
+            await accepting.start(accept, [listener], server.serve)
+            task_status.started(write_address(name[0], name[1]))
+            await stop.wait()
+            accepting.cancel_scope.cancel()
+        await server.finish()
+        connections.cancel_scope.cancel()
 
 
 class _Server:
@@ -116,7 +117,9 @@ class _Server:
         self.callers = callers
         self._tls = tls
         self._send_s = send_s
-        self.context = WorkerContext(None)
+        self._context = WorkerContext(None)
+        self._open: dict[HttpConnection, trio.Event] = {}
+        """Each connection, and the event of its end."""
         self._app = app
         self._config = Config()
         self._config.accesslog = None
@@ -132,13 +135,32 @@ class _Server:
             caller.scope.deadline = trio.current_time() + ADMIN_TOKEN_TIMEOUT_S
             try:
                 sock = socket.socket(fileno=stream.socket.detach())
-                with closing(HttpConnection(sock, self._send_s)) as connection:
+                with self._connection(sock) as connection:
                     if app := await self._begin(sock, connection):
                         state = ConnectionState({ON_TOKEN: partial(self._token_received, caller)})
-                        await _Requests(app, self._config, self.context, state, connection).run()
+                        await _Requests(app, self._config, self._context, state, connection).run()
             except Exception:
                 # An error in one connection must not end the others.
                 log.exception("http_connection_failed")
+
+    @contextmanager
+    def _connection(self, sock: socket.socket) -> Iterator[HttpConnection]:
+        connection = HttpConnection(sock, self._send_s)
+        self._open[connection] = trio.Event()
+        try:
+            yield connection
+        finally:
+            self._open.pop(connection).set()
+            connection.close()
+
+    async def finish(self) -> None:
+        """Give open requests `FINISH_S`, then close their connections, which ends all writes."""
+        await self._context.terminated.set()
+        with trio.move_on_after(FINISH_S):
+            for ended in list(self._open.values()):
+                await ended.wait()
+        for connection in self._open:
+            connection.close()
 
     async def _begin(self, sock: socket.socket, connection: HttpConnection) -> ASGIApp | None:
         """Start TLS if the caller does, and choose its application.

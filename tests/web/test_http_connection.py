@@ -1,7 +1,10 @@
 """Bodies that threads send, with and without TLS."""
 
+import gc
 import http.client
 import ssl
+import threading
+import weakref
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from itertools import repeat
@@ -17,8 +20,9 @@ from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import Damaged
 from meshpacs.dicom import x509_certificates as certificates
 from meshpacs.web.dicomweb.wado.instance_lookup import StreamedResponse
-from meshpacs.web.http_connection import THREAD_BODY, ThreadBody
+from meshpacs.web.http_connection import ENCRYPT_BYTES, THREAD_BODY, ThreadBody
 from meshpacs.web.server import serve_http
+from tests.waiting import until
 
 BLOCK, COUNT = 300_001, 30
 WHOLE = b"".join(bytes([number]) * BLOCK for number in range(COUNT))
@@ -137,3 +141,53 @@ async def test_a_client_that_does_not_read_holds_no_thread_and_its_response_ends
             stop.set()
         with trio.fail_after(30):
             await ended.wait()
+
+
+async def test_the_server_stops_during_a_write_that_the_client_does_not_read(served, monkeypatch):
+    monkeypatch.setattr("meshpacs.web.server.FINISH_S", 0.01)
+    ended = trio.Event()
+
+    async def app(scope, receive, send):
+        try:
+            await Response(bytes(50_000_000))(scope, receive, send)
+        finally:
+            ended.set()
+
+    async with served(app) as (client, stop):
+        await run_sync(client.request, "GET", "/")
+        with await run_sync(client.getresponse) as unread:
+            await run_sync(unread.read, 1)
+            stop.set()
+            with trio.fail_after(30):
+                await ended.wait()
+
+
+async def test_a_block_is_not_copied_whole_for_a_slow_client(served):
+    block, waiting = memoryview(bytes(50_000_000)), []
+
+    async def in_thread(work):
+        waiting.append(await run_sync(work))
+        return waiting[-1]
+
+    async with served(response(lambda: iter([block]), len(block), None, in_thread)) as (client, _):
+        await run_sync(client.request, "GET", "/")
+        left, *_ = await until(lambda: waiting)
+    assert left.obj is block.obj or len(left.obj) < 2 * ENCRYPT_BYTES
+
+
+async def test_the_buffer_is_freed_without_the_collector_if_a_client_leaves(served, request):
+    request.addfinalizer(gc.enable)
+    gc.disable()
+    freed, asked = [], threading.Event()
+
+    def until_the_client_has_left():
+        buffer = memoryview(bytes(BLOCK))
+        weakref.finalize(buffer, freed.append, BLOCK)
+        asked.wait(30)
+        client.close()
+        yield from repeat(buffer)
+
+    async with served(response(until_the_client_has_left, 10**12)) as (client, _):
+        await run_sync(client.request, "GET", "/")
+        asked.set()
+        await until(lambda: freed, 30)
