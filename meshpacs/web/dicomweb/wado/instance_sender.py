@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
+from itertools import chain
 
 from starlette.requests import Request
 
@@ -148,10 +149,11 @@ class InstanceSender:
         if not self._reply.started:
             first = await self._source.in_thread(blocks.__next__)  # an error still has a status
             await self._start()
-            await self._reply.write(bytes(first))
-            size -= len(first)
-        if size:
-            await self._reply.stream(ThreadBody(size, blocks, self._source.in_thread))
+            if len(first) == size:
+                await self._reply.write(bytes(first))
+                return
+            blocks = chain([first], blocks)  # a slow client would keep a copy in memory
+        await self._reply.stream(ThreadBody(size, blocks, self._source.in_thread))
 
     # ------------------------------------------------------------ what is between the data sets
 
