@@ -2,7 +2,7 @@
 
 CONNECT = """
 async ([way, series]) => {
-  const script = document.querySelector("script[type=module]").src;
+  const script = document.querySelector("script[src*='/sharing/']").src;
   const { Channel } = await import(new URL("channel.js", script));
   const { parseSecret } = await import(new URL("handshake.js", script));
   const { Leaves, readContent } = await import(new URL("leaves.js", script));

@@ -102,7 +102,7 @@ WAYS = (
 """How the images come, in `direct.js` and on the page, and what the browser's router drops."""
 
 LEAVES_PROTOTYPE = """
-import(new URL("leaves.js", document.querySelector("script[type=module]").src))
+import(new URL("leaves.js", document.querySelector("script[src*='/sharing/']").src))
   .then(({ Leaves }) => Leaves.prototype)
 """
 
