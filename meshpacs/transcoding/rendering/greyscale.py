@@ -54,7 +54,8 @@ def greys(image: Dataset, number: int, stored: Values, window: Window | None) ->
         return mapping.greys(stored)
     unsigned = np.dtype(f"u{stored.dtype.itemsize}")
     # With the lowest possible value, by which `_look_up` knows whether values are signed.
-    used = np.r_[np.iinfo(stored.dtype).min, int(stored.min()) : int(stored.max()) + 1]
+    used = np.arange(int(stored.min()) - 1, int(stored.max()) + 1)
+    used[0] = np.iinfo(stored.dtype).min
     table = np.zeros(1 << 8 * unsigned.itemsize, np.uint8)
     table[used] = mapping.greys(used)  # negative indexes count from the end, as the view does
     shown = np.empty(stored.shape, np.uint8)

@@ -5,12 +5,12 @@ import io
 import numpy as np
 from PIL import Image
 from pydicom.dataset import Dataset
-from pydicom.filereader import read_dataset
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_PICTURE_PIXELS
 from meshpacs.transcoding.jobs import DESCRIPTOR_TYPE, LENGTH, PICTURE_FORMATS, Region, Rendering
 from meshpacs.transcoding.rendering.descriptor import describe
+from meshpacs.transcoding.rendering.display_dataset import DisplayDataset
 from meshpacs.transcoding.rendering.display_values import Pixels, displayed_frame
 from meshpacs.transcoding.rendering.greyscale import first_number, frame_macro
 from meshpacs.transcoding.transfer_syntax import NOT_AS_DESCRIBED, CheckSize, complete_description
@@ -47,7 +47,7 @@ def render(data: bytes, rendering: Rendering, check: CheckSize) -> bytes:
 
 
 def _render(data: bytes, rendering: Rendering, check: CheckSize) -> list[bytes]:
-    image = read_dataset(io.BytesIO(data), is_implicit_VR=False, is_little_endian=True)
+    image = DisplayDataset(data)
     complete_description(image)
     pixels = int(image.Rows) * int(image.Columns)
     if pixels > MAX_PICTURE_PIXELS:

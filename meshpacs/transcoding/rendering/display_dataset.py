@@ -1,0 +1,59 @@
+"""`DisplayDataset`: a pydicom data set whose short values are quick to read.
+
+Rendering asks for about 45 attributes, most of them absent or the same in a whole series. For a
+small MR image, pydicom's lookups and conversions take half of the time.
+"""
+
+import io
+from functools import lru_cache
+from typing import Any
+
+from pydicom.charset import default_encoding
+from pydicom.datadict import keyword_dict
+from pydicom.dataelem import DataElement, RawDataElement, convert_raw_data_element
+from pydicom.dataset import Dataset
+from pydicom.filereader import data_element_generator
+from pydicom.tag import Tag
+
+SHORT_VRS = frozenset({"CS", "DS", "IS", "SS", "US"})
+"""Their values depend on no other attribute, such as the character set."""
+
+SHORT_BYTES = 64
+
+
+class DisplayDataset(Dataset):
+    """Values may be replaced, but not changed in place: other data sets share them."""
+
+    def __init__(self, data: bytes) -> None:
+        """`data` is in explicit little endian."""
+        elements = {
+            each.tag: each for each in data_element_generator(io.BytesIO(data), False, True)
+        }
+        super().__init__(elements)
+        self.set_original_encoding(False, True, default_encoding)
+        self._by_number = {int(tag): each for tag, each in elements.items()}
+
+    def get(self, key: Any, default: Any = None) -> Any:
+        if key in keyword_dict:
+            return self.__getattr__(key) if keyword_dict[key] in self._by_number else default
+        return super().get(key, default)
+
+    def __getattr__(self, name: str) -> Any:
+        raw = self._by_number.get(keyword_dict[name]) if name in keyword_dict else None
+        if (
+            isinstance(raw, RawDataElement)
+            and raw.VR in SHORT_VRS
+            and 0 < raw.length <= SHORT_BYTES
+        ):
+            return _value(int(raw.tag), raw.VR, raw.value)
+        return super().__getattr__(name)
+
+    def __setitem__(self, key: Any, elem: DataElement | RawDataElement) -> None:
+        super().__setitem__(key, elem)
+        self._by_number[int(elem.tag)] = elem
+
+
+@lru_cache(maxsize=1024)
+def _value(tag: int, vr: str, encoded: bytes) -> Any:
+    raw = RawDataElement(Tag(tag), vr, len(encoded), encoded, 0, False, True)
+    return convert_raw_data_element(raw).value
