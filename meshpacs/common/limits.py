@@ -476,6 +476,9 @@ MAX_SERIES_METADATA_BYTES = GIB
 """Metadata of one series as DICOM JSON: 100,000 images with 10 KiB each."""
 MAX_KEPT_METADATA_BYTES = 256 * MIB
 """Compressed metadata of all series that the index keeps: about a thousand CT series."""
+MAX_VIEWED_ENTRIES = 10_000
+"""Entries of the index that are kept for viewers: about 6 MB."""
+
 FRAME_INDEXES_BYTES = 8 * MIB
 """Memory for the positions of frames: those of 2,000 instances, or of one slide image."""
 

@@ -1,6 +1,5 @@
 """The benchmark of shared studies uses the page's own modules, and must follow their changes."""
 
-
 import pytest
 
 from benchmarks import browsers

@@ -16,6 +16,7 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.gate import Gate, OpenStudy, recipient
 from meshpacs.node.outgoing.instance_stream import HeldInstances, RetrievedInstances
 from meshpacs.node.outgoing.metadata import MetadataFinder, StudyMetadata
+from meshpacs.node.outgoing.viewed_series import ViewedSeries
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.merge import QueryResult
 
@@ -36,6 +37,7 @@ class Retrievals:
         self._gate = gate
         self._fetcher = fetcher
         self._metadata = MetadataFinder(finder.context, finder.ask_everyone, fetcher)
+        self._held = ViewedSeries(finder.context.executor)
         self._viewed: OrderedDict[Selection, Selection] = OrderedDict()
         """The first instance that a viewer has requested of each series of another clinic."""
         self._orders: OrderedDict[str, Sequence[str]] = OrderedDict()
@@ -110,7 +112,7 @@ class Retrievals:
         selection, executor = Selection(study_uid, series, instances), self._context.executor
         reading = self._context.events.reading(study_uid)
         if instances:
-            held = await executor.read(executor.archive.entries_of, study_uid, instances)
+            held = await self._held.entries(selection)
             if len(held) == len(instances) and held == selection.of(held):
                 with reading:
                     yield RetrievedInstances(HeldInstances(selection, held), executor, open_study)
