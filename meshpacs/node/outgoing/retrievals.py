@@ -13,10 +13,10 @@ from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch_manager import FetchHandle, FetchManager
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.outgoing.entry_cache import EntryCache
 from meshpacs.node.outgoing.gate import Gate, OpenStudy, recipient
 from meshpacs.node.outgoing.instance_stream import HeldInstances, RetrievedInstances
 from meshpacs.node.outgoing.metadata import MetadataFinder, StudyMetadata
-from meshpacs.node.outgoing.viewed_series import ViewedSeries
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.merge import QueryResult
 
@@ -37,7 +37,7 @@ class Retrievals:
         self._gate = gate
         self._fetcher = fetcher
         self._metadata = MetadataFinder(finder.context, finder.ask_everyone, fetcher)
-        self._held = ViewedSeries(finder.context.executor)
+        self._entry_cache = EntryCache(finder.context.executor)
         self._viewed: OrderedDict[Selection, Selection] = OrderedDict()
         """The first instance that a viewer has requested of each series of another clinic."""
         self._orders: OrderedDict[str, Sequence[str]] = OrderedDict()
@@ -112,7 +112,7 @@ class Retrievals:
         selection, executor = Selection(study_uid, series, instances), self._context.executor
         reading = self._context.events.reading(study_uid)
         if instances:
-            held = await self._held.entries(selection)
+            held = await self._entry_cache.entries(selection)
             if len(held) == len(instances) and held == selection.of(held):
                 with reading:
                     yield RetrievedInstances(HeldInstances(selection, held), executor, open_study)

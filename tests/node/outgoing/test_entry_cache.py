@@ -6,9 +6,11 @@ import pytest
 
 from meshpacs.archive.archive import Archive
 from meshpacs.common import limits
+from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.mesh.fetching.selection import Selection
-from meshpacs.node.outgoing.viewed_series import SINGLE_LOOKUPS, ViewedSeries
+from meshpacs.node.outgoing.entry_cache import SINGLE_LOOKUPS, EntryCache
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
+from tests.node.whole_nodes import local_mesh
 
 
 @pytest.fixture
@@ -32,7 +34,7 @@ def site(tmp_path):
                 arrival.write(instance(number + 1))
                 arrival.commit()
         site = SimpleNamespace(archive=archive, read=read, reads=0, find=find, meanwhile=nothing)
-        viewed, site.entries = ViewedSeries(site), archive.study_entries(STUDY)
+        viewed, site.entries = EntryCache(site), archive.study_entries(STUDY)
         yield site
 
 
@@ -61,3 +63,35 @@ async def test_a_deleted_instance_is_not_found(site, during_the_read):
     if not during_the_read:
         await delete()
     assert await site.find(site.entries[-1]) == ()
+
+
+async def test_an_erasure_and_the_gate_apply_to_a_cached_series(tmp_path):
+    async def retrieve(entry):
+        async with retrievals.retrieve(STUDY, instances=frozenset({entry.sop_uid})) as source:
+            return await source.entries()
+
+    async def fill_cache():
+        for _ in range(20 * SINGLE_LOOKUPS):  # background work may invalidate it
+            assert await retrieve(kept) == (kept,)
+            if retrievals._entry_cache._entries:
+                return
+        pytest.fail("The series is not cached.")
+
+    async def withhold(_recipient):
+        return {STUDY}
+
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        await nord.take_in(tmp_path / "in", {"1": instance(1), "2": instance(2)})
+        retrievals = nord.service.retrievals
+        kept, erased = nord.context.archive.study_entries(STUDY)
+        await fill_cache()
+        await nord.service.erasures.erase(
+            STUDY, "faulty", instances=[erased.sop_uid], confirmed=True
+        )
+        with pytest.raises(NoHolderFound):
+            await retrieve(erased)
+        await fill_cache()
+        retrievals._gate.rules.append(withhold)
+        with pytest.raises(NoHolderFound):
+            await retrieve(kept)

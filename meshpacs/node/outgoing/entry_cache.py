@@ -1,7 +1,6 @@
-"""`ViewedSeries`: finds the instances that a viewer requests one by one, without a thread switch.
+"""`EntryCache`: finds the instances that a viewer requests one by one, without a thread switch.
 
-What it keeps counts only until the index begins its next transaction, so it never knows an instance
-that was erased or replaced.
+Each transaction of the index invalidates the cache, so it returns no erased or replaced instance.
 """
 
 from meshpacs.archive.executor import ArchiveExecutor
@@ -10,10 +9,10 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.mesh.fetching.selection import Selection
 
 SINGLE_LOOKUPS = 8
-"""Requests before a whole series is read. So neither thumbnails nor a busy index cause that."""
+"""Requests with an unchanged index before a whole series is read, which no thumbnail needs."""
 
 
-class ViewedSeries:
+class EntryCache:
     def __init__(self, executor: ArchiveExecutor) -> None:
         self._executor = executor
         self._forget()
