@@ -87,7 +87,7 @@ from meshpacs.transcoding.patient_issuer import with_issuer
 INDEX_FILE = "index.sqlite"
 
 ROW_MOST = 2**63 - 1
-"""The highest row number of SQLite."""
+"""The highest row number that SQLite allows."""
 
 
 P = ParamSpec("P")
@@ -97,7 +97,7 @@ T = TypeVar("T")
 def _on_index(
     read: Callable[Concatenate[Connection, P], T],
 ) -> Callable[Concatenate["Archive", P], T]:
-    """A method that calls `read` with one state of the index."""
+    """Make an `Archive` method that calls `read` with a snapshot of the index."""
 
     def method(archive: "Archive", /, *arguments: P.args, **keywords: P.kwargs) -> T:
         with archive._storage.index.reading() as con:  # noqa: SLF001
@@ -109,7 +109,7 @@ def _on_index(
 def _on_storage(
     work: Callable[Concatenate[Storage, P], T],
 ) -> Callable[Concatenate["Archive", P], T]:
-    """A method that calls `work` with the archive's storage."""
+    """Make an `Archive` method that calls `work` with the archive's storage."""
     return lambda archive, /, *args, **keywords: work(archive._storage, *args, **keywords)  # noqa: SLF001
 
 
@@ -124,7 +124,7 @@ class Archive:
         issuers: Callable[[], Mapping[NodeId, str]] = dict,
         s3_files: S3Files | None = None,
     ) -> None:
-        """Call `Archive.open` instead."""
+        """Do not call this constructor directly; use `Archive.open`."""
         self._storage = storage
         self._issuer = issuer
         self._issuers = issuers
@@ -143,11 +143,14 @@ class Archive:
         self.unreleased = UnreleasedList(storage.blobs.images.blobs, self.check_folder)
         """Studies that the node must keep inside the clinic."""
         self.s3 = S3Storage(storage, self.hidden, Contents(self), s3_files)
-        """The bucket, if the images are in one."""
+        """The S3 storage, which is in use if the images are in a bucket."""
         self.text = TextIndex(storage, Contents(self).metadata)
-        """Finds studies by any of their values."""
+        """The text index, which finds studies by any of their values."""
         self.owners = OwnerRecord(storage.index, s3_files.owners) if s3_files else None
-        """Keeps the owners of studies for a rebuilt index. Only the archive of a home has it."""
+        """A second record of who owns each study, from which a rebuilt index is restored.
+
+        Only the archive of a home has one.
+        """
         self.repaired = report
         """The findings and repairs since the start."""
         self.is_checked = False
@@ -169,7 +172,7 @@ class Archive:
         corrections: CorrectionPolicy = CorrectionPolicy.NEWER,
         check: bool = True,
     ) -> "Archive":
-        """Open or create an archive, and repair what a crash has left.
+        """Open or create an archive, and repair any damage left by a crash.
 
         Args:
             folder: the archive's folder, which has the index.
@@ -245,13 +248,16 @@ class Archive:
             self._index_checked = True
 
     def compare_files(self) -> Iterator[None]:
-        """Compare index and files in short steps, and repair what differs; see recovery.py."""
+        """Compare index and files in short steps, and repair the differences; see recovery.py."""
         yield from compare_files(self._storage, self.repaired)
         self.is_checked = True
 
     @classmethod
     def missing(cls, folder: Path, fault: ArchiveMissing) -> "Archive":
-        """An archive whose methods raise an error, so that a node can run and report it."""
+        """Return a stand-in for a missing archive.
+
+        All its methods raise an error, so that the node can still run and report the problem.
+        """
 
         def check_folder() -> None:
             raise ArchiveMissing(fault.what, fault.mend)  # each thread its own exception
@@ -345,10 +351,11 @@ class Archive:
         admit: instance_writer.Admit | None = None,
         is_new: bool = False,
     ) -> instance_writer.InstanceWriter:
-        """Receive one instance: the data set that is announced, or else a whole DICOM file.
+        """Receive one instance: the `announced` data set, or else a whole DICOM file.
 
         `own` is False for an instance of another member. If `study_uid` is given, instances of
-        other studies are refused. `is_new`: it comes from outside the mesh, so all limits hold.
+        other studies are refused. `is_new` means that the instance comes from outside the mesh, so
+        all limits apply.
         """
         return instance_writer.InstanceWriter(
             self._storage, announced, own=own, came_from=came_from, study_uid=study_uid,
@@ -356,7 +363,10 @@ class Archive:
         )  # fmt: skip
 
     def stage(self, selection: str, study_uid: str = "") -> Stage:
-        """Open or create the stage of a selection, for instances of one study or of any."""
+        """Open or create the staging area into which a selection of instances is fetched.
+
+        If `study_uid` is given, all instances must belong to that study.
+        """
         return Stage(self._storage, selection, study_uid)
 
     def selections(self) -> tuple[str, ...]:
@@ -368,7 +378,8 @@ class Archive:
     def adopt(self, selection: str, *, partial: bool = False) -> AdoptReport:
         """Make the instances of a stage visible, all at once.
 
-        `partial`: they are not the whole study; `partial_studies` lists it.
+        `partial` means that they are only a part of their study, which `partial_studies` then
+        lists.
         """
         return adopt_selection(self._storage, selection, partial=partial)
 
@@ -403,13 +414,13 @@ class Archive:
     # Reading the index
 
     def with_issuer(self, pieces: Iterator[bytes], issuer: str) -> Iterator[bytes]:
-        """A file in pieces, with this issuer added to a Patient ID that has none."""
+        """Pass on the pieces of a DICOM file, adding an Issuer of Patient ID if it has none."""
         return with_issuer(pieces, issuer, self._storage.codec)
 
     def search(self, query: Query, withheld: Collection[str] = ()) -> SearchResult:
         """Find matches, up to the query's limit, in the order in which they were stored.
 
-        The result says nothing of the `withheld` studies.
+        The result reveals nothing about the `withheld` studies.
         """
         with self._search(query, withheld) as search:
             return search.run()
@@ -422,7 +433,10 @@ class Archive:
     def instance_rows(
         self, study_uid: str, returns: tuple[int, ...], withheld: Collection[str]
     ) -> list[Row]:
-        """The rows of a study's instances, however many; none if it is `withheld`."""
+        """Return a row for every instance of a study, without a limit.
+
+        A `withheld` study has no rows.
+        """
         with self._search(Query(Level.IMAGE, (), returns), withheld) as search:
             return list(search.listed(study_uid))
 
@@ -440,7 +454,11 @@ class Archive:
     def set_successors(
         self, node: NodeId, successors: Callable[[], Mapping[NodeId, Collection[NodeId]]]
     ) -> None:
-        """Let studies keep their issuer after a handover; see `Issuers`. Called in threads."""
+        """Tell the archive who has taken over whose studies; see `Issuers`.
+
+        Studies then keep their Issuer of Patient ID after a handover. `successors` is called in
+        worker threads.
+        """
         self._node, self._successors = node, successors
 
     @property
@@ -449,7 +467,7 @@ class Archive:
         return self._storage.index.transactions
 
     def note_changed(self, study_uids: Iterable[str]) -> None:
-        """Let `changed_studies` return these studies again."""
+        """Mark these studies as changed, so that `changed_studies` returns them again."""
 
         def change(tx: IndexTransaction) -> None:
             for uid in study_uids:
@@ -489,8 +507,9 @@ class Archive:
     ) -> tuple[InstanceEntry, ...]:
         """A study's instances that were received directly; this node's manifest lists them.
 
-        After an erasure, only those received later. Its time, `since_us`, is used only if the index
-        does not know the erasure, as after a restore.
+        If the study was erased, only instances received after the erasure are returned. The time of
+        the erasure, `since_us`, is used only if the index does not know the erasure, as after a
+        restore.
         """
         self.compare_study(study_uid)
         with self._storage.index.reading() as con:
@@ -509,7 +528,10 @@ class Archive:
         )
 
     def series_uids(self, only: Iterable[str] | None = None) -> list[tuple[str, str]]:
-        """Series and Study Instance UID of all series, in the order of arrival, or of some."""
+        """The Series and Study Instance UID of each series, in the order of arrival.
+
+        If `only` is given, just those series are returned, in the given order.
+        """
         select = "SELECT series_uid, study_uid FROM series JOIN studies USING (study)"
         with self._storage.index.reading() as con:
             if only is None:
@@ -542,7 +564,7 @@ class Archive:
             )
 
     def absent_studies_from(self, origins: Iterable[bytes]) -> set[str]:
-        """The studies of which these nodes have signed a manifest, and of which nothing is here."""
+        """The studies that have a manifest from one of these nodes, but no instance here."""
         absent = (
             "SELECT study_uid FROM manifests WHERE origin = ?"
             " AND study_uid NOT IN (SELECT study_uid FROM studies)"
@@ -554,11 +576,11 @@ class Archive:
         self._storage.decode = decode
 
     def join_split_studies(self) -> int:
-        """Join studies that earlier versions have split; returns how many were joined."""
+        """Join studies that earlier releases split; returns how many were joined."""
         return join_split_studies(self._storage.index)
 
     def forget_correction(self, study_uid: str) -> None:
-        """Remove the correction of a study that is not here any more."""
+        """Remove the correction of a study that is no longer in the archive."""
         self._storage.index.write(lambda tx: deletion.forget_correction(tx, study_uid))
 
     # The disk
@@ -586,9 +608,10 @@ class Archive:
         return self._storage.blobs.space.keep_free_bytes
 
     def write_temporary(self, file: BinaryIO | None, data: bytes | bytearray) -> BinaryIO:
-        """Add data to a temporary file on the archive's disk, or to a new one; return it.
+        """Append data to a temporary file on the archive's disk, and return the file.
 
-        It is deleted when it is closed, or at the next start.
+        If `file` is None, a new one is created. The file is deleted when it is closed, or at the
+        next start.
 
         Raises:
             DiskFull, DiskReadOnly, Unavailable: it cannot be written.
@@ -626,7 +649,7 @@ class Archive:
         return self._storage.blobs.sync_times.p95_us()
 
     def check_disk(self) -> None:
-        """Check by a write that an instance of 1 MiB could be stored; most are smaller.
+        """Check with a test write that a 1 MiB instance could be stored; most are smaller.
 
         Raises:
             DiskFull, DiskReadOnly, Unavailable: the write has failed.
@@ -661,7 +684,8 @@ class Archive:
     def set_published(self, study_uid: str, at_us: Micros, *, whole: bool = True) -> None:
         """Note that the correction made at `at_us` has been published in signed notes.
 
-        Unless `whole`, the notes lack a part that is too long for them.
+        If `whole` is False, a part of the correction was too long for the notes and is missing from
+        them.
         """
 
         def publish(tx: IndexTransaction) -> None:

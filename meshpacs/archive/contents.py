@@ -39,7 +39,7 @@ from meshpacs.transcoding.frames import end_of_header
 FILE_MISSING = phrase("its file is missing")
 
 FOUND_S = 1.0
-"""Seconds for which a query for many contents is trusted, however slow their receiver is."""
+"""Seconds for which `leaf_reader` reuses its index lookup, however slow the receiver is."""
 
 ReadLeaf = Callable[[InstanceEntry, int, memoryview], None]
 """Reads the chunk with this number into a buffer of its size."""
@@ -54,7 +54,10 @@ class Contents:
     """The bytes of one archive's instances. It has no state of its own."""
 
     def __init__(self, archive: _Archive) -> None:
-        """`Archive` has no public attribute for this, so that each reader needs the import."""
+        """Wrap an archive.
+
+        `Archive` has no public attribute for its contents, so every reader must import this module.
+        """
         self._storage = archive._storage  # noqa: SLF001
         self._hidden = archive.hidden
         self._verified = self._storage.blobs.verified
@@ -67,7 +70,10 @@ class Contents:
         return blobs.open == blobs.open_local
 
     def read_file(self, name: str, root: Digest, offset: int, count: int) -> bytes:
-        """A part of a content's file, visible or hidden under a name. Its receiver verifies it."""
+        """Read a range of a content's file, whether it is visible or hidden under `name`.
+
+        The bytes are not verified here; the receiver verifies them.
+        """
         found = self._find(root)
         blobs, hidden = self._storage.blobs, None if found else self._hidden.files(name).get(root)
         with disk_faults(blobs.folder):
@@ -111,10 +117,10 @@ class Contents:
         )
 
     def reader(self, content: Content) -> Read:
-        """A function that reads any part of a data set, verified, in one thread at a time.
+        """Return a function that reads and verifies any range of a data set.
 
-        The last chunk stays in memory, as most images have only one. The function raises what
-        `read_leaf` raises.
+        Only one thread at a time may call it. The last chunk stays in memory, as most images have
+        only one. The function raises the same errors as `read_leaf`.
         """
         size, syntax = content.size_bytes, content.transfer_syntax
         last: list[tuple[int, bytes]] = []
@@ -149,9 +155,10 @@ class Contents:
         return buffer
 
     def leaf_reader(self, entries: Sequence[InstanceEntry]) -> ReadLeaf:
-        """A function that reads chunks of some hundred instances, with one query for all.
+        """Return a function that reads chunks of a few hundred instances.
 
-        It is for one thread at a time, and raises what `read_leaf` raises.
+        It looks all of them up with one query. Only one thread at a time may call it, and it raises
+        the same errors as `read_leaf`.
         """
         known: dict[tuple[Digest, str], StoredContent] = {}
         until_s = 0.0
@@ -232,7 +239,7 @@ class Contents:
         return self._storage.index.write(remove)
 
     def read_corrected(self, content: Content, correction: Correction) -> bytes:
-        """Read a whole data set as receivers get it; `correction` is that of its study.
+        """Read a whole data set as receivers get it; `correction` is the correction of its study.
 
         Raises:
             Unavailable, Damaged: see `read_leaf`.
@@ -272,7 +279,7 @@ class Contents:
         return header + read(end, following * LEAF_BYTES - end), following
 
     def verify(self, root: Digest, transfer_syntax: str) -> None:
-        """Read a whole content and verify it; from the disk, where the system's cache allows that.
+        """Read a whole content and verify it, bypassing the page cache where possible.
 
         Raises:
             Unavailable: the archive does not have the content, or its disk fails.
@@ -289,9 +296,9 @@ class Contents:
     ) -> tuple[int, Iterator[bytes]]:
         """Size and bytes of a content's DICOM file. The iterator verifies them.
 
-        `correction` is that of its study.
+        `correction` is the correction of its study.
 
-        Raises (also while iterating):
+        Raises (even while iterating):
             Unavailable: the archive does not have the content.
             Damaged: see `read_leaf`.
         """

@@ -37,8 +37,7 @@ class Storage(Mutable):
     decode: Decode = lambda _data, _syntax: None
     """The pixel decoder. It is set by the node, which has the decoders."""
     resent: dict[str, None] = field(default_factory=dict)
-    """Studies whose modality has resent images with other metadata, and that are not examined
-    yet."""
+    """Studies that a modality has resent with different metadata, and that await examination."""
     correcting: Lock = field(default_factory=Lock)
     """Held while the studies in `resent` are corrected."""
     unreadable: UnreadableImages = field(default_factory=UnreadableImages)

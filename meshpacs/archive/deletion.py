@@ -1,4 +1,4 @@
-"""Removes from the archive: studies, contents that nothing uses, and instances the disk has lost.
+"""Removes studies, unused contents and lost instances from the archive.
 
 Rows are removed first, then blobs. A crash in between leaves blobs without rows, which the next
 start would take for instances about to be acknowledged (see recovery.py). So the transaction that
@@ -66,7 +66,10 @@ def remove_study(
 
 
 def forget_absent_instances(tx: IndexTransaction, study_uid: str) -> None:
-    """Record the lost instances of a removed study as deleted, and expect no further ones."""
+    """Stop expecting the missing instances of a study that has been removed.
+
+    Its lost instances are recorded as deleted, and it is no longer listed as partly fetched.
+    """
     con, study = tx.con, (study_uid,)
     if con.execute("SELECT 1 FROM studies WHERE study_uid = ?", study).fetchone() is None:
         con.execute(
@@ -79,9 +82,10 @@ def forget_absent_instances(tx: IndexTransaction, study_uid: str) -> None:
 
 
 def forget_correction(tx: IndexTransaction, study_uid: str) -> None:
-    """Remove the correction of a study that is not here any more: it has the patient's name.
+    """Remove the correction of a study that is gone, since it contains the patient's name.
 
-    If the study is fetched again, the signed notes restore it. An unpublished correction stays.
+    If the study is fetched again, the signed notes restore the correction. An unpublished
+    correction is kept.
     """
     tx.con.execute(
         "DELETE FROM corrections WHERE study_uid = ?1 AND published"
@@ -122,7 +126,7 @@ def _remove_blob(tx: IndexTransaction, blobs: BlobStore, name: BlobName) -> None
 def remove_lost_content(tx: IndexTransaction, content: int, why: str) -> int:
     """Remove a content that the disk has lost; returns the number of its instances.
 
-    They are listed in the table `losses` until they are stored again.
+    These instances are listed in the table `losses` until they are stored again.
     """
     con = tx.con
     rows = con.execute(

@@ -30,8 +30,10 @@ STUCK_S = 8.0
 """Seconds that a check may take; less than the 15 s after which a command gives up."""
 
 SLOW_US = 1_000_000
-"""A disk is slow if the 95th percentile of its syncs reaches this. Hard disks were seen to take 10
-to 30 ms, and some hundred when other programs used them, too."""
+"""A disk is slow if the 95th percentile of its syncs reaches this.
+
+Hard disks were seen to take 10 to 30 ms, and a few hundred when other programs were using them too.
+"""
 
 
 class DiskState(StrEnum):
@@ -71,7 +73,7 @@ class DiskMonitor:
 
     @property
     def is_failing(self) -> bool:
-        """Whether the last check has found a disk on which background work must fail."""
+        """Whether the last check found the disk in a state in which background work would fail."""
         return self.state not in (DiskState.FINE, DiskState.LOW, DiskState.SLOW)
 
     async def check(self) -> Disk:

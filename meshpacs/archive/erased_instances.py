@@ -35,7 +35,7 @@ from meshpacs.common.instances import Content
 from meshpacs.common.structs import Frozen
 
 NEVER_US = 2**63 - 1
-"""A time after all others."""
+"""A timestamp later than all others."""
 
 OWN, FETCHED = "own-", "fetched-"
 """Name prefixes of hidden files: the instance was received directly, or fetched."""
@@ -64,21 +64,21 @@ class HiddenStudies:
         self._storage = storage
         self.folder = storage.blobs.images.hidden
         self._removing = Lock()
-        """Keeps `fill` from bringing back a file that is being removed."""
+        """Prevents `fill` from bringing back a file that is being removed."""
 
     def names(self) -> tuple[str, ...]:
         """The names of the subfolders of `hidden/`, one for each erased study."""
         return tuple(path.name for path in _listed(self.folder))
 
     def count(self, name: str) -> int:
-        """How many instances are hidden under a name."""
+        """The number of instances hidden in the subfolder `name`."""
         return len(self._instances(name))
 
     def _instances(self, name: str) -> list[Path]:
         return [path for path in _listed(self.folder / name) if MANIFESTS not in path.name]
 
     def files(self, name: str) -> dict[Digest, Path]:
-        """The files that are hidden under a name, by the roots of their contents."""
+        """The files hidden in the subfolder `name`, by the roots of their contents."""
         found = {}
         for path in _listed(self.folder / name):
             if blob := _blob_of(path):
@@ -86,14 +86,14 @@ class HiddenStudies:
         return found
 
     def open(self, path: Path) -> BinaryIO:
-        """Open a hidden file, or the object of a placeholder."""
+        """Open a hidden file. For a placeholder, open its object in the bucket."""
         if not path.stat().st_size and (blob := _blob_of(path)):
             with suppress(FileNotFoundError):  # it is lost, or has just been downloaded
                 return self._storage.blobs.open(blob)
         return disk.open_private(path, "rb")
 
     def paths_of(self, root: Digest, transfer_syntax: str) -> list[Path]:
-        """The hidden files and placeholders of a content. For any thread."""
+        """The hidden files and placeholders of a content. Any thread may call this."""
         file, found = BlobName(root, transfer_syntax, fetched=False).file, []
         self._storage.blobs.check_folder()
         for folder, prefix in product(_listed(self.folder), (OWN, FETCHED)):
@@ -103,7 +103,10 @@ class HiddenStudies:
         return found
 
     def fill(self, placeholder: Path, file: Path) -> None:
-        """Replace a placeholder or cached file by its object, unless it is gone. For any thread."""
+        """Replace a placeholder or cached file with `file`, the downloaded object.
+
+        If the placeholder is gone, `file` is removed instead. Any thread may call this.
+        """
         with self._removing:
             if placeholder.exists():
                 disk.replace_file(file, placeholder)
@@ -111,7 +114,7 @@ class HiddenStudies:
         disk.remove_file(file, missing_ok=True)
 
     def manifests(self, name: str) -> list[bytes]:
-        """The signed manifests that a study had when it was hidden under a name, unverified."""
+        """The signed manifests that a study had when it was hidden under `name`, unverified."""
         try:
             found = msgpack.unpackb((self.folder / name / MANIFESTS).read_bytes())
             return [each for each in found if isinstance(each, bytes)]
@@ -122,8 +125,9 @@ class HiddenStudies:
         """Note that this node erases a study at all members, up to a version of its manifest.
 
         Instances received afterwards are new, whatever the clock says, and even if the archive
-        still has them because another member lists them. Call this before the erasure is signed;
-        or with its time, if the index may be older.
+        still has them because another member lists them. Call this before the erasure is signed. If
+        the index may be older than the erasure, call it later and pass the time of the erasure as
+        `at_us`.
         """
 
         def note(tx: IndexTransaction) -> None:
@@ -156,7 +160,7 @@ class HiddenStudies:
         is_erased: Callable[[str, Digest], bool],
         conflicts_since_us: Micros = NEVER_US,
     ) -> int:
-        """Hide a study's erased instances under a name; return how many.
+        """Hide a study's erased instances in the subfolder `name`; return their number.
 
         `is_erased` gets a SOP Instance UID and the root of a content. Conflicts that were received
         directly at `conflicts_since_us` or later stay: no manifest lists them, and this archive may
@@ -247,7 +251,7 @@ class HiddenStudies:
         ]  # fmt: skip
 
     def stages(self) -> tuple[tuple[str, str, int], ...]:
-        """Unfinished fetches: the selection, the study's UID, and the time of the beginning."""
+        """The unfinished fetches, each with its selection, Study Instance UID and start time."""
         rows = self._storage.index.fetch_all(
             "SELECT selection, record, opened_us FROM stages JOIN staged USING (selection)"
             " GROUP BY selection ORDER BY selection"
@@ -258,9 +262,10 @@ class HiddenStudies:
         )
 
     def restore(self, name: str, roots: Mapping[Digest, bool] | None = None) -> int:
-        """Make the instances hidden under a name visible again, or only `roots`; return how many.
+        """Make the instances hidden under `name` visible again; return their number.
 
-        `roots` says of each content whether it still counts as received here.
+        If `roots` is given, only those contents are restored. It says for each whether it still
+        counts as received here.
 
         Raises:
             MeshError: the disk is full or failing. What is left stays hidden.
@@ -313,7 +318,7 @@ class HiddenStudies:
         return [path for folder in folders for path in folder.glob(f"{index.name}*")]
 
     def delete(self, name: str) -> int:
-        """Permanently delete the instances hidden under a name; return their number.
+        """Permanently delete the instances hidden under `name`; return their number.
 
         Raises:
             MeshError: the disk is read-only or failing. Some files may be left.
@@ -327,7 +332,10 @@ class HiddenStudies:
         return len(hidden)
 
     def _note_deleted(self, hidden: list[Path]) -> None:
-        """Let backups remove these files, too. An index that was rebuilt has no record of them."""
+        """Record these files as deleted, so that backups remove them too.
+
+        An index that was rebuilt has no other record of them.
+        """
         insert = (
             "INSERT OR IGNORE INTO deletions SELECT ?1, ?2"
             " WHERE NOT EXISTS (SELECT 1 FROM contents WHERE root = ?1 AND transfer_syntax = ?2)"
@@ -371,7 +379,7 @@ def _show_conflict(tx: IndexTransaction, sop_uid: str) -> None:
 
 
 def _link(blob: Path, target: Path) -> None:
-    """Give a blob a second name, or copy it where the file system has no links."""
+    """Create a hard link to a blob, or copy the blob if the file system has no hard links."""
     try:
         os.link(blob, target)
     except (FileExistsError, FileNotFoundError):

@@ -1,8 +1,8 @@
 """Runs the archive in worker threads, so that a slow disk never blocks the event loop.
 
 Searches, other reads and writes have separate limits: a search never waits for an import or a
-fetch. A cancelled read is left to end by itself. A cancelled write is waited for, as its caller
-must know whether it has happened.
+fetch. A cancelled read is left to finish in the background. A cancelled write is waited for, as its
+caller must know whether it has happened.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -44,14 +44,14 @@ PAUSE = 3.0
 """Pause after each step of a check, as a multiple of its duration: it uses a quarter of a core."""
 
 CLOSE_S = 1.5
-"""Seconds that running reads have to end when the archive is closed."""
+"""Seconds that running reads are given to finish when the archive is closed."""
 
 
 class ArchiveExecutor:
     """An open archive; the methods are for trio tasks."""
 
     def __init__(self, archive: Archive) -> None:
-        """Call `ArchiveExecutor.open` instead."""
+        """Do not call this constructor directly; use `ArchiveExecutor.open`."""
         self.archive = archive
         self.spare_buffers: list[memoryview] = []
         """Buffers of received instances, to be used again."""
@@ -75,7 +75,7 @@ class ArchiveExecutor:
     ) -> "ArchiveExecutor":
         """Open or create an archive; see `Archive.open`.
 
-        If it is missing, all its methods say so.
+        If the archive is missing, all its methods raise an error that says so.
 
         Raises:
             LocalFault: the character set is unknown, or a newer version has written the index.
@@ -133,9 +133,9 @@ class ArchiveExecutor:
     async def search(
         self, query: Query, withheld: Collection[str] = ()
     ) -> tuple[tuple[Row, ...], bool]:
-        """Rows, and whether there are more than the query's limit.
+        """Return the matching rows, and whether there are more than the query's limit.
 
-        They say nothing of the `withheld` studies.
+        The result reveals nothing about the `withheld` studies.
         """
         result = await trio.to_thread.run_sync(
             self.archive.search, query, withheld, limiter=self._searches, abandon_on_cancel=True
@@ -143,7 +143,7 @@ class ArchiveExecutor:
         return result.rows, result.truncated
 
     async def unindexed(self, query: Query, withheld: Collection[str] = ()) -> int:
-        """The number of studies that are not yet indexed for a query. Ask before `search`.
+        """The number of studies not yet indexed for this query. Call it before `search`.
 
         Raises:
             TextIndexOff: the query has a text, and the archive has no text index.
@@ -164,17 +164,23 @@ class ArchiveExecutor:
         return await trio.to_thread.run_sync(search, limiter=self._searches, abandon_on_cancel=True)
 
     async def read(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Run a read in a thread. If cancelled, it ends by itself and its result is dropped."""
+        """Run a read in a thread.
+
+        If the caller is cancelled, the read finishes in the background and its result is dropped.
+        """
         return await trio.to_thread.run_sync(
             work, *arguments, limiter=self._reads, abandon_on_cancel=True
         )
 
     async def stream(self, work: Callable[[], T]) -> T:
-        """Like `read`, for work that also sends for a moment. Other reads do not wait for it."""
+        """Like `read`, but for work that also briefly sends data.
+
+        It has a thread limit of its own, so other reads do not wait for it.
+        """
         return await trio.to_thread.run_sync(work, limiter=self._streams, abandon_on_cancel=True)
 
     async def write(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Run a write in a thread, to its end even if cancelled."""
+        """Run a write in a thread. It runs to completion even if the caller is cancelled."""
         return await trio.to_thread.run_sync(work, *arguments, limiter=self._writes)
 
     async def run_in_store_thread(self, work: Callable[[], None]) -> bool:

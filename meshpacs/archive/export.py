@@ -16,10 +16,10 @@ from meshpacs.common.instances import InstanceEntry, exported_name
 def export_study(
     contents: Contents, entries: Iterable[InstanceEntry], folder: Path, correction: Correction = ()
 ) -> int:
-    """Write the files of these instances into a folder; returns how many it has then.
+    """Write the files of these instances into a folder; returns how many are there afterwards.
 
-    `correction` is that of their study. An existing file is never changed: it counts if it has the
-    same bytes.
+    `correction` is the correction of their study. An existing file is never changed; it is counted
+    if it has the same bytes.
 
     Raises:
         LocalFault: some files exist with other bytes, or a folder cannot be created. All other

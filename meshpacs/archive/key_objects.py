@@ -14,7 +14,7 @@ class KeyObject(NamedTuple):
     sop_uid: str
     study_uid: str
     came_from: str
-    """The calling AE title, or a text about another way in; empty if it is not known."""
+    """The calling AE title, or a description of another way of arrival; empty if unknown."""
 
 
 def new_key_objects(storage: Storage) -> tuple[KeyObject, ...]:

@@ -1,8 +1,8 @@
 """`Metadata`: the data sets of each series as DICOM JSON, without pixels and other bulk data.
 
-Viewers request it before any image. Reading all files of a series for it takes long, so the index
-keeps what was written, compressed. It is written again if an instance or a correction was added,
-and triggers remove it with the series.
+Viewers request the metadata before any image. Reading all files of a series is slow, so the index
+caches the JSON, compressed. It is written again if an instance or a correction was added, and
+triggers remove it with the series.
 """
 
 import time
@@ -46,7 +46,7 @@ LEVEL = 1
 """Compression level. Images of a series differ so little that the fastest level saves 95 %."""
 
 LARGEST_KEPT = 1 / 8
-"""Maximum share of one series in all cached metadata."""
+"""The largest share of the metadata cache that one series may take."""
 
 PAUSE = 3.0
 """Pause after each instance in background work, as a multiple of the time that it took."""
@@ -58,8 +58,11 @@ class SeriesMetadata(Frozen):
     """The metadata of one series."""
 
     compressed: bytes
-    """With zlib: for each instance a line with its SOP Instance UID, a tab, and DICOM JSON. A
-    `BulkDataURI` is only the path after the address of the study."""
+    """The metadata, compressed with zlib.
+
+    Each instance has a line with its SOP Instance UID, a tab, and DICOM JSON. A `BulkDataURI` holds
+    only the path after the study's URL.
+    """
     reasons: Mapping[str, str] = field(default_factory=dict)
     """Why instances are left out, by their SOP Instance UIDs."""
 
@@ -109,10 +112,11 @@ class Metadata(Component):
     def of_series(
         self, study_uid: str, series_uid: str, *, slowly: bool = False, keep: bool = True
     ) -> SeriesMetadata:
-        """The metadata of all visible instances of a series; of none if it is not here.
+        """The metadata of all visible instances of a series; empty if the series is not here.
 
-        `slowly`: nobody waits for it, so others get most of the processor. Without `keep` the
-        index is not written to, and a bucket that is away is an error: the caller keeps the result.
+        `slowly` marks background work, which leaves most of the processor to others. Without
+        `keep`, the caller keeps the result: the index is not written to, and an unreachable bucket
+        is an error.
         """
         with self._storage.index.reading() as con:
             entries = index_reader.entries(con, study_uid, series_uid=series_uid)
@@ -211,7 +215,10 @@ class Metadata(Component):
 
 
 def _corrected_elements(rule: Rule, read: Read, size: int, syntax: str, codec: str) -> bytes:
-    """The elements that a correction changes; of a huge header without the replaced values."""
+    """The elements that a correction changes.
+
+    For a huge header, the record of the replaced values is left out.
+    """
     if syntax in DEFLATED_SYNTAXES:
         data = InflatedWindow(read, size).peek(MAX_METADATA_BYTES + 1)
         read, size, syntax = memory_reader(data), len(data), EXPLICIT_LITTLE

@@ -52,7 +52,7 @@ class _Table(Frozen):
     source: str
     """Selects the table's rows from the index."""
     keys_from: str
-    """The table of the index that a comparison divides into steps."""
+    """The index table whose keys divide a comparison into steps."""
     step_rows: int
 
 
@@ -111,7 +111,7 @@ class OwnerRecord:
         self.needs_comparison = True
 
     def follow(self) -> None:
-        """Copy each change from now on. A new index must be `restore`d before."""
+        """Copy each change from now on. For a new index, call `restore` first."""
 
         def add_triggers(tx: IndexTransaction) -> None:
             tx.con.create_function("note_owner", 2, lambda *row: self._changed.setdefault(row))
@@ -127,7 +127,9 @@ class OwnerRecord:
         self._index.on_durable = self._copy_changes
 
     def restore(self) -> None:
-        """Add the rows to a new index that has its instances; of a damaged file the readable ones.
+        """Add the recorded rows to a new index that already has its instances.
+
+        If the record's file is damaged, the rows that can be read are added.
 
         Raises:
             MeshError: a disk is full or failing.
@@ -205,7 +207,10 @@ class OwnerRecord:
 
     @contextmanager
     def _connected(self) -> Iterator[sqlite3.Connection]:
-        """The connection. A damaged file is removed, as no erasure could change it."""
+        """Yield the connection to the record's file.
+
+        A damaged file is removed, because an erasure could no longer remove rows from it.
+        """
         with self._lock, disk.disk_faults(self._path):
             try:
                 if self._connection is None:

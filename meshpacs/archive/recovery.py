@@ -174,10 +174,10 @@ def settle_transfers(storage: Storage, report: RepairReport) -> None:
 
 
 def store_received(storage: Storage, report: RepairReport) -> None:
-    """Store again what prepared files hold (prepared_files.py).
+    """Store the instances found in prepared files again (prepared_files.py).
 
-    Of two conflicting instances the first one becomes visible. So a rebuilt index must have the
-    older ones before.
+    Of two conflicting instances, the first becomes visible. So a rebuilt index must contain the
+    older instances before this is called.
     """
     blobs = storage.blobs
     found: list[WrittenInstance] = []
@@ -226,7 +226,11 @@ def compare_files(storage: Storage, report: RepairReport) -> Iterator[None]:
 
 
 def compare_study(storage: Storage, report: RepairReport, study_uid: str) -> None:
-    """Compare one study with its files: others may delete their copies if this archive has it."""
+    """Compare one study's rows with its files.
+
+    This matters because other nodes may delete their copies if this archive claims to have the
+    study.
+    """
     rows = storage.index.fetch_all(
         "SELECT root, transfer_syntax, fetched, offset + size_bytes"
         " FROM studies JOIN series USING (study) JOIN instances USING (series)"
@@ -257,10 +261,10 @@ def _modified_ns(path: Path) -> int:
 
 
 def _finish_deletions(tx: IndexTransaction, blobs: BlobStore) -> list[bool]:
-    """Remove some blobs of deleted contents; returns for each whether it was there.
+    """Remove a batch of blobs of deleted contents; returns for each whether it existed.
 
-    Folders of blobs that are gone already are made durable, too: a power cut could bring those
-    back, and then nothing would say any more that they are deleted.
+    The folders of blobs that are already gone are made durable too. Otherwise a power cut could
+    bring those blobs back, with no record left that they were deleted.
     """
     rows = tx.con.execute("SELECT root, transfer_syntax FROM removed LIMIT ?", (BATCH,)).fetchall()
     removed = []
@@ -317,7 +321,7 @@ def _compare_subfolder(
 
 
 def _list_cached(tx: IndexTransaction, names: Sequence[BlobName]) -> list[BlobName]:
-    """Let the cache know the files of uploaded contents; returns the other blobs."""
+    """List the files of uploaded contents as cached files; returns the other blobs."""
     cached = {name for name in names if is_uploaded(tx.con, name) and _has_row(tx, name)}
     tx.con.executemany(
         "INSERT OR IGNORE INTO local_files SELECT content, offset + size_bytes, 1, 0"
@@ -328,9 +332,10 @@ def _list_cached(tx: IndexTransaction, names: Sequence[BlobName]) -> list[BlobNa
 
 
 def _read_rows(index: Index, subfolder: str, *, fetched: bool) -> Iterator[tuple[BlobName, int]]:
-    """The contents that should have a file in one subfolder, with its size.
+    """Yield each content that should have a file in this subfolder, and that file's size.
 
-    One by one: with 20 million instances a subfolder has 78,000, which would take 40 MB.
+    The rows are read one by one: with 20 million instances a subfolder has 78,000, which would take
+    40 MB.
     """
     first = bytes.fromhex(subfolder)
     with index.reading() as con:
@@ -347,7 +352,7 @@ def _read_rows(index: Index, subfolder: str, *, fetched: bool) -> Iterator[tuple
 def _remove_differing(
     storage: Storage, report: RepairReport, names: Sequence[BlobName]
 ) -> Iterator[None]:
-    """Remove the rows of those of these contents whose files are missing or of another size."""
+    """Remove the rows of those contents whose files are missing or have the wrong size."""
     for some in _batches(names):
         for lost, exists in storage.index.write(
             partial(_remove_lost, blobs=storage.blobs, names=some)
@@ -360,7 +365,10 @@ def _remove_differing(
 def _remove_lost(
     tx: IndexTransaction, blobs: BlobStore, names: Sequence[BlobName]
 ) -> list[tuple[int, bool]]:
-    """Remove the rows of lost contents; returns for each its instances, and if it has a file."""
+    """Remove the rows of lost contents.
+
+    Returns, for each, its number of instances and whether it had a file.
+    """
     lost = []
     for name in names:
         found, path = find_content(tx.con, name.root, name.transfer_syntax), blobs.path(name)
@@ -383,7 +391,7 @@ def _remove_lost(
 
 
 def _is_unindexed(tx: IndexTransaction, blobs: BlobStore, name: BlobName) -> bool:
-    """Whether a blob exists that no row has, and that no deletion is removing."""
+    """Whether a blob exists, has no row in the index, and is not being deleted."""
     return (
         blobs.path(name).exists()
         and not _has_row(tx, name)
@@ -400,7 +408,7 @@ def _remove_unindexed(tx: IndexTransaction, blobs: BlobStore, names: Sequence[Bl
 
 
 def _recover(storage: Storage, names: Sequence[BlobName], report: RepairReport) -> None:
-    """Add blobs to the index. Those that are not what their name says are moved to `damaged/`."""
+    """Add blobs to the index. Those whose bytes do not match their name go to `damaged/`."""
     blobs = storage.blobs
     found: dict[BlobName, WrittenInstance | None] = {}
     for name in names:
@@ -440,7 +448,8 @@ def examine_blob(
 ) -> WrittenInstance:
     """Verify the file of a blob without a row, and read its header.
 
-    A prepared file has no such name, but file meta information that ends with the digest.
+    For a prepared file, `name` is None. Its digest is at the end of its file meta information
+    instead.
 
     Raises:
         Refused: it is not what its name says, or cannot be stored.

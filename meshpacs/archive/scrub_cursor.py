@@ -1,6 +1,7 @@
 """`Rereading`: scrubs all stored images in turn, and remembers its position.
 
-Disks change bytes unnoticed. Whoever reads an image verifies it, but many are not read for years.
+Disks can corrupt bytes silently. Every read verifies an image, but many images are not read for
+years.
 """
 
 import msgspec
@@ -19,7 +20,7 @@ class RereadProgress(Frozen):
     content: int = 0
     """Row of the last content that was verified."""
     damaged: int = 0
-    """Images that were found damaged, in all."""
+    """The total number of images that were found damaged."""
     damaged_us: Micros = 0
     """When the last damaged image was found."""
     completed_us: Micros = 0
@@ -69,7 +70,7 @@ class Rereading:
         return NextImage(content, Digest(root), syntax, (content - 1) / last)
 
     def tally(self, last: int) -> Tally:
-        """Close the count of a pass that has read all contents up to this row."""
+        """The closing count of a pass that has read all contents up to the row `last`."""
         unreadable = self._unreadable.all()
         with self._index.reading() as con:
             query = "SELECT count(*), total(content <= ?) FROM contents"

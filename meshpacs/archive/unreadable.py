@@ -1,7 +1,8 @@
 """`UnreadableImages`: the images that could not be read, although their disk or bucket works.
 
-Unlike a lost image, such an image stays in the index: its bytes may be intact. Whoever meets one
-lists it, also a backup in another process, and `node/repair/image_repair.py` reads it again.
+Unlike a lost image, such an image stays in the index: its bytes may be intact. Any reader that
+meets such an image lists it, even a backup in another process, and `node/repair/image_repair.py`
+reads it again.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -21,7 +22,7 @@ ContentKey = tuple[Digest, str]
 
 
 class FileUnreadable(Unavailable):
-    """The disk works, but does not return the file of one image."""
+    """The disk works, but the file of one image cannot be read."""
 
 
 def file_fault(error: OSError) -> MeshError:
@@ -32,7 +33,7 @@ def file_fault(error: OSError) -> MeshError:
 
 
 def is_store_down(fault: MeshError) -> bool:
-    """Whether a fault is that of the whole bucket, so that it ends a job."""
+    """Whether a fault affects the whole bucket, so that it ends a job."""
     return isinstance(fault, BucketUnavailable) and not isinstance(fault, ObjectUnavailable)
 
 
@@ -48,7 +49,10 @@ Entries = dict[ContentKey, _Entry]
 
 
 class UnreadableImages:
-    """The list. It names no study, so no erasure needs to reach it. For worker threads."""
+    """The list of unreadable images.
+
+    It names no study, so erasures need not update it. Call it in worker threads.
+    """
 
     def __init__(self, path: Path | None = None) -> None:
         """Without a path nothing is listed."""
@@ -59,7 +63,7 @@ class UnreadableImages:
         return {(each.root, each.transfer_syntax): each for each in entries}
 
     def all(self) -> dict[ContentKey, MeshError]:
-        """Each image with its cause."""
+        """All listed images, each with the fault that makes it unreadable."""
         return {
             content: Unavailable(from_stored(each.what), from_stored(each.mend))
             for content, each in self._read().items()
@@ -70,7 +74,7 @@ class UnreadableImages:
         return {content for content, each in self._read().items() if not each.is_indexed}
 
     def add(self, faults: Mapping[ContentKey, MeshError], *, is_indexed: bool = True) -> bool:
-        """List images as far as there is room; returns whether all are listed."""
+        """Add images to the list, up to its limit; returns whether all of them are listed."""
 
         def add(entries: Entries) -> None:
             for content, fault in faults.items():
@@ -85,7 +89,10 @@ class UnreadableImages:
         self._change(lambda entries: [entries.pop(each, None) for each in removed])
 
     def _change(self, change: Callable[[Entries], object]) -> Entries:
-        """Returns the stored entries. A home that cannot be written is reported by others."""
+        """Apply `change` to the list, and return the resulting entries.
+
+        A write error is ignored, because other code reports a home that cannot be written.
+        """
         before = self._read()
         change(entries := dict(before))
         if self._file is not None and entries != before:

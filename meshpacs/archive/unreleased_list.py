@@ -1,7 +1,7 @@
-"""`UnreleasedList`: lists beside the images which of their studies are not released.
+"""`UnreleasedList`: a file beside the images that lists their unreleased studies.
 
-The images may outlive the home, and be newer than its backup. The file may be on a share, so it is
-no database: each line is a Study Instance UID as a JSON string.
+The images may outlive the home, and be newer than its backup. The file may be on a network share,
+so it is not a database: each line is a Study Instance UID as a JSON string.
 """
 
 import hashlib

@@ -23,19 +23,26 @@ from meshpacs.common.ids import Digest
 from meshpacs.common.structs import Frozen, Mutable, replace
 
 WORKERS = 4
-"""Threads of one import. On two busy cores 4 were 1.5 to 2 times as fast as 1, and 8 no faster than
-4 (measured)."""
+"""The number of threads of one import.
+
+On two busy cores 4 were 1.5 to 2 times as fast as 1, and 8 no faster than 4 (measured).
+"""
 
 GROUP_FILES = 16
 GROUP_BYTES = 4 * 1024 * 1024
 """Maximum bytes of the files that one thread stores with one commit."""
 
 CLOSE_S = 3.0
-"""Seconds that the current files have to be finished when an import is stopped; the node may take 5
-to stop. Files that are not finished then are not stored."""
+"""Seconds that the current files are given to finish when an import is stopped.
+
+The node may take 5 s to stop. Files that are not finished by then are not stored.
+"""
 
 SKIPPED = frozenset({Reason.NOT_DICOM, Reason.DICOMDIR, Reason.LEFT_OUT})
-"""Reasons for which a file is skipped and not refused: it is no instance, or none to publish."""
+"""Reasons for which a file counts as skipped rather than refused.
+
+Such a file is not an instance, or is an instance that must not be published.
+"""
 
 
 class Handling(Frozen):
@@ -46,7 +53,10 @@ class Handling(Frozen):
     issuer: str = ""
     """The Issuer of Patient ID for instances that lack one, unless the import sets one."""
     check: Callable[[str, str, Digest], None] | None = None
-    """Gets Study and SOP Instance UID and root before the instance is stored; raises `Refused`."""
+    """A check that runs before the instance is stored, and may raise `Refused`.
+
+    It gets the Study Instance UID, the SOP Instance UID and the root of the content.
+    """
 
 
 Screen = Callable[[Path], Handling]
@@ -211,7 +221,10 @@ class Import:
 
 
 def _is_reused(file: MediaFile) -> bool:
-    """Whether it is in an export's `REUSED`. It waits, so that the same version stays active."""
+    """Whether the file is in the `REUSED` folder of an export.
+
+    Such a file waits until the files before it are stored, so that the same version stays active.
+    """
     return "REUSED/DICOM/" in file.name.replace("\\", "/")
 
 
@@ -250,7 +263,7 @@ def _outcome(source: MediaFile, result: StoreResult | MeshError) -> ImportedFile
 
 
 def refused_file(name: str, fault: Refused, size: int = 0) -> ImportedFile:
-    """The outcome of a file that is no instance, or was refused."""
+    """The outcome for a file that was skipped or refused."""
     status = ImportStatus.SKIPPED if fault.reason in SKIPPED else ImportStatus.REFUSED
     return ImportedFile(name, status, size, fault.reason, fault.what, fault.mend)
 

@@ -1,7 +1,7 @@
 """Finds files that may be instances: in folders, in zip files, and by the DICOMDIR of a medium.
 
-Whether a file is DICOM is decided by its bytes, never by its name. What cannot be read is reported
-and skipped. Links are followed, but no folder is searched twice.
+Whether a file is DICOM is decided by its bytes, never by its name. Unreadable files and folders are
+reported and skipped. Links are followed, but no folder is searched twice.
 
 Nothing in a zip file is trusted: neither sizes nor names nor offsets. Nothing is unpacked to a name
 that the zip file has chosen, and zip files in zip files are not opened. The standard library's many
@@ -40,8 +40,11 @@ ZIP_SIGNATURES = frozenset({b"PK\3\4", b"PK\5\6"})
 """The first bytes of a zip file; the second if it is empty (APPNOTE.TXT 4.3.7, 4.3.16)."""
 
 ZIP_METHODS = frozenset({zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED})
-"""The methods that need bounded memory: of bzip2 the standard library unpacks at once all that it
-has read, which can grow a million times, and LZMA files themselves choose how much they need."""
+"""The compression methods that need bounded memory.
+
+With bzip2 the standard library unpacks all the input that it has read at once, which can grow a
+million times. LZMA files choose for themselves how much memory they need.
+"""
 
 ZIP_ERRORS = (
     zipfile.BadZipFile, NotImplementedError, RuntimeError, zlib.error, EOFError, struct.error,
@@ -113,10 +116,10 @@ class Media:
             waiting.extend(reversed(folders))
 
     def _open_file(self, path: Path, *, expand: bool) -> Iterator[MediaFile | UnreadableSource]:
-        """Find one file, or the files in a zip file.
+        """Yield one file, or the files inside it if it is a zip file.
 
-        With `expand` also those that a DICOMDIR names; in a folder that is searched they are found
-        anyway.
+        With `expand`, also yield the files that a DICOMDIR references. When a folder is searched,
+        those are found anyway.
         """
         try:
             with path.open("rb") as file:
@@ -224,9 +227,10 @@ def read_directory(file: BinaryIO) -> list[tuple[str, ...]]:
 
 
 def _other_spellings(folder: Path) -> dict[str, Path | None]:
-    """A folder's files by their names in lower case, without a version, and without an extension.
+    """Index a folder's files by the other spellings that a file ID may use for them.
 
-    A name is None if several files differ only in the extension.
+    The keys are the names in lower case and without a version, both with and without the extension.
+    A key maps to None if several files differ only in the extension.
     """
     names = {path: path.name.casefold().partition(";")[0] for path in folder.iterdir()}
     stems: dict[str, Path | None] = {}
@@ -268,7 +272,7 @@ class ZipSource:
     """One zip file. It is closed when all its readers have finished."""
 
     def __init__(self, path: Path, closed: Callable[["ZipSource"], None]) -> None:
-        """Open it; the caller must `release` it. `closed` is called when it is closed.
+        """Open the zip file; the caller must `release` it. `closed` is called when it closes.
 
         Raises:
             Refused: it is damaged, or would grow too much.
@@ -298,7 +302,7 @@ class ZipSource:
             raise _too_large()
 
     def members(self) -> list[zipfile.ZipInfo]:
-        """All members that are no folders."""
+        """All members of the zip file that are not folders."""
         # Not `is_dir`, which fails for an empty name.
         return [member for member in self._zip.infolist() if not member.filename.endswith("/")]
 
@@ -355,7 +359,7 @@ class _LimitedReads(io.BufferedReader):
 
 
 def _refusal_of(member: zipfile.ZipInfo) -> Refused | None:
-    """Why a member is not unpacked, if it is not."""
+    """The reason to refuse a member of the zip file; None if it may be unpacked."""
     if _grows(member):
         return _too_large()
     return None if member.compress_type in ZIP_METHODS else _not_unpackable()
@@ -382,5 +386,5 @@ def _not_unpackable() -> Refused:
 
 
 def printable(name: str) -> str:
-    """A name from a medium, without control characters, which a terminal would obey."""
+    """Make a name from a medium safe to print: a terminal would obey its control characters."""
     return "".join(c if c.isprintable() else "\ufffd" for c in name)

@@ -1,4 +1,4 @@
-"""Recognizes the files of another node's home or backup, which an import must not take for new."""
+"""Recognizes files from another node's home or backup, which an import must not treat as new."""
 
 import os
 from functools import lru_cache
@@ -12,7 +12,7 @@ from meshpacs.common.structs import Frozen
 BACKUP_RECORD = "backup.json"
 
 TEMPORARY = ".coming-"
-"""The prefix of a temporary archive's folder. Its instances are new ones."""
+"""The prefix of a temporary archive's folder. Its instances count as new."""
 
 
 class ArchiveFile(Frozen):
@@ -37,7 +37,7 @@ class ArchiveFiles:
     """Recognizes files of other nodes' archives during one import."""
 
     def __init__(self, own_home: Path) -> None:
-        """Files of `own_home` count as copied out of it."""
+        """Files inside `own_home` are treated as if they had been copied out of it."""
         self._own_home = own_home.resolve()
         self._find_home = lru_cache(maxsize=1024)(self._home_of)
 
@@ -71,7 +71,10 @@ class ArchiveFiles:
         return self._find_home(path / "blobs") is not None
 
     def _home_of(self, folder: Path) -> tuple[Path, str] | None:
-        """The other home or backup in whose archive a folder is, and the kind of the folder."""
+        """Find the other home or backup whose archive contains `folder`.
+
+        Returns it together with the kind of the folder; see `ArchiveFile.kind`.
+        """
         for path in (folder.absolute(), folder.resolve()):
             for home in path.parents:
                 top, *below = path.relative_to(home).parts
@@ -84,7 +87,10 @@ class ArchiveFiles:
         return None
 
     def _named_home(self, folder: Path) -> Path | None:
-        """The home of a folder that `archive.images` has named; the folder if that is gone."""
+        """The home that uses `folder` as its `archive.images`.
+
+        If that home is gone, the folder itself is returned; None if the folder names no home.
+        """
         try:
             home = Path(os.fsdecode((folder / HOME_FILE).read_bytes())).resolve()
         except (OSError, ValueError):
@@ -93,5 +99,8 @@ class ArchiveFiles:
 
 
 def _kind(parts: list[str]) -> str:
-    """The kind of a path in an archive. A `blobs/` on a disk of its own has the other folders."""
+    """The archive folder, such as `blobs` or `fetched`, to which a relative path belongs.
+
+    If `blobs/` is on a disk of its own, the other folders are inside it.
+    """
     return next((part for part in parts[:2] if part in BESIDE_BLOBS), parts[0])

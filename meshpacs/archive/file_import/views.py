@@ -15,7 +15,10 @@ class ImportStatus(StrEnum):
     """The archive has other content with this SOP Instance UID; see `meshpacs conflicts`."""
     REFUSED = "refused"
     SKIPPED = "skipped"
-    """Not DICOM, a DICOMDIR, whose files are imported instead, or left out of an old home."""
+    """The file is not DICOM, is a DICOMDIR, or was left out of an old home.
+
+    The files that a DICOMDIR references are imported instead of it.
+    """
 
 
 class ImportOutcome(Frozen):

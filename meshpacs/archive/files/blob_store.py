@@ -73,7 +73,7 @@ class BlobName(Frozen):
 
 
 class BlobSource(Protocol):
-    """Where blobs are read: the `BlobStore` itself, or `Downloads` of an archive with a bucket."""
+    """Opens blobs for reading: the `BlobStore` itself, or `Downloads` if there is a bucket."""
 
     def __call__(self, name: BlobName, /) -> BinaryIO:
         """Open a blob.
@@ -85,7 +85,7 @@ class BlobSource(Protocol):
 
 
 class RemoteBlob(io.RawIOBase):
-    """An open blob that is no local file. It returns only bytes that it has verified."""
+    """An open blob that is not a local file. It returns only bytes that it has verified."""
 
     size_bytes: int
     fetched: bool
@@ -103,9 +103,10 @@ class BlobStore:
         create: bool = True,
         images: ImageFolders | None = None,
     ) -> None:
-        """`sync` makes a file descriptor durable. `create` the folders that are missing.
+        """Open the store. With `create`, missing folders are created.
 
-        `folder` has the index and the reserve, and the images unless `images` says otherwise.
+        `sync` makes a file descriptor durable. `folder` contains the index and the reserve, and
+        also the images unless `images` says otherwise.
         """
         self.index_folder = folder
         self.images = images = images or ImageFolders.plain(folder)
@@ -174,7 +175,7 @@ class BlobStore:
         return self.prepared.take() or self.new_file()
 
     def start_writeback(self, file: BinaryIO) -> None:
-        """Have the disk begin to write a file, where the system can be told so.
+        """Ask the operating system to start writing a file to disk, if it supports that.
 
         Several files that are then synced one after another share the first one's journal commit.
         Eight took 4.5 ms instead of 6.7 (ext4, measured).
@@ -194,9 +195,9 @@ class BlobStore:
         file.close()
 
     def add(self, temporary: Path, name: BlobName) -> Path:
-        """Give a finished file its blob's name; returns the folder, to be made durable.
+        """Give a finished file its blob's name; returns the folder that must be made durable.
 
-        A prepared file also keeps its name, until `release`.
+        A prepared file also keeps its first name, until `release` is called.
         """
         target = self.path(name)
         if temporary in self.prepared:
@@ -245,16 +246,17 @@ class BlobStore:
                 raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
     def drop_cached(self, name: BlobName) -> None:
-        """Have the next read of a blob come from the disk and not from the system's cache.
+        """Drop a blob from the page cache, so that its next read comes from the disk.
 
-        Only Linux does so, and only for what is durable. A missing blob is no error.
+        This works only on Linux, and only for data that is already durable. A missing blob is not
+        an error.
         """
         if sys.platform == "linux":
             with suppress(OSError), self.open_local(name) as file:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def move_to_damaged(self, path: Path) -> None:
-        """Move a file that is not what its name says into `damaged/`."""
+        """Move a file whose bytes do not match the digest in its name into `damaged/`."""
         with suppress(FileNotFoundError):
             disk.replace_file(path, self.damaged / path.name)
 
@@ -277,7 +279,7 @@ def _sizes(folder: Path) -> dict[str, int]:
 def _create_subfolders(blobs: Path) -> None:
     """Create all subfolders at once, so that one sync makes them durable.
 
-    Created when needed, they cost an archive half its speed for the first hundreds of instances.
+    Creating them on demand would halve an archive's speed for its first few hundred instances.
     """
     existing = {subfolder.name for subfolder in blobs.iterdir()}
     for name in SUBFOLDERS:

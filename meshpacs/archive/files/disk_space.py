@@ -29,7 +29,7 @@ class DiskSpace:
     """The free space of an archive's disks, and the reserve, which is beside the index."""
 
     def __init__(self, folder: Path, keep_free_bytes: int, images: Path | None = None) -> None:
-        """With `keep_free_bytes` 0 instances may fill the disk, and there is no reserve."""
+        """If `keep_free_bytes` is 0, instances may fill the disk, and there is no reserve."""
         self._folder = folder
         self._images = images or folder
         self._is_split = self._images != folder

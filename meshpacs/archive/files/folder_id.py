@@ -51,9 +51,10 @@ class FolderId:
     def __init__(
         self, home: Path, archive: Path, *, has_run: bool, images: str | None = None
     ) -> None:
-        """`has_run`: a node has run in this home before.
+        """`has_run` says whether a node has run in this home before.
 
-        `images` is the value of `archive.images`; None: the one that was last used.
+        `images` is the value of `archive.images`. If it is None, the value that was last used
+        applies.
         """
         self.home = home
         self._archive = archive
@@ -82,7 +83,10 @@ class FolderId:
 
     @property
     def is_own_disk(self) -> bool:
-        """Whether the folder exists, and is no mere mount point on the home's or system's disk."""
+        """Whether the folder exists, and is on neither the home's nor the system's disk.
+
+        An unused mount point does not qualify.
+        """
         others = self._home_file.parent, Path(self._folder.anchor)
         return all(are_apart(self._folder, each) for each in others)
 
@@ -108,7 +112,10 @@ class FolderId:
                 raise fault
 
     def was_mounted(self, since_ns: int) -> bool:
-        """Whether a missing archive was mounted. One being copied may be incomplete."""
+        """Whether a missing archive has come back because its disk was mounted.
+
+        An archive that is being copied into place does not count, as it may be incomplete.
+        """
         try:
             self.check_before_start()
             if self._file.exists():
@@ -211,7 +218,7 @@ def _read_path(file: Path) -> Path | None:
 
 
 def _read(file: Path) -> bytes:
-    """An id, or nothing if there is no file or it is damaged."""
+    """Read an id from a file; empty if the file is missing or damaged."""
     try:
         found = file.read_bytes()
     except (FileNotFoundError, NotADirectoryError):

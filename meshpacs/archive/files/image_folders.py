@@ -47,7 +47,10 @@ class ImageFolders:
         return self.root / "hidden"
 
     def left_in(self, former: Path) -> Path | None:
-        """A folder in a former place that still has images, because their move is unfinished."""
+        """Find a folder in the `former` location that still has images; None if there is none.
+
+        Such a folder shows that the move of the images is unfinished.
+        """
         pairs = {"blobs": self.blobs} | {name: self.root / name for name in BESIDE_BLOBS}
         for name, present in pairs.items():
             if not _is_same(former / name, present) and _has_images(former / name):
@@ -63,7 +66,7 @@ def _is_same(one: Path, other: Path) -> bool:
 
 
 def _has_images(folder: Path) -> bool:
-    """Whether there is a whole image, or a part of one. Prepared files are empty."""
+    """Whether a folder contains an image or a part of one. Empty prepared files do not count."""
     return any(
         name.endswith(".dcm") or (name.endswith(".part") and Path(below, name).stat().st_size)
         for below, _, names in os.walk(folder)

@@ -46,7 +46,7 @@ class PreparedFiles:
         self._free: deque[Path] = deque()
         self._numbers = count()
         self._possible = possible and sys.platform == "linux"
-        """Whether there are hard links. Until one is `_tried`, this is a guess."""
+        """Whether the file system has hard links. This is a guess until `_tried` is set."""
         self._tried = False
         self._needs_refill = False
         """Whether a file was missing, or a name was removed, since the last `refill`."""
@@ -58,7 +58,7 @@ class PreparedFiles:
         return path.parent == self.folder
 
     def take(self) -> tuple[Path, BinaryIO] | None:
-        """Open a free file to write it; None if there is none."""
+        """Open an unused prepared file for writing; None if there is none."""
         while True:
             try:
                 path = self._free.popleft()

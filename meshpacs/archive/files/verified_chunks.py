@@ -1,9 +1,9 @@
-"""Remembers which leaves were verified, so that the page cache need not be verified again.
+"""Remembers which chunks were verified, so that reads from the page cache are not hashed again.
 
-Whatever comes from the disk is verified. Linux keeps much of it in memory, and says of a read
-whether it needs the disk (preadv2, RWF_NOWAIT). Where it does not say so, as on Windows, macOS and
-tmpfs, each read is verified. Such a read also starts the disk, and succeeds if that is quick. The
-thread's count of blocks that it has read shows this.
+All data that comes from the disk is verified. Linux keeps much of it in memory, and can tell
+whether a read needs the disk (preadv2, RWF_NOWAIT). Where the system cannot tell, as on Windows,
+macOS and tmpfs, each read is verified. A read with RWF_NOWAIT also starts the disk, and succeeds if
+the disk is quick. The thread's count of blocks read reveals that case.
 """
 
 import os
@@ -28,23 +28,24 @@ SETTLED_NS = 2_000_000_000
 """The coarsest resolution of timestamps in any file system."""
 
 ALL_LEAVES = -1
-"""A number of which every bit is set."""
+"""A bit mask in which every bit is set."""
 
 NOWAIT = getattr(os, "RWF_NOWAIT", 0)
 
 
 class VerifiedChunks:
-    """The verified leaves of the files that were written or read last. Threads may share it."""
+    """The verified chunks of the most recently written or read files. Threads may share it."""
 
     def __init__(self) -> None:
         self._files: OrderedDict[Digest, tuple[int, int]] = OrderedDict()
-        """By content: the state of its file, and a bit for each verified leaf."""
+        """For each content: the state of its file, and a bit for each verified chunk."""
         self._lock = Lock()
 
     def read(self, file: BinaryIO, root: Digest, offset: int, buffer: memoryview) -> int:
-        """Read into the buffer, and return how many bytes there were.
+        """Read into the buffer, and return the number of bytes read.
 
-        If some come from the disk, the whole content is unverified again: the system reads ahead.
+        If any bytes came from the disk, the whole content counts as unverified again, because the
+        system reads ahead.
         """
         count = 0
         if NOWAIT and root in self._files:
@@ -62,7 +63,7 @@ class VerifiedChunks:
         return count
 
     def has(self, file: BinaryIO, root: Digest, index: int) -> bool:
-        """Whether the leaf that was just read from this file need not be verified."""
+        """Whether the chunk that was just read from this file need not be verified."""
         with self._lock:
             if root not in self._files:
                 return False
@@ -71,11 +72,11 @@ class VerifiedChunks:
         return bool(leaves >> index & 1) and state == _state(os.fstat(file.fileno()))
 
     def add(self, file: BinaryIO, root: Digest, index: int) -> None:
-        """Remember that the leaf that was read from this file is verified."""
+        """Remember that the chunk that was read from this file is verified."""
         self._remember(os.fstat(file.fileno()), root, 1 << index)
 
     def add_written(self, path: Path, root: Digest) -> None:
-        """Remember that this process has hashed all leaves of a file which it has just stored."""
+        """Remember that this process has hashed all chunks of a file that it has just stored."""
         with suppress(OSError):  # whoever reads the file reports that
             self._remember(path.stat(), root, ALL_LEAVES)
 
@@ -101,7 +102,7 @@ class VerifiedChunks:
                 self._files.popitem(last=False)
 
     def forget(self, root: Digest) -> None:
-        """Have the next reads of this content verified."""
+        """Forget that this content was verified, so that its next reads are verified again."""
         with self._lock:
             self._files.pop(root, None)
 
@@ -114,9 +115,9 @@ def _blocks_read() -> int:
 def _shows_changes(status: os.stat_result) -> bool:
     """Whether any change of the bytes from now on changes a timestamp of the file.
 
-    Timestamps are coarse: a change soon after the last one may not show. It does if the file was
-    renamed at a later timestamp than it was written, because a change then gives it a later time of
-    modification.
+    Timestamps are coarse: a change soon after the last one may not show. It does show if the file
+    was renamed at a later timestamp than it was written, because a change then gives the file a
+    later modification time.
     """
     renamed_later = status.st_mtime_ns < status.st_ctime_ns
     return renamed_later or time.time_ns() - status.st_ctime_ns >= SETTLED_NS

@@ -36,19 +36,22 @@ RECORDS = {
     Level.PATIENT: "t.record", Level.STUDY: "t.record", Level.SERIES: "s.record",
     Level.IMAGE: "i.record",
 }  # fmt: skip
-"""Columns with the records of each level's attributes, except for a search of patients."""
+"""The column that holds the record of each level's attributes.
+
+A search at patient level uses the patient's own record instead.
+"""
 
 PLAIN_VRS = frozenset({"AE", "AS", "CS", "LO", "LT", "SH", "UI"})
-"""VRs whose values contain the text of a key that they match, apart from capital letters."""
+"""VRs for which a matching value always contains the key's text, ignoring case."""
 
 Condition = tuple[str, tuple[object, ...]]
 """SQL, and the values of its parameters. The SQL is empty if there is no condition."""
 
 
 def conditions_of(query: Query, level: Level) -> list[Condition]:
-    """SQL conditions that every patient, study, series or instance fulfils that the query matches.
+    """SQL conditions that every patient, study, series or instance matching the query fulfils.
 
-    `level` is the one at which records are matched.
+    `level` is the level at which records are matched.
     """
     table = "p" if level is Level.PATIENT else "t"
     matched = (each for each in attributes_to(level) if each.tag not in attributes.NEVER_MATCHED)
@@ -99,7 +102,7 @@ def _contains(column: str, texts: list[str]) -> Condition:
 
 
 def _in_record(column: str, texts: list[str]) -> Condition:
-    """Look for the text anywhere in a packed record, which takes a tenth of unpacking it."""
+    """Look for the text anywhere in a packed record, in a tenth of the time of unpacking it."""
     if not all(map(str.isascii, texts)):
         return "", ()  # SQLite's `upper` changes ASCII letters only
     return _contains(f"upper({column})", [text.upper() for text in texts])

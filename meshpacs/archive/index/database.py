@@ -30,22 +30,30 @@ from meshpacs.common.structs import Frozen, Mutable, field
 T = TypeVar("T")
 
 SCHEMA_VERSION, S3_SCHEMA_VERSION = 1, 2
-"""PRAGMA user_version. An index of a newer version is refused: so older releases refuse one with
-images in S3, which they would take for lost."""
+"""The values of PRAGMA user_version.
+
+An index of a newer version is refused. So older releases refuse an index whose images are in S3,
+which they would consider lost.
+"""
 
 BATCH_WRITES = 256
 """Maximum writes that share one commit; far more than there are threads."""
 
 WAL_PAGES = 2_000
-"""Pages (8 MiB) of the log after which it is copied into the index, and written from its beginning
-again. A commit that lets the file grow takes 0.75 ms instead of 0.5 (ext4, measured). With SQLite's
-default of 1,000 an import would copy it every 25 commits."""
+"""The size of the write-ahead log, in pages (8 MiB), that triggers a checkpoint.
+
+The log is then copied into the index, and written from its beginning again. A commit that grows the
+file takes 0.75 ms instead of 0.5 (ext4, measured). With SQLite's default of 1,000 an import would
+copy the log every 25 commits.
+"""
 
 CACHE_KIB = 2_000
-"""Cache of each connection. With 8 MB a node's memory grew for an hour and more, as searches and
-imports touch ever other pages. The system caches the same pages: an exact search takes 63 us
-instead of 59, an import into an index of 20,000 instances 414 us of processor time instead of 420
-(measured)."""
+"""The size of each connection's page cache.
+
+With 8 MB a node's memory grew for an hour and more, as searches and imports keep touching different
+pages. The system caches the same pages: an exact search takes 63 us instead of 59, an import into
+an index of 20,000 instances 414 us of processor time instead of 420 (measured).
+"""
 
 SYNC_THREADS = 4
 """Threads that make folders durable in parallel. One thread for each of 8 or 16 folders is no
@@ -76,7 +84,7 @@ class IndexTransaction(Mutable):
 
     con: sqlite3.Connection
     number: int
-    """Rises with every transaction; `studies.changed` has it."""
+    """The transaction's number, which rises with each one. `studies.changed` stores it."""
     folders: dict[Path, None] = field(default_factory=dict)
     """Folders that must be durable before the commit."""
     on_rollback: list[Callable[[], None]] = field(default_factory=list)
@@ -179,8 +187,11 @@ class Index:
         ).fetchone()
         self._ended: int = self._transactions
         self.last_before_open: int = self._transactions
-        """No study had a higher `changed` when the index was opened. Numbers continue from here, so
-        those of studies that were removed before are used again."""
+        """The last transaction number at the time when the index was opened.
+
+        No study had a higher `changed`. Numbers continue from here, so those of studies that were
+        removed earlier are used again.
+        """
         self._writer.create_function("note_outdated", 1, self._note_outdated)
         self._writer.executescript(OUTDATED_TRIGGERS)
 
@@ -217,7 +228,7 @@ class Index:
 
     @contextmanager
     def reading(self) -> Iterator[sqlite3.Connection]:
-        """A connection that sees one state of the index, whatever is written meanwhile."""
+        """A connection that sees a snapshot of the index, unaffected by concurrent writes."""
         with self.reader() as con:
             con.execute("BEGIN")
             try:
@@ -248,7 +259,7 @@ class Index:
 
     @contextmanager
     def reader(self) -> Iterator[sqlite3.Connection]:
-        """A connection for one statement, which needs no transaction to see one state."""
+        """A connection for a single statement, which sees a snapshot without a transaction."""
         now_s = time.monotonic()
         if now_s - self._checked_s >= READ_CHECK_S:
             self.check_folder()
@@ -350,7 +361,7 @@ class Index:
             self._waits_for_disk = durable
 
     def flush(self) -> None:
-        """Make repeatable writes durable. If the disk fails, whoever writes next is told."""
+        """Make repeatable writes durable. If the disk fails, the next writer gets the error."""
         with self._write_lock:
             try:
                 self._flush()

@@ -21,7 +21,10 @@ from meshpacs.dataset.uids import DEFLATED_SYNTAXES
 SOP_CLASS_UID = 0x0008_0016
 MODALITY = 0x0008_0060
 TEXT_LIMIT = 64
-"""Characters of a Modality that an `InstanceEntry` has; CS allows 16, some real files have more."""
+"""Maximum characters of the Modality in an `InstanceEntry`.
+
+CS allows 16, but some real files have more.
+"""
 
 
 def _items(tags: Iterable[int]) -> Wanted:
@@ -88,8 +91,9 @@ def scan(
 
     `read(offset, count)` counts from the data set's first byte. `default` is the codec for bytes
     beyond ASCII whose character set is not declared. `sop_class` and `sop_uid` are those of the
-    file meta information or the C-STORE request, for a data set that lacks them. Only one that
-    `is_new` to the mesh is held to `MAX_SCANNED_BYTES`: older releases have stored larger ones.
+    file meta information or the C-STORE request, for a data set that lacks them.
+    `MAX_SCANNED_BYTES` applies only to a data set that `is_new` to the mesh, because older releases
+    have stored larger ones.
 
     Raises:
         Refused: the data set is truncated, malformed, or lacks one of the four UIDs.

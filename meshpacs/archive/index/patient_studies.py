@@ -43,7 +43,10 @@ class PatientStudy(Frozen):
 
 
 def patient_studies(con: sqlite3.Connection, numbers: Collection[str]) -> list[PatientStudy]:
-    """The studies that have one of these Patient IDs, or had it before a correction; also lost."""
+    """The studies that have one of these Patient IDs, or had it before a correction.
+
+    Lost studies are included.
+    """
     wanted, found = set(numbers), []
     for uid, patient, former in _candidates(con, [*wanted, NOT_COMPARABLE] if wanted else []):
         if patient.number in wanted:
@@ -72,7 +75,7 @@ def study_patients(con: sqlite3.Connection, study_uids: Iterable[str]) -> dict[s
 def patients_of_instances(
     con: sqlite3.Connection, sop_uids: Iterable[str]
 ) -> list[tuple[Record, list[str]]]:
-    """The visible ones of these instances, grouped by the record of their study and patient."""
+    """Group those of these instances that are visible by their study's and patient's record."""
     rows = con.execute(
         "SELECT studies.record, json_group_array(sop_uid) FROM instances"
         " CROSS JOIN series USING (series) CROSS JOIN studies USING (study)"
@@ -139,7 +142,10 @@ def patient_names(con: sqlite3.Connection, study_uids: Iterable[str]) -> tuple[s
 
 
 def studies_with(con: sqlite3.Connection, roots: Iterable[Digest]) -> dict[Digest, frozenset[str]]:
-    """The studies that have these contents, also as inactive versions or being fetched."""
+    """The studies to which each of these contents belongs.
+
+    Inactive versions and contents that are being fetched count too.
+    """
     found = {}
     for root in roots:
         visible = con.execute(

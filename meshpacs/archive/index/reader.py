@@ -92,7 +92,7 @@ class Loss(Frozen):
 
 
 class Image(Frozen):
-    """The instance that has a content."""
+    """The instance, visible or inactive, to which a content belongs."""
 
     study_uid: str
     sop_uid: str
@@ -106,7 +106,7 @@ class Image(Frozen):
 
 
 ChangePosition = tuple[int, int]
-"""A place in the order of changes: `changed` and row of a study."""
+"""A position in the order of changes: a study's `changed` column and its row number."""
 
 
 class ChangedStudy(Frozen):
@@ -188,7 +188,7 @@ def find_content(
 def find_contents(
     con: sqlite3.Connection, roots: Sequence[Digest]
 ) -> dict[tuple[Digest, str], StoredContent]:
-    """Find some hundred contents with one query; the keys are root and transfer syntax."""
+    """Find a few hundred contents with one query; the keys are root and transfer syntax."""
     rows = con.execute(f"{_CONTENTS} WHERE root IN ({','.join('?' * len(roots))})", roots)
     return {row[:2]: _stored_content(row) for row in rows}
 
@@ -224,7 +224,10 @@ def image_of(con: sqlite3.Connection, content: tuple[Digest, str]) -> Image | No
 
 
 def not_done(con: sqlite3.Connection, content: tuple[Digest, str], reason: str) -> NotDone:
-    """A row of a job's closing count, with the study and the instance of a content."""
+    """Build the `NotDone` entry of a job's closing count for this content.
+
+    It names the content's study and instance, if they are known.
+    """
     image = image_of(con, content)
     return NotDone("", reason) if image is None else image.not_done(reason)
 
@@ -236,7 +239,7 @@ def is_uploaded(con: sqlite3.Connection, name: BlobName) -> bool:
 
 
 def inactive_versions(con: sqlite3.Connection, sop_uids: Iterable[str]) -> set[tuple[str, Content]]:
-    """The contents that conflicts keep of these instances, each with its SOP Instance UID."""
+    """The inactive versions of these instances, each as SOP Instance UID and content."""
     rows = con.execute(
         "SELECT sop_uid, transfer_syntax, size_bytes, root FROM conflicts JOIN contents"
         " USING (content) WHERE sop_uid IN (SELECT value FROM json_each(?))",
@@ -302,7 +305,10 @@ def instance_counts(con: sqlite3.Connection, study_uids: Iterable[str]) -> dict[
 
 
 def lost_studies(con: sqlite3.Connection, most: int) -> dict[str, Record | None]:
-    """Studies with lost instances, and the attributes of the first `most`, if they are known."""
+    """The studies with lost instances, each with its attributes if they are known.
+
+    Attributes are read for at most `most` studies.
+    """
     records = dict(con.execute("SELECT study_uid, record FROM lost_studies LIMIT ?", (most,)))
     rows = con.execute("SELECT DISTINCT study_uid FROM losses")
     return {uid: unpack(records[uid]) if uid in records else None for (uid,) in rows}
@@ -325,7 +331,7 @@ def counts(con: sqlite3.Connection, *, only_losses: bool = False) -> Counts:
 
 
 def date_of_newest(con: sqlite3.Connection, count: int) -> str:
-    """The date (DA) since which there are `count` studies; empty if there are fewer in all."""
+    """The Study Date (DA) of the `count`-th newest study; empty if there are fewer."""
     row = con.execute(
         "SELECT study_date FROM studies WHERE study_date BETWEEN 0 AND ?"
         " ORDER BY study_date DESC LIMIT 1 OFFSET ?",
@@ -360,7 +366,7 @@ def arrived_by_week(con: sqlite3.Connection, now_us: Micros, weeks: int) -> tupl
 
 
 def _arrived_us(con: sqlite3.Connection, row: int) -> Micros:
-    """When the first instance from this row on arrived."""
+    """The arrival time of the first instance at or after this row."""
     (arrived_us,) = con.execute(
         "SELECT arrived_us FROM instances WHERE instance >= ? ORDER BY instance LIMIT 1", (row,)
     ).fetchone()
@@ -391,7 +397,7 @@ class StudyStateCache:
 
 
 def studies_from(con: sqlite3.Connection, origin: bytes) -> tuple[str, ...]:
-    """The studies here of which a node has signed a manifest."""
+    """The studies in the archive that have a manifest signed by `origin`."""
     rows = con.execute(
         "SELECT DISTINCT study_uid FROM manifests JOIN studies USING (study_uid) WHERE origin = ?",
         (origin,),

@@ -30,7 +30,10 @@ class IndexedPatient(NamedTuple):
 
 
 class ReaderFilter(Frozen):
-    """The studies that one clinic may read. As a collection, it has only the `withheld` ones."""
+    """The studies that one clinic may read.
+
+    Used as a collection, it contains just the `withheld` studies.
+    """
 
     withheld: Collection[str]
     node: NodeId
@@ -40,7 +43,7 @@ class ReaderFilter(Frozen):
     granted: Callable[[], Collection[int]]
     """Returns the rows of studies for which the clinic may have a grant."""
     may_read: Callable[[str], bool]
-    """Decides about a study that has another origin."""
+    """Decides whether the clinic may read a study that has an origin outside `open_origins`."""
 
     def __contains__(self, study_uid: object) -> bool:
         return study_uid in self.withheld
@@ -87,7 +90,10 @@ class ReaderFilter(Frozen):
 
 
 def origins_of(con: sqlite3.Connection, study_uid: str, node: NodeId) -> set[NodeId]:
-    """The nodes that have received instances of a study, erased ones too. `node` is this one."""
+    """The nodes that have received instances of a study, including erased instances.
+
+    `node` is the id of this node.
+    """
     rows = con.execute(
         "SELECT origin FROM manifests INDEXED BY manifests_study WHERE study_uid = ?1 UNION ALL"
         " SELECT ?2 FROM studies JOIN received_studies USING (study) WHERE study_uid = ?1",

@@ -19,7 +19,7 @@ REPORT_TITLES = (
 
 
 def _has(tag: int, value: str) -> str:
-    """SQL: an instance's record has this attribute with this value, at any depth."""
+    """An SQL condition: an instance's record has this attribute with this value, at any depth."""
     return f"instr(record, x'{pack({tag: (value,)})[1:].hex()}')"
 
 
@@ -33,7 +33,10 @@ _IS_FINAL = (
 )
 
 REPORT_INDEX = f"CREATE INDEX IF NOT EXISTS final_reports ON instances (series) WHERE {_IS_FINAL};"
-"""With another condition, the index needs another name."""
+"""Creates the partial index of final reports.
+
+If its condition changes, the index needs a new name.
+"""
 
 IS_REPORTED = (
     "EXISTS (SELECT 1 FROM series r WHERE r.study = t.study AND EXISTS (SELECT 1"  # noqa: S608
@@ -43,7 +46,7 @@ IS_REPORTED = (
 
 
 def report_uids(con: sqlite3.Connection, study_uid: str) -> list[str]:
-    """The SOP Instance UIDs of a study's reports, also of preliminary ones."""
+    """The SOP Instance UIDs of a study's reports, including preliminary ones."""
     may_have = " OR ".join(f"instr(modalities, '{each}')" for each in REPORT_MODALITIES)
     rows = con.execute(
         f"SELECT sop_uid FROM instances WHERE {_IS_REPORT} AND series IN (SELECT series"  # noqa: S608

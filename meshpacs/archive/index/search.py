@@ -82,7 +82,7 @@ FIRST_IS_OWN = (
     " AND instance = (SELECT min(instance) FROM instances"
     "  WHERE series = (SELECT min(series) FROM series WHERE study = ?))"
 )
-"""Whether a study was received here before anything of it was fetched."""
+"""An SQL query: was the study received here before any of its instances was fetched?"""
 
 ORIGINS_OF_STUDY = (
     "SELECT DISTINCT origin FROM studies JOIN manifests USING (study_uid) WHERE study = ?"
@@ -90,18 +90,24 @@ ORIGINS_OF_STUDY = (
 ORIGINS_OF_PATIENT = (
     "SELECT DISTINCT origin FROM studies JOIN manifests USING (study_uid) WHERE patient = ?"
 )
-"""The owners of a fetched study: each has signed a manifest of it."""
+"""An SQL query for the owners of a patient's studies: the signers of their manifests."""
 
 NUMBERS = "t.study IN (SELECT study FROM studies t WHERE {})"
-"""Lets SQLite sort the numbers of the studies in a range of dates, and not their rows: 107 ms
-instead of 297 for a year with a sixth of 500,000 studies (measured)."""
+"""A condition that makes SQLite sort only the row numbers of the studies in a date range.
+
+Compared with sorting their rows, that takes 107 ms instead of 297 for a year that has a sixth of
+500,000 studies (measured).
+"""
 
 OF_PATIENT = "EXISTS (SELECT 1 FROM studies t WHERE t.patient = p.patient AND {})"
 
 HAS_TEXT = "t.study IN (SELECT value FROM json_each(?))"
 
 SORTED_TEXT_MATCHES = 2_000
-"""If a text matches more studies, a page is filled sooner by reading all studies in their order."""
+"""The number of text matches above which a sorted page is read without selecting them first.
+
+With more matches, a page fills sooner if all studies are read in sort order.
+"""
 
 
 class SearchResult(Frozen):
@@ -113,13 +119,13 @@ class SearchResult(Frozen):
 
 
 Position = tuple[str, int]
-"""A place in the order of unique keys: the key of a row, and its number in the index."""
+"""A position in the order of unique keys: a row's key, and its number in the index."""
 
 START: Position = ("", 0)
 
 
 class Page(Frozen):
-    """Some matches, in the order of their unique keys."""
+    """One page of matches, in the order of their unique keys."""
 
     rows: tuple[Row, ...]
     end: Position | None
@@ -137,15 +143,16 @@ class Issuers(Frozen):
     """The successors of each node that has handed its studies over."""
 
     def first_owners(self, origins: Collection[NodeId], *, own: bool) -> set[NodeId]:
-        """The nodes that issued the Patient ID of a study with these origins; `own`: received here.
+        """The nodes that issued the Patient ID of a study with these origins.
 
-        A successor that has imported its predecessor's files has not issued their Patient IDs.
+        `own` means that the study was received here. A successor that has imported its
+        predecessor's files has not issued their Patient IDs.
         """
         later = {node for origin in origins for node in self.successors.get(origin, ())}
         return {self.node} if own and self.node not in later else set(origins) - later
 
     def of(self, nodes: Collection[NodeId]) -> str:
-        """The issuer of these nodes; empty if they have none, or several."""
+        """The Issuer of Patient ID that these nodes share; empty if they have none, or several."""
         found = {self.own if node == self.node else self.by_node.get(node, "") for node in nodes}
         return found.pop() if len(found) == 1 else ""
 
@@ -162,7 +169,7 @@ class TextMatches(Protocol):
 
 
 class Search:
-    """One search, in the state of the index that its connection sees."""
+    """One search, in the snapshot of the index that its connection sees."""
 
     def __init__(
         self,
@@ -173,7 +180,7 @@ class Search:
         withheld: Collection[str] = (),
         text: TextMatches | None = None,
     ) -> None:
-        """Prepare the search. `withheld` are studies of which the result must say nothing.
+        """Prepare the search. The result must reveal nothing about the `withheld` studies.
 
         `text` has the matches of the query's text.
         """
@@ -197,7 +204,7 @@ class Search:
         self._withheld = withheld
         self._reader = withheld if isinstance(withheld, ReaderFilter) else None
         self._readable = "", False
-        """The study that `_reader` has decided last, and whether it shows it."""
+        """The study that `_reader` was last asked about, and whether it may be shown."""
         if self._reader is not None and is_for_upkeep(query):
             self._reader, self._tags = None, {attributes.STUDY_INSTANCE_UID}
         self._last: dict[str, tuple[int, Record]] = {}
@@ -288,7 +295,7 @@ class Search:
                 yield Row(shared | own, (), self._origin)
 
     def _studies_of(self, patient: object) -> list[str]:
-        """A patient's studies, as far as any study may be left out."""
+        """The UIDs of a patient's studies; empty if this search can leave out no study anyway."""
         if not self._withheld and self._reader is None:
             return []
         rows = self._con.execute("SELECT study_uid FROM studies WHERE patient = ?", (patient,))
@@ -302,7 +309,10 @@ class Search:
         return not self._readable[1] or study_uid in self._withheld
 
     def _hides(self, study: tuple[int, str, int]) -> bool:
-        """Whether a candidate is left out. A patient is, too, if only one study is withheld."""
+        """Whether a candidate must be left out of the result.
+
+        A patient is left out as soon as one of their studies is withheld.
+        """
         patient, study_uid, _ = study
         if self._query.level is Level.PATIENT and (uids := self._studies_of(patient)):
             deciding = [study_uid] if study_uid else uids
@@ -321,8 +331,8 @@ class Search:
     ) -> Iterator[tuple[Position, tuple[int, str, int], Record]]:
         """Each candidate's position, the arguments of `_study_states`, and its record.
 
-        With `after` they are in the order of positions, otherwise in that in which they were
-        stored, and positions have no key.
+        With `after`, the candidates are ordered by position. Otherwise they come in the order in
+        which they were stored, and their positions have an empty key.
         """
         level = self._match_level
         conditions = conditions_of(self._query, level)
@@ -407,10 +417,11 @@ class Search:
         return record
 
     def _add_issuer(self, record: Record, level: Level, number: object) -> None:
-        """Add the default issuer to a PatientID that was received without one.
+        """Add the default issuer to a Patient ID that was received without one.
 
-        It is the issuer of the study's owner, whose patient 7 is not this clinic's patient 7. If
-        that clinic has no issuer, the row names the clinic.
+        The default is the issuer of the study's owner, because Patient ID 7 at that clinic is not
+        the same person as Patient ID 7 here. If that clinic has no issuer, the row names the
+        clinic.
         """
         self._origin = None
         missing, issuers = universal(record.get(attributes.ISSUER_OF_PATIENT_ID, ())), self._issuers
@@ -463,7 +474,7 @@ class Search:
 
 
 def was_received_first(con: sqlite3.Connection, study_uid: str) -> bool:
-    """Whether a study was received here before anything of it was fetched."""
+    """Whether a study was received here before any of its instances was fetched."""
     first = con.execute("SELECT min(study) FROM studies WHERE study_uid = ?", (study_uid,))
     return con.execute(FIRST_IS_OWN, first.fetchone()).fetchone() is not None
 

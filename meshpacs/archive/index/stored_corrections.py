@@ -1,8 +1,8 @@
-"""Corrections of a study: other values than the files have, in the index and for receivers.
+"""Corrections of a study: values that override its files, in the index and for receivers.
 
-A correction is a list of rules. Each says which values are replaced by which, and applies only to
-instances that have exactly the old ones, among them Patient's Name and Patient ID. So an image of
-another patient that comes into the study is never shown under the wrong name.
+A correction is a list of rules. Each rule says which values are replaced by which, and applies only
+to instances that have exactly the old values, among them Patient's Name and Patient ID. So an image
+of another patient that is added to the study is never shown under the wrong name.
 
 The files stay as they were received, so a correction can be withdrawn.
 """
@@ -41,17 +41,23 @@ IDENTITY = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, PATIENT_NAME, BIRTH_DATE
 """Attributes that must match in an instance to which a rule applies."""
 
 SCOPES = ((), (SERIES_INSTANCE_UID,), (SERIES_INSTANCE_UID, SOP_INSTANCE_UID))
-"""The UIDs among the old values of a rule for a study, for one series, and for one instance."""
+"""The UIDs that a rule's old values contain if it covers a study, a series or an instance."""
 
 MOST_RULES = 64
-"""Maximum rules of one correction. Most have one; an image that exceeds this is a conflict."""
+"""Maximum rules of one correction.
+
+Most corrections have one. An image that would need a rule beyond this limit remains a conflict.
+"""
 
 LATEST_S = 2**32
 """Times of corrections are before the year 2106, so that every node can write them."""
 
 
 class Rule(Frozen):
-    """Replaces values. Both data sets are as `transcoding/corrections.py` makes them."""
+    """One rule of a correction: it replaces the `old` values with the `new` ones.
+
+    Both are data sets in the form that `transcoding/corrections.py` writes.
+    """
 
     old: bytes
     """The values that an instance must have."""
@@ -62,7 +68,7 @@ class Rule(Frozen):
     """The AE title that has sent the old values; empty if there is none, or several."""
 
     def __eq__(self, other: object) -> bool:
-        """Rules with the same values are equal, whenever and from whichever source they came."""
+        """Compare the old and new values only, ignoring time and source."""
         return type(other) is type(self) and (self.old, self.new) == (other.old, other.new)
 
     __ne__ = object.__ne__  # negates `__eq__`, whereas msgspec's would compare all fields
@@ -88,7 +94,7 @@ class Rule(Frozen):
 
     @property
     def changes_patient(self) -> bool:
-        """Whether the rule gives instances to another patient: by ID, or by name and birth date."""
+        """Whether the rule moves instances to another patient: by ID, or by name and birth date."""
         changed = {tag for tag, old, new in self.changes if old != new}
         by_id = not changed.isdisjoint((PATIENT_ID, ISSUER_OF_PATIENT_ID))
         return by_id or changed >= {PATIENT_NAME, BIRTH_DATE}
@@ -100,7 +106,7 @@ class Rule(Frozen):
 
     @property
     def old_values(self) -> Record:
-        """The values that an instance must have, as far as the index has these attributes."""
+        """The values that an instance must have, limited to the attributes in the index."""
         return _read(self.old)
 
     def applies_to(self, record: Record) -> bool:
@@ -128,7 +134,10 @@ class _RuleWithoutOriginals(Rule):
 
 
 def without_originals(correction: Correction) -> Correction:
-    """The correction without sending the replaced values, which can name another patient."""
+    """A variant of the correction that does not send the replaced values to receivers.
+
+    Those values can name another patient.
+    """
     return tuple(_RuleWithoutOriginals(*_fields(rule)) for rule in correction)
 
 
@@ -183,19 +192,19 @@ def unpack_correction(packed: bytes) -> Correction:
 
 @lru_cache(maxsize=256)
 def _read(values: bytes) -> Record:
-    """The attributes of the index in a data set of a rule."""
+    """Read the indexed attributes from one of a rule's data sets."""
     window = FileWindow(memory_reader(values), len(values))
     return Scanner(window, "utf_8").run(WANTED, EXPLICIT_LITTLE)
 
 
 def conditions(tags: Collection[int]) -> frozenset[int]:
-    """The elements that `Rule.old` needs if `Rule.new` has these."""
+    """The tags that `Rule.old` must contain if `Rule.new` replaces these `tags`."""
     of_series = {SERIES_INSTANCE_UID} if corrections.SERIES_TAGS.intersection(tags) else set[int]()
     return frozenset({*IDENTITY, *of_series, *tags})
 
 
 def in_order(rules: Iterable[Rule], *, at_us: Micros, source: str) -> Correction:
-    """New rules with their time and source, those with more conditions first."""
+    """Stamp new rules with their time and source, and sort the most specific ones first."""
     dated = (replace(rule, at_s=at_us // SECOND, source=source) for rule in rules)
     return tuple(sorted(dated, key=lambda r: (r.scope, len(conditions(r.tags))), reverse=True))
 
@@ -203,8 +212,9 @@ def in_order(rules: Iterable[Rule], *, at_us: Micros, source: str) -> Correction
 def find_rule(correction: Correction, record: Record) -> Rule | None:
     """The rule that applies to an instance with this header.
 
-    The attachments and annotations that meshpacs makes name the issuer that the other instances of
-    their study only imply. The rules for those apply to them, too.
+    Attachments and annotations that meshpacs creates state the Issuer of Patient ID, which the
+    other instances of their study only imply. So a rule for instances without an issuer applies to
+    them too.
     """
     found = next((rule for rule in correction if rule.applies_to(record)), None)
     if not found and record.get(MANUFACTURER) == ("meshpacs",) and record.get(ISSUER_OF_PATIENT_ID):

@@ -108,8 +108,8 @@ def add_content(
 ) -> int:
     """Move an instance's file to its place, unless the archive has the content; returns its row.
 
-    The name of a new blob is made durable, but not if it is `staged`: adopting its selection does
-    so, once for each folder.
+    The name of a new blob is made durable unless it is `staged`. In that case adopting its
+    selection does so, once for each folder.
     """
     content = written.content
     name = BlobName(content.root, content.transfer_syntax, fetched=not written.own)
@@ -215,10 +215,10 @@ def add_row(
 
 
 def note_received(tx: IndexTransaction, sop_uid: str, at_us: Micros) -> None:
-    """Note that an instance was received directly which the archive has already.
+    """Note that an instance which the archive already has was received directly.
 
-    If it was fetched before, or this node has erased its study since, it is new for this node's
-    manifest, which lists what arrived after the erasure.
+    If the instance was fetched before, or this node has erased its study since, it counts as new
+    for this node's manifest, which lists the instances that arrived after the erasure.
     """
     for (series,) in tx.con.execute(
         "UPDATE instances SET own = 1, arrived_us = ? WHERE sop_uid = ? AND (NOT own OR EXISTS"
@@ -246,7 +246,10 @@ def _insert(tx: IndexTransaction, header: Header, content: int, *, own: bool) ->
 
 
 def add_to_series(tx: IndexTransaction, header: Header) -> int:
-    """The row of an instance's series, which counts one more. Adds what is missing above it."""
+    """Count an instance in its series and study, and return the series' row.
+
+    The series, study and patient are added if they are missing.
+    """
     study, series, modalities, classes = _find_study(tx, header)
     con, new_series = tx.con, series is None
     if new_series:
@@ -272,10 +275,11 @@ def add_to_series(tx: IndexTransaction, header: Header) -> int:
 
 
 def _find_study(tx: IndexTransaction, header: Header) -> tuple[int, int | None, str, str]:
-    """Rows of study and series, and the study's modalities and SOP classes. Adds a missing study.
+    """Find the rows of an instance's study and series; a missing study is added.
 
-    Mostly one statement, because each takes the interpreter's lock several times, for which threads
-    that store instances compete (measured: a third of the time of four associations).
+    Also returns the study's modalities and SOP classes. This usually takes one statement, because
+    each statement acquires the GIL several times, and the threads that store instances compete for
+    it (measured: a third of the time of four associations).
     """
     key = (
         header.series_uid, header.study_uid, _joined(header.record, attributes.PATIENT_ID),
@@ -315,7 +319,7 @@ def _present(packed: bytes) -> frozenset[int]:
 
 
 def _completed(packed: bytes, found: Record) -> Record:
-    """A record with the values of `found` that it lacks."""
+    """Unpack a record, and fill its missing values from `found`."""
     record = unpack(packed)
     lacks = {tag: value for tag, value in found.items() if value and not record.get(tag)}
     return {**record, **lacks}

@@ -1,4 +1,7 @@
-"""`Bucket`: the encrypted objects of one archive. It knows no index. Threads may share it."""
+"""`Bucket`: the encrypted objects of one archive.
+
+It does not use the index, and threads may share it.
+"""
 
 import io
 import os
@@ -24,11 +27,11 @@ PART_SEGMENTS = 4
 
 
 class ObjectLost(FileNotFoundError):
-    """The archive's bucket lacks an object, or returns other bytes than it was given."""
+    """An object is missing from the archive's bucket, or its bytes have changed."""
 
 
 class FileDamaged(Exception):
-    """A local file is not what its name says, so it was not uploaded."""
+    """A local file does not match the digest in its name, so it was not uploaded."""
 
 
 def object_id(name: BlobName) -> encryption.ObjectId:
@@ -47,7 +50,10 @@ class Bucket:
         self.abort_uploads = client.abort_uploads
 
     def writer(self) -> str | None:
-        """The id of the home that writes here; empty if none is named, None without a marker."""
+        """The id of the home that writes to this folder, read from the marker object.
+
+        It is empty if the marker names no home, and None if there is no marker.
+        """
         found = self._client.get(MARKER, 0, 64)
         return None if found is None else found[0].decode("ascii", "replace").partition(" ")[2]
 
@@ -60,7 +66,7 @@ class Bucket:
         self._client.put(MARKER, [f"{self._key.fingerprint} {writer}".encode()])
 
     def require_marked(self) -> str:
-        """Check that the folder is there, and return its `writer`."""
+        """Check that the bucket has this archive's folder, and return its `writer`."""
         if (writer := self.writer()) is None:
             raise BucketUnavailable(
                 "The S3 bucket does not have this archive's folder.",
@@ -143,14 +149,17 @@ class Bucket:
         self._client.delete(self._key.name(content))
 
     def listing(self) -> Iterator[tuple[encryption.ObjectId, int, float]]:
-        """All objects of this key: the content, the size of its file, and its time of upload."""
+        """List the objects made with this key, each with content, file size and upload time."""
         for name, size, uploaded in self._client.objects():
             if content := self._key.content(name):
                 yield content, encryption.file_size(size), uploaded.timestamp()
 
 
 def object_file(segment: Callable[[int], encryption.Segment]) -> BinaryIO:
-    """A file that gets each segment when it is read, and the first one at once."""
+    """Open an object as a file that downloads each segment when it is read.
+
+    The first segment is downloaded at once.
+    """
     return cast("BinaryIO", ObjectFile(segment))
 
 

@@ -34,21 +34,25 @@ PAUSE_S = 2.0
 """Seconds for which requests fail at once after the store was not reached, to block no threads."""
 
 MARKER = "archive.id"
-"""The marker object. Without it the bucket is not the archive's, and nothing counts as lost.
+"""The marker object. Without it the bucket is not the archive's, and no image counts as lost.
 
-It has the key's fingerprint, a blank, and the id of the home that writes to the folder. Release
-0.3.0 wrote only the fingerprint."""
+It contains the key's fingerprint, a space, and the id of the home that writes to the folder.
+Release 0.3.0 wrote only the fingerprint.
+"""
 
 
 class Credentials(Frozen):
-    """An S3 access key. If empty, the AWS environment's is used, such as a role of the host."""
+    """An S3 access key.
+
+    If it is empty, the credentials of the AWS environment are used, such as the host's role.
+    """
 
     access_key: str = ""
     secret_key: str = ""
 
 
 def default_authorities() -> str:
-    """The certificates that boto3 trusts by itself, as PEM."""
+    """The CA certificates that boto3 trusts by default, as PEM."""
     with suppress(ImportError, OSError):
         from botocore.httpsession import get_cert_path
 
@@ -68,7 +72,9 @@ class S3Client:
         login: Credentials,
         trusted: Path | None = None,
     ) -> None:
-        """Create the client without sending a request. `trusted` replaces boto3's authorities.
+        """Create the client without sending a request.
+
+        `trusted` is a file of CA certificates that replace those of boto3.
 
         Raises:
             LocalFault: boto3 is not installed, or refuses the settings.
@@ -177,7 +183,10 @@ class S3Client:
         return data, int(total) if total.isdecimal() else len(data)
 
     def put(self, name: str, parts: Iterable[bytes]) -> None:
-        """Write an object. If `parts` raises, none appears. All but the last have 5 MiB or more."""
+        """Write an object from its parts.
+
+        If `parts` raises, no object appears. Every part but the last must have at least 5 MiB.
+        """
         try:
             self._put(name, parts)
         except faults.Unexplained as fault:

@@ -44,9 +44,9 @@ def compare_bucket(
     verify: Callable[[BlobName], None],
     on_found: Callable[[str], None],
 ) -> Iterator[None]:
-    """Compare in short steps. Nothing is uploaded or deleted meanwhile.
+    """Compare index and bucket in short steps. Nothing is uploaded or deleted meanwhile.
 
-    `on_found` gets the study of each own instance before that is added.
+    Before an instance that this clinic owns is added, `on_found` is called with its study.
 
     Raises:
         MeshError: the bucket or the disk fails. Begin again.

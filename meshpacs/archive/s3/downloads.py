@@ -34,13 +34,13 @@ AHEAD_FILES, AHEAD_BYTES = 32, 16 * MIB
 MEMORY_BYTES = 48 * MIB
 
 UNREAD_S = 10.0
-"""Seconds for which a segment that was requested ahead is evicted last, until it is read."""
+"""Seconds for which a read-ahead segment that is still unread is the last to be evicted."""
 
 STUDIES = 8
 """Maximum number of studies whose order of files is remembered."""
 
 MOST_NOTED = 50_000
-"""Maximum recorded uses and temporary files that wait for the cache."""
+"""Maximum number of recorded reads, and of temporary files, that wait for the cache."""
 
 IDLE_S = 30.0
 """Seconds without a download after which segments and incomplete files are dropped."""
@@ -71,7 +71,7 @@ class Copy(Mutable):
 
 
 class Downloads:
-    """`open` is the `BlobSource` of an archive with a bucket."""
+    """Downloads blobs on demand. Its `open` is the `BlobSource` of an archive with a bucket."""
 
     def __init__(self, storage: Storage, bucket: Callable[[], Bucket]) -> None:
         self._storage = storage
@@ -180,7 +180,10 @@ class Downloads:
         return min(AHEAD_BYTES, (MEMORY_BYTES - taken) // 2)
 
     def _read_ahead(self, name: BlobName) -> None:
-        """Request the files after this one: of its series, unless the reader has just left one."""
+        """Request the files that follow this one in its study.
+
+        Only files of the same series are requested, unless the reader has just switched series.
+        """
         study = next((each for each in self._studies if name in each.positions), None)
         study = study or self._load_study(name)
         at = study.positions.get(name)

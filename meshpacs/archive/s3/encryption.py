@@ -32,14 +32,14 @@ SEALED_BYTES = SEGMENT_BYTES + OVERHEAD
 
 
 class ObjectId(NamedTuple):
-    """The content that an object stores. Whether it was fetched is no part of the object's name."""
+    """The content that an object stores. The object's name does not say whether it was fetched."""
 
     root: Digest
     transfer_syntax: str
 
 
 class Segment(NamedTuple):
-    """A verified part of a file, and what each part says about the whole."""
+    """A verified part of a file, with the size of the whole file and whether it was fetched."""
 
     data: bytes
     file_bytes: int
@@ -93,13 +93,13 @@ class BucketKey:
         return hmac.digest(self._secret, b"meshpacs/s3/1/" + purpose, "sha256")
 
     def name(self, content: ObjectId) -> str:
-        """An object's name: always the same, and readable only with this key."""
+        """The name of a content's object. It is deterministic, and readable only with this key."""
         syntax = content.transfer_syntax.encode()
         plain = content.root + syntax + bytes(-len(syntax) % 32)
         return base64.b32encode(self._names.encrypt(plain, None)).decode().rstrip("=").lower()
 
     def content(self, name: str) -> ObjectId | None:
-        """The content of a name; None if this key has not made it."""
+        """The content that an object name stands for; None if this key did not make the name."""
         try:
             sealed = base64.b32decode(name.upper() + "=" * (-len(name) % 8))
             plain = self._names.decrypt(sealed, None)
@@ -116,7 +116,11 @@ class BucketKey:
     def unseal(
         self, content: ObjectId, number: int, sealed: bytes, object_bytes: int
     ) -> Segment | None:
-        """Decrypt a segment; None if it was changed, or is another one, or the object was cut."""
+        """Decrypt a segment.
+
+        Returns None if it was changed, if it is not the expected segment, or if the object was
+        truncated.
+        """
         if len(sealed) <= OVERHEAD:
             return None
         head, size = sealed[: 1 + NONCE_BYTES], file_size(object_bytes)

@@ -118,7 +118,7 @@ def no_answer(error: Exception, endpoint: str) -> BucketUnavailable:
 
 
 def of_object(fault: Unexplained, kind: type[ObjectUnavailable]) -> ObjectUnavailable:
-    """The fault as one object's, after the store has worked for another."""
+    """Blame a fault on a single object, after the store has worked for another one."""
     is_denied = fault.code in DENIED  # which says nothing about its bytes
     found = ObjectUnavailable(
         "The S3 store fails for one object ({cause}), although it works for others.",

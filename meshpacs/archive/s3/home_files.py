@@ -65,7 +65,7 @@ class S3Files(HomeLayout):
             ).format(s3_key=self.s3_key) from error
 
     def enter_key(self, key: BucketKey) -> None:
-        """Take a key that somebody has typed from paper.
+        """Store a key that a user has typed in from paper.
 
         Raises:
             LocalFault: the bucket in use has another one.
@@ -124,11 +124,13 @@ class S3Files(HomeLayout):
 
     @property
     def trusted(self) -> Path | None:
-        """The file of the authorities for the store, if `archive.ca` adds to the public ones."""
+        """The file of CA certificates for the store; None unless `archive.ca` adds any."""
         return self.s3_trusted if self.s3_trusted.exists() else None
 
     def trust(self, ca: str) -> None:
-        """Follow the setting `archive.ca`. boto3 takes only one file, with all authorities.
+        """Write or remove the file of CA certificates according to the setting `archive.ca`.
+
+        boto3 accepts only one file, so the file also contains the default certificates.
 
         Raises:
             LocalFault: its file has no certificate.
@@ -143,7 +145,10 @@ class S3Files(HomeLayout):
         self._write(self.s3_trusted, text)
 
     def address(self) -> BucketAddress:
-        """The bucket that has images of this archive. It stays until all have come back."""
+        """The address of the bucket that has images of this archive.
+
+        It is kept until all images have been moved back.
+        """
         return self._address.read()
 
     def keep_address(self, address: BucketAddress) -> None:
@@ -178,7 +183,7 @@ class S3Files(HomeLayout):
         return not self.s3_restored.exists() and writer in ("", self.writer_id)
 
     def claim(self, bucket: Bucket) -> None:
-        """Become the home that writes to a folder. After a crash it can be repeated."""
+        """Make this home the writer of the bucket's folder. It can be repeated after a crash."""
         if not self.writer_id:  # first, so that no marker has an id which this home has lost
             self._write(self.s3_writer, secrets.token_hex(16))
         bucket.mark(self.writer_id)
@@ -188,7 +193,7 @@ class S3Files(HomeLayout):
     def bucket(
         self, address: BucketAddress, key: BucketKey | None = None, login: Credentials | None = None
     ) -> Bucket:
-        """A bucket, by default with the stored key and credentials. Sends nothing.
+        """Create a `Bucket`, by default with the stored key and credentials. No request is sent.
 
         Raises:
             LocalFault: the extra `s3` or the key is missing.

@@ -23,7 +23,7 @@ BATCH = 256
 def add_files(
     storage: Storage, used: Collection[BlobName], copies: Mapping[BlobName, Copy]
 ) -> None:
-    """Note the use of local files, and give downloaded ones their place."""
+    """Note that the `used` files were read, and move the downloaded `copies` into place."""
     blobs, now_s = storage.blobs, int(time.time())
 
     def add(tx: IndexTransaction) -> None:
@@ -60,7 +60,11 @@ def remove_files(storage: Storage, size_bytes: int) -> None:
 
 
 def _remove(tx: IndexTransaction, blobs: BlobStore, size_bytes: int) -> int:
-    """Runs within the transaction, because a file stored again no longer counts as uploaded."""
+    """Remove a batch of the least recently used uploaded files; returns the bytes freed.
+
+    This runs inside the transaction, because a file that is stored again no longer counts as
+    uploaded.
+    """
     rows = tx.con.execute(
         "SELECT content, root, transfer_syntax, fetched, local_files.size_bytes"
         " FROM local_files JOIN contents USING (content)"

@@ -35,12 +35,15 @@ class Backlog(Frozen):
     """Images that are only on the local disk."""
     waiting_bytes: int = 0
     cached_bytes: int = 0
-    """Size of the local files that the bucket has, too."""
+    """The size of the local files that are also in the bucket."""
     deletions: int = 0
 
 
 class S3Storage:
-    """Moves images to and from the bucket; idle until `step` gets one. For worker threads."""
+    """Moves images to and from the bucket.
+
+    It is idle until `step` is given a bucket. Call it in worker threads.
+    """
 
     def __init__(
         self, storage: Storage, hidden: HiddenStudies, contents: Contents, files: S3Files | None
@@ -61,7 +64,10 @@ class S3Storage:
         self._comparison: Iterator[None] | None = None
         self._has_aborted = self._is_leaving = False
         self.on_found: Callable[[str], None] = lambda _study_uid: None
-        """See `compare_bucket`. `Archive.open` may set it for a rebuilt index, then the node."""
+        """The callback for `compare_bucket`.
+
+        `Archive.open` may set it for a rebuilt index; later the node sets it.
+        """
         self.deletion_fault: MeshError | None = None
         self.is_on = False
         """Whether images may be in a bucket."""
@@ -118,7 +124,9 @@ class S3Storage:
     # ------------------------------------------------------------ steps
 
     def step(self, wanted: BucketAddress) -> bool:
-        """Move some images to this bucket, or back if it is empty; returns whether any were due.
+        """Move a batch of images to the `wanted` bucket; returns whether there was work.
+
+        If the address is empty, images are moved back to the disk.
 
         Raises:
             MeshError: the bucket or the disk fails.
@@ -154,7 +162,10 @@ class S3Storage:
         return self._end(bucket)
 
     def _ask_writer(self, bucket: Bucket) -> bool:
-        """Read from the folder's marker whether this home writes there. Claims an unnamed one."""
+        """Read from the folder's marker whether this home is its writer.
+
+        If the marker names no writer and this home may write, it claims the folder.
+        """
         writer = bucket.require_marked()
         is_writer = self.files.is_writer(writer)
         if is_writer and not writer:
@@ -175,7 +186,7 @@ class S3Storage:
         return not self._is_writer
 
     def _change_bucket(self, wanted: BucketAddress) -> None:
-        """Use a first bucket, or another address of the same objects."""
+        """Start to use the first bucket, or switch to another address of the same objects."""
         is_first = not self.is_on and not self.files.address().url
         bucket = self.files.bucket(wanted, self.files.key(create=is_first))
         if is_first and not bucket.is_marked():
@@ -199,7 +210,7 @@ class S3Storage:
         self._switch(on=True)
 
     def _end(self, bucket: Bucket) -> bool:
-        """Forget the bucket, once it has no image of the index any more."""
+        """Stop using the bucket, once it no longer has any image that the index lists."""
         index, left = self._storage.index, []
         # Such as uploads that a kill kept from the index.
         for content, _, _ in bucket.listing() if self._may_write(bucket) else ():
@@ -250,7 +261,10 @@ class S3Storage:
 
     @property
     def read_fault(self) -> MeshError | None:
-        """Why a download has failed since the last good `check_bucket`, or why it is only read."""
+        """The fault of a download since the last successful `check_bucket`, if any.
+
+        Otherwise, if this home may only read the bucket, a fault that says so.
+        """
         if self.is_on and self.is_read_only and not self._is_leaving:
             return self._downloads.fault or LocalFault(
                 "This node only reads the S3 bucket, because another home may write there. New "
@@ -311,7 +325,10 @@ class S3Storage:
             self._contents.remove_lost(found, phrase("it cannot be read"))
 
     def open_lost(self, name: BlobName) -> BinaryIO:
-        """Open a lost image where it may be back: in its place, in the bucket or in `damaged/`."""
+        """Open a lost image wherever it may have reappeared.
+
+        Its usual path, the bucket and `damaged/` are tried in this order.
+        """
         blobs = self._storage.blobs
         with suppress(FileNotFoundError):
             return blobs.open_local(name)
@@ -323,7 +340,11 @@ class S3Storage:
         return (blobs.damaged / name.file).open("rb")
 
     def look_for(self, content: ContentKey) -> None:
-        """Let a comparison add an object that the last one could not read; raises if it fails."""
+        """Try again to read an object that the last comparison could not read.
+
+        If the store answers now, a new comparison is requested to add the object. Otherwise the
+        error is raised.
+        """
         if self.is_on:
             with suppress(ObjectLost):
                 for _ in self._bucket().segments(ObjectId(*content)):
@@ -338,7 +359,7 @@ class S3Storage:
         self._transfers.failed_deletions.clear()
 
     def failed(self, *, to_bucket: bool) -> list[NotDone]:
-        """The images whose own transfer in this direction has failed."""
+        """The images whose transfer in this direction has failed individually."""
         with self._storage.index.reading() as con:
             return [
                 not_done(con, content, str(fault))
@@ -348,7 +369,7 @@ class S3Storage:
             ]
 
     def tally(self, *, to_bucket: bool) -> Tally:
-        """Count the images that are where they shall be: in the bucket, or else on the disk."""
+        """Count the images that have reached their destination: the bucket, or else the disk."""
         with self._storage.index.reading() as con:
             total, uploaded = con.execute(
                 "SELECT count(*), (SELECT count(*) FROM uploaded) FROM contents"

@@ -24,7 +24,7 @@ class Workers:
         self._lock = Condition()
 
     def submit(self, job: Callable[[], T], *, first: bool = False) -> Future[T]:
-        """With `first`, the job overtakes those that wait."""
+        """Queue a job. With `first`, it overtakes the jobs that are waiting."""
         future = Future[T]()
         with self._lock:
             (self._waiting.appendleft if first else self._waiting.append)((future, job))

@@ -38,7 +38,7 @@ UNWANTED = "SELECT 1 FROM unwanted_objects WHERE root = ? AND transfer_syntax = 
 
 
 RETRY_S = 30.0
-"""Seconds for which a failed object is put off, and one more for each other failed one."""
+"""Seconds for which a failed object is postponed, plus one for each other failed object."""
 
 
 class Failures:
@@ -59,7 +59,7 @@ class Failures:
         return {content for content, (_, due_s) in self._faults.copy().items() if now_s < due_s}
 
     def note(self, futures: Mapping[ObjectId, Future[T]], folder: Path) -> None:
-        """Note the results of a batch, and raise a fault that is not only one object's."""
+        """Note the results of a batch. A fault that affects more than one object is raised."""
         for content, future in futures.items():
             self._faults.pop(content, None)
             try:
@@ -147,7 +147,8 @@ class Transfers(Component):
     def delete(self, bucket: Bucket, *, is_leaving: bool) -> bool:
         """Delete the objects of deleted contents. Hidden instances are downloaded first.
 
-        A home that may not write waits for its takeover, or if it `is_leaving` forgets the objects.
+        A home that may not write to the bucket waits until it has taken the folder over. If it
+        `is_leaving` the bucket, it forgets the objects instead.
         """
         index, put_off = self._storage.index, self.failed_deletions.put_off()
         with index.reading() as con:
@@ -174,7 +175,7 @@ class Transfers(Component):
         return True
 
     def _download(self, bucket: Bucket, content: ObjectId) -> tuple[Path, int]:
-        """An object as a durable temporary file, and its size."""
+        """Download an object into a durable temporary file; returns the file and its size."""
         blobs = self._storage.blobs
         path, file = blobs.new_file()
         try:
@@ -190,7 +191,10 @@ class Transfers(Component):
         return path, size
 
     def move_back(self, bucket: Bucket) -> bool:
-        """Give the next contents a durable local file, and then their objects to `delete`."""
+        """Download the next batch of contents into durable local files.
+
+        Their objects are then left to `delete`.
+        """
         blobs, query = self._storage.blobs, "SELECT root, transfer_syntax FROM uploaded"
         query += " WHERE content > ? ORDER BY content"
         batch = self._batch(query, self._moved_back) or self._batch(query, 0)

@@ -40,7 +40,7 @@ REPLACED = frozenset({"04000550", "04000561"})
 AGE, BIRTH_DATE, STUDY_DATE = "00101010", "00100030", "00080020"
 
 MOST_NUMBERS = 8
-"""Of more numbers or times in one attribute, only the least and the greatest are kept."""
+"""If an attribute has more numbers or times than this, only its least and greatest are kept."""
 
 _CONTROL = re.compile("[\0-\x08\x0b\x0e-\x1f\x7f-\x9f]")
 _INSTANCE = msgspec.json.Decoder(dict[str, msgspec.Raw])
@@ -48,7 +48,10 @@ _DOCUMENT = msgspec.msgpack.Decoder(Document)
 
 
 def make_document(instances: Iterable[bytes], codec: str) -> Document:
-    """The document of data sets in DICOM JSON. `codec` decodes unknown values that are no UTF-8."""
+    """Build the document of these DICOM JSON data sets.
+
+    `codec` decodes values of unknown VR that are not UTF-8.
+    """
     found: dict[tuple[int, Kind], dict[str, None]] = {}
     previous: dict[str, msgspec.Raw] = {}
     for instance in instances:
@@ -77,7 +80,7 @@ def make_document(instances: Iterable[bytes], codec: str) -> Document:
 
 
 def _derived_age(data_set: dict[str, Any]) -> str:
-    """The age that follows from the birth date; empty if Patient's Age has one."""
+    """The age computed from birth date and study date; empty if Patient's Age has a value."""
     age, born, day = (
         str((data_set.get(tag, {}).get("Value") or [""])[0])
         for tag in (AGE, BIRTH_DATE, STUDY_DATE)

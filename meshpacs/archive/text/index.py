@@ -90,7 +90,7 @@ class TextIndex:
         self._lock = threading.RLock()
         """Protects the fields below, and the opening and removal of the file."""
         self._pending: dict[int, int] = {}
-        """The studies that are not indexed as they are, each with its last transaction."""
+        """The studies whose current state is not indexed yet, each with its last transaction."""
         self._position: int | None = None
         """`_pending` has all changes up to this transaction; None before the comparison."""
         self._is_scrubbed = False
@@ -108,9 +108,10 @@ class TextIndex:
     def matching(
         self, text: str, without: Collection[str] = (), unless_named: Collection[str] = ()
     ) -> Iterator[Matches]:
-        """The matches among the studies that are indexed, as if none had the words `without`.
+        """Yield the matches of a text query among the studies that are indexed.
 
-        The words `unless_named` match in no study that has them in a person's name.
+        The words in `without` are treated as if no study had them. A word in `unless_named` does
+        not match a study that has it in a person's name.
         """
         query = parse_text(text)
         with self._open() as (con, outdated):
@@ -130,12 +131,12 @@ class TextIndex:
             return {*matches.study_uids().values()}
 
     def series(self, text: str) -> set[str]:
-        """The Series Instance UIDs that make studies match; see `Matches.series_uids`."""
+        """The UIDs of the series that make their studies match; see `Matches.series_uids`."""
         with self.matching(text) as matches:
             return matches.series_uids()
 
     def frequent(self, words: Iterable[str]) -> set[str]:
-        """Those of these folded words that many patients have, and that are in no person name."""
+        """Select the folded words that occur with many patients and in no person's name."""
         named = "SELECT 1 FROM tokens WHERE tokens MATCH ? LIMIT 1"
         patients = (
             "SELECT study, patient FROM tokens CROSS JOIN studies"  # noqa: S608
@@ -178,7 +179,10 @@ class TextIndex:
 
     @contextmanager
     def _open(self) -> Iterator[tuple[sqlite3.Connection, set[int]]]:
-        """A connection within a transaction, and the studies that are outdated in what it sees."""
+        """Yield a connection in a transaction, and the studies that are outdated for it.
+
+        The outdated studies must be ignored in the snapshot that the connection sees.
+        """
         if not self.is_on:
             raise TextIndexOff(
                 "The text index is switched off.", "Set search.text = true, and restart the node."
@@ -236,7 +240,7 @@ class TextIndex:
                 remove_file(self.path.with_name(FILE + ending), missing_ok=True)
 
     def _create(self) -> None:
-        """Begin an empty file, unless there is one of this version."""
+        """Create an empty file, unless a file of the current version exists."""
         if self.path.exists():
             with closing(sqlite3.connect(self.path)) as con:
                 if con.execute("PRAGMA user_version").fetchone() == (self._version,):
@@ -271,7 +275,10 @@ class TextIndex:
         self._position, self._pending = position, pending
 
     def _checked(self, rows: sqlite3.Cursor) -> Iterator[tuple[int, str, int, int, str]]:
-        """Yield the rows, so that damage in them is not taken for damage of the archive's index."""
+        """Yield the rows, translating their errors.
+
+        Otherwise damage to the text index could be mistaken for damage to the archive's index.
+        """
         with self._faults():
             yield from rows
 
@@ -292,13 +299,13 @@ class TextIndex:
     # Filling
 
     def catch_up(self) -> None:
-        """Index all that is pending, now, and scrub the file."""
+        """Index all pending studies now, and scrub the file."""
         while self.step():
             pass
         self.scrub()
 
     def catch_up_within(self, seconds: float) -> bool:
-        """Index what was stored before this call; False if that takes longer."""
+        """Index the studies stored before this call; False if that takes more than `seconds`."""
         end_s, (_, until) = time.monotonic() + seconds, self._storage.index.transactions
         while self.step(until):
             if time.monotonic() > end_s:
@@ -310,8 +317,8 @@ class TextIndex:
     ) -> bool:
         """Remove outdated studies, and index some pending ones; False if there was nothing to do.
 
-        Studies that have changed after the transaction `until` are left for later. `slowly`: this
-        is background work. `wait_s`: how long to wait for another thread's step.
+        Studies that have changed after the transaction `until` are left for later. `slowly` marks
+        background work. `wait_s` is how long to wait for another thread's step.
         """
         if not self._writing.acquire(timeout=wait_s):
             return False

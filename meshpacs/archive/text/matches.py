@@ -33,7 +33,10 @@ _IN_RANGE_OF_STUDIES = (
 
 
 class TextMatch(Frozen):
-    """A study that matches, and one place that shows why; none if all terms are negated."""
+    """A matching study, and one place where it matches.
+
+    There is no place if all terms are negated.
+    """
 
     study_uid: str
     series_uid: str = ""
@@ -49,11 +52,12 @@ class TextMatch(Frozen):
 
 
 class Matches(Component):
-    """The matches of one query, in the state of the text index that the connection sees.
+    """The matches of one query, in the snapshot of the text index that the connection sees.
 
-    `_outdated` are studies whose documents may have values that the archive has no more.
+    `_outdated` are studies whose documents may have values that the archive no longer has.
 
-    `_faults` translates errors, lest a caller takes them for damage of the archive's index.
+    `_faults` translates errors, so that a caller does not mistake them for damage to the archive's
+    index.
     """
 
     _con: Connection
@@ -81,7 +85,7 @@ class Matches(Component):
         return msgspec.json.decode(text, type=list[int])
 
     def _find(self, term: Term, within: set[int] | None) -> Iterable[int]:
-        """The studies of a term; those that are not `within` may be missing."""
+        """The studies that match a term. Studies outside `within` may be missing."""
         if any(word in self._without for word in term.words):
             return ()
         found = self._documents[term]
@@ -112,7 +116,12 @@ class Matches(Component):
         return dict(self._con.execute(query, (study,)))
 
     def series_uids(self) -> set[str]:
-        """Of each study the series that match by themselves; else those with a term; else all."""
+        """The UIDs of the series that make their studies match.
+
+        For each matching study, these are the series that match the whole query on their own. If
+        there are none, they are the series that contain one of its terms, and failing that all
+        series of the study.
+        """
         everything = partial(self._numbers, "document FROM series")
         alone = {*_evaluate(self._query, lambda term, _: self._documents[term], everything)}
         partly = set[int]().union(*(self._documents[term] for term in self._shown))
@@ -123,13 +132,16 @@ class Matches(Component):
         }
 
     def snippet(self, study: int, study_uid: str) -> Snippet | None:
-        """The snippet for a row of the archive's index, which may be another study's by now."""
+        """The snippet that shows why the study in this row of the archive's index matches.
+
+        Returns None if the row belongs to another study by now.
+        """
         with self._faults():
             found = self.match(study)
         return found.place if found.study_uid == study_uid else None
 
     def match(self, study: int) -> TextMatch:
-        """Why one of the studies matches."""
+        """Find a place that shows why one of the matching studies matches."""
         query = "SELECT study_uid FROM studies WHERE study = ?"
         (study_uid,) = self._con.execute(query, (study,)).fetchone()
         series, query = self._series(study), "SELECT packed FROM documents WHERE document = ?"
@@ -153,7 +165,10 @@ def _evaluate(
     everything: Callable[[], list[int]],
     within: set[int] | None = None,
 ) -> Iterable[int]:
-    """The matches. With `within`, the result is right only for those numbers."""
+    """The numbers that match a query.
+
+    If `within` is given, the result is correct only for the numbers in it.
+    """
     if isinstance(query, Term):
         return find(query, within)
     if isinstance(query, Not):

@@ -86,7 +86,10 @@ def phrases_of(term: Term) -> str:
 
 
 def ranges_of(term: Term) -> list[tuple[Sortable, Sortable]]:
-    """The first and last of the numbers, and of the dates or times, that a term can mean."""
+    """The ranges that a term can mean, as numbers and as dates or times.
+
+    Each range is its first and last value.
+    """
     ranges: list[tuple[Sortable, Sortable]] = []
     if term.tag is None or term.is_prefix:
         return ranges

@@ -38,7 +38,7 @@ from meshpacs.dataset.attributes import Value
 from meshpacs.transcoding.corrections import is_same_image
 
 COMPARE_S = 5.0
-"""Seconds in which versions are compared for a list, one image of each study."""
+"""Seconds that `list_versions` may spend comparing versions, one image of each study."""
 
 
 class Difference(Frozen):
@@ -113,7 +113,7 @@ def _find(con: sqlite3.Connection) -> tuple[dict[str, StudyVersions], dict[str, 
 
 
 def _compare(storage: Storage, study: StudyVersions, conflict: Conflict) -> None:
-    """Say how an image's versions differ."""
+    """Compare the versions of one image, and record how they differ."""
     differing = differing_elements(storage, conflict)
     used, other = (
         read_version(storage, conflict, each) for each in (conflict.visible, conflict.aside)
@@ -182,10 +182,11 @@ def follow_manifests(
     listed: Collection[tuple[str, Content]],
     others: Collection[tuple[str, Content]],
 ) -> int:
-    """Use the versions that the owners of a study use; returns how many changed.
+    """Activate the versions that the owners of a study use; returns how many changed.
 
-    `listed` are SOP Instance UIDs with the contents that the manifests make valid (protocol 9.2),
-    `others` those that lost against them. Instances that were received directly stay.
+    `listed` are SOP Instance UIDs with the contents that the manifests make valid (protocol 9.2).
+    `others` are the contents that lost against them. Instances that were received directly stay as
+    they are.
     """
     with storage.index.reading() as con:
         conflicts = [

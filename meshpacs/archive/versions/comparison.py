@@ -170,7 +170,7 @@ def _with_data(
 def redescription(
     storage: Storage, conflict: Conflict, differing: frozenset[int]
 ) -> Redescription | None:
-    """How the inactive version describes the image; None if it is another image."""
+    """Work out how the inactive version's metadata differs; None if it is a different image."""
     if not corrections.is_same_image(differing):
         return None
     visible = read_version(storage, conflict, conflict.visible)
@@ -202,7 +202,7 @@ def redescription(
 
 
 def _was_delivered(storage: Storage, conflict: Conflict, correction: Correction) -> bool:
-    """Whether the inactive version is the visible one as receivers get it."""
+    """Whether the inactive version equals the visible one as it is sent, with its correction."""
 
     def digests(data: memoryview, syntax: str) -> Mapping[int, bytes]:
         delivered = corrected_data(bytes(data), syntax, correction, storage.codec)
@@ -241,7 +241,7 @@ def source_of(storage: Storage, name: BlobName, offset: int) -> str:
 
 
 def senders(storage: Storage, study_uid: str) -> dict[str, str]:
-    """The `source_of` each instance of a study, by its SOP Instance UID."""
+    """The sending AE title (`source_of`) of each instance of a study, by SOP Instance UID."""
     rows = storage.index.fetch_all(
         "SELECT sop_uid, root, transfer_syntax, fetched, offset FROM instances"
         " JOIN series USING (series) JOIN studies USING (study) JOIN contents USING (content)"

@@ -80,9 +80,10 @@ def settle(
 
 
 def settle_old(storage: Storage) -> bool:
-    """Settle some conflicts that earlier versions left, or a crash; returns whether there are more.
+    """Settle a batch of conflicts left by earlier releases or by a crash.
 
-    Finally it queues the studies that wait for a decision for `correct_resent_studies`.
+    Returns whether there are more. After the last batch, the studies that wait for a decision are
+    queued for `correct_resent_studies`.
     """
     with storage.index.reading() as con:
         row = con.execute("SELECT value FROM facts WHERE name = 'compared'").fetchone()
@@ -135,10 +136,10 @@ def _settle_known(
 
 
 def correct_resent_studies(storage: Storage) -> bool:
-    """Correct a study that its modality has sent again with other metadata.
+    """Correct one study that its modality has resent with different metadata.
 
-    Returns whether there are more. Not done when the last image arrives, because its sender would
-    wait: all images are read.
+    Returns whether more studies are waiting. This is not done when the last image arrives, because
+    all images are read and the sender would have to wait.
     """
     with storage.correcting:
         if storage.resent:
@@ -167,7 +168,7 @@ def _correct_if_complete(storage: Storage, study_uid: str) -> None:
 
 
 def _is_complete(storage: Storage, con: sqlite3.Connection, study_uid: str, source: str) -> bool:
-    """Whether a modality has resent all that it had sent of a study."""
+    """Whether a modality has resent every instance that it had sent of a study."""
     missing = con.execute(
         "SELECT root, transfer_syntax, fetched, offset FROM instances i JOIN series USING (series)"
         " JOIN studies USING (study) JOIN contents USING (content) WHERE study_uid = ? AND own"
@@ -181,11 +182,12 @@ def _is_complete(storage: Storage, con: sqlite3.Connection, study_uid: str, sour
 
 
 def correct_study(storage: Storage, conflicts: Collection[Conflict]) -> bool:
-    """Correct one study so that its metadata is that of these conflicts' inactive versions.
+    """Correct one study so that it has the metadata of these conflicts' inactive versions.
 
-    Returns False if nothing was corrected. That is so if they are other images, or do not agree:
-    then one correction for the whole study could give some image the name of another patient. If
-    they differ only in when an image was written, they are settled, and the first stays.
+    Returns False if nothing was corrected. That happens if the versions are different images, or
+    disagree with each other: one correction for the whole study could then give an image the name
+    of another patient. If they differ only in when an image was written, the conflicts are settled,
+    and the first version stays.
     """
     found: list[tuple[Conflict, Redescription]] = []
     rules: dict[bytes, Rule] = {}
@@ -230,7 +232,7 @@ def store_correction(
     *,
     published: bool = False,
 ) -> None:
-    """Store the correction of a study; `published` if signed notes have it already."""
+    """Store the correction of a study. `published` means that signed notes already have it."""
     tx.con.execute(
         "INSERT OR REPLACE INTO corrections VALUES (?, ?, 1, ?, ?, ?)",
         (study_uid, pack_correction(correction), came_from, wall_us(), published),
@@ -240,10 +242,10 @@ def store_correction(
 def use_correction(
     storage: Storage, study_uid: str, correction: Correction, came_from: str
 ) -> bool:
-    """Apply the correction from signed notes, empty for none; returns whether it changed.
+    """Apply the correction that signed notes contain; returns whether anything changed.
 
-    A correction chosen here stays while the notes lack it: they are not signed yet, or it is too
-    long for them.
+    An empty correction means that they contain none. A correction chosen here stays while the notes
+    lack it, because they are not signed yet or it is too long for them.
     """
 
     def stays(con: sqlite3.Connection) -> bool:
@@ -271,7 +273,7 @@ def use_correction(
 def remove_redundant(storage: Storage, tx: IndexTransaction, study_uid: str) -> None:
     """Remove inactive contents whose differences are all covered by the study's correction.
 
-    Only once the correction is published in signed notes, as the index may be lost.
+    This is done only once the correction is published in signed notes, as the index may be lost.
     """
     published = tx.con.execute(
         "SELECT 1 FROM corrections WHERE study_uid = ? AND applies AND published = 1", (study_uid,)
@@ -320,9 +322,10 @@ def mark_all_settled(conflicts: Iterable[Conflict], tx: IndexTransaction) -> Non
 
 
 def reused_uids(con: sqlite3.Connection) -> list[tuple[Header, InstanceEntry]]:
-    """The own inactive instances whose UID is visible in another study or for another Patient ID.
+    """The inactive instances received here whose SOP Instance UID was reused by their modality.
 
-    Their device has reused a SOP Instance UID, and nobody has decided that they are outdated.
+    The visible instance with that UID is in another study or has another Patient ID, and nobody has
+    decided that the inactive one is outdated.
     """
     found = []
     for record, syntax, size, root, study_uid, visible in con.execute(

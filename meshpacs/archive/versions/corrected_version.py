@@ -1,6 +1,6 @@
 """Corrects the patient demographics of a study with values that a user has typed.
 
-The result are the same rules as those of a study that was sent again (stored_corrections.py).
+This produces the same kind of rules as a study that was sent again (stored_corrections.py).
 """
 
 import sqlite3
@@ -38,15 +38,15 @@ class PatientCorrection(Frozen):
     values: Mapping[int, str] | None
     """The new values by tag; None withdraws all corrections."""
     selects: Callable[[Record], bool]
-    """Whether an image, as it is shown at present, is corrected."""
+    """Decides whether an image is to be corrected, given its record as it is shown now."""
     came_from: str
     """The correcting member's id in hexadecimal digits."""
     scope: int = 0
-    """Index in `SCOPES`: which images that arrive later are corrected, too."""
+    """The index in `SCOPES` that says which images arriving later are corrected too."""
 
 
 class CorrectedImages(Frozen):
-    """How a correction changes a study."""
+    """The effect of a correction on a study."""
 
     images: int
     """The number of images that change."""
@@ -55,7 +55,7 @@ class CorrectedImages(Frozen):
 
 
 def preview_correction(storage: Storage, wanted: PatientCorrection) -> CorrectedImages:
-    """Say what a correction changes.
+    """Work out the effect of a correction without applying it.
 
     Raises:
         LocalFault: the images have too many different patient attributes.
@@ -66,7 +66,7 @@ def preview_correction(storage: Storage, wanted: PatientCorrection) -> Corrected
 
 
 def correct_patient(storage: Storage, wanted: PatientCorrection) -> CorrectedImages:
-    """Correct a study; returns what has changed.
+    """Correct a study; returns the changes.
 
     Raises:
         LocalFault: the images have too many different patient attributes.
@@ -91,7 +91,7 @@ def correct_patient(storage: Storage, wanted: PatientCorrection) -> CorrectedIma
 def _changes(
     con: sqlite3.Connection, wanted: PatientCorrection, headers: Mapping[int, Header], source: str
 ) -> tuple[Correction, CorrectedImages]:
-    """The study's correction afterwards, and what changes."""
+    """Compute the study's new correction, and its effect on the images."""
     before = stored_correction(con, wanted.study_uid)
     files = [header.record for header in headers.values()]
     selected = [record for record in files if wanted.selects(_shown(record, before))]
@@ -130,10 +130,10 @@ def _with_values(
     scope: int,
     source: str,
 ) -> Correction:
-    """The correction that also gives the selected images the new values, and no others.
+    """Extend a correction so that it gives the new values to the selected images only.
 
-    The newest rule counts, also in earlier releases. So a rule is narrowed to a series or an
-    instance if it would take the place of one that has to stay.
+    The newest rule wins, even in earlier releases. So a rule is narrowed to a series or an instance
+    if it would override a rule that has to stay.
     """
     changed, staying = [], list(others)
     for record in selected:
@@ -158,7 +158,7 @@ def _with_values(
 
 
 def _rule(record: Record, known: Rule | None, values: Mapping[int, str], scope: int) -> Rule:
-    """The rule that adds new values to the one that applies to an image."""
+    """Build a rule from `known`, the rule that applies to an image, and the new values."""
     tags = {*IDENTITY, *values, *SCOPES[scope]}
     old = {tag: "\\".join(map(str, record.get(tag, ()))) for tag in tags}
     return Rule(

@@ -127,9 +127,10 @@ def count_unfilled(con: sqlite3.Connection, withheld: Collection[str]) -> int:
 
 
 def fill_new_attributes(storage: Storage) -> bool:
-    """Add owner and time zone to some studies, the newest first. Returns whether there were any.
+    """Add the attributes for owner and time zone to a batch of studies, the newest first.
 
-    Only the first file of each study is read. An interrupted run continues after the next start.
+    Returns whether there were any. Only the first file of each study is read. An interrupted run
+    continues after the next start.
     """
     rows = storage.index.fetch_all(
         "SELECT study, root, transfer_syntax, fetched, offset, size_bytes, sop_class,"

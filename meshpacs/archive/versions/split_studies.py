@@ -1,4 +1,4 @@
-"""Joins studies that earlier versions have split, as some instances lacked PatientID or issuer."""
+"""Joins studies that earlier releases split because some instances lacked Patient ID or issuer."""
 
 from functools import partial
 
@@ -28,7 +28,7 @@ _MAY_BE_SAME = (
 
 
 def _join(tx: IndexTransaction, study_uid: str) -> int:
-    """Merge a study's rows pairwise, the less complete into the other; returns the merges."""
+    """Merge a study's rows pairwise, the less complete into the other; returns the count."""
     joined = 0
     while row := tx.con.execute(
         "SELECT a.study, a.record, b.study, b.record"  # noqa: S608

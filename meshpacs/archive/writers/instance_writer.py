@@ -38,8 +38,11 @@ from meshpacs.dataset.byte_stream import Read, file_reader, memory_reader
 Buffer = bytes | bytearray | memoryview
 
 SPACE_CHECK_BYTES = 4 * 1024 * 1024
-"""Bytes written between two checks of the free space, as an instance's size is known only at its
-end. Several instances at once may so use some tens of MiB that are to be kept free."""
+"""Bytes written between two checks of the free space.
+
+The checks are repeated because an instance's size is known only at its end. So several concurrent
+instances may use a few tens of MiB of the space that should stay free.
+"""
 
 
 class AnnouncedInstance(Frozen):
@@ -55,11 +58,11 @@ NOT_ANNOUNCED = AnnouncedInstance("", "", "")
 
 
 Admit = Callable[[Header, InstanceEntry], None]
-"""Gets an instance before it is stored, and may raise `Refused`."""
+"""A check that gets an instance before it is stored, and may raise `Refused`."""
 
 
 class InstanceWriter:
-    """Writes one instance. Leaving its context without a commit removes what was written."""
+    """Writes one instance. Leaving its context without a commit removes the written data."""
 
     def __init__(
         self,
@@ -72,9 +75,9 @@ class InstanceWriter:
         admit: Admit | None = None,
         is_new: bool = False,
     ) -> None:
-        """Expect the data set that is announced, or else a whole DICOM file.
+        """Prepare to write the `announced` data set, or else a whole DICOM file.
 
-        With `study_uid`, an instance of another study is refused. `is_new`: see `scan`.
+        With `study_uid`, an instance of another study is refused. For `is_new`, see `scan`.
 
         Raises:
             Refused: an instance with these UIDs cannot be stored.
@@ -90,7 +93,7 @@ class InstanceWriter:
         self._in_memory = memoryview(b"")
         """The beginning of the data set, if `write_held` was given it."""
         self._head: bytearray | None = None
-        """The bytes received of a file whose data set has not begun; None once it has."""
+        """The first bytes of a file, collected until its data set begins; None from then on."""
         self._transfer_syntax = ""
         self._preface: Buffer = b""
         """Preamble and file meta information, until they are written with the first data."""
@@ -137,16 +140,16 @@ class InstanceWriter:
     def write_held(self, data: memoryview) -> None:
         """Write the beginning, or all, of an announced data set, which the caller keeps in memory.
 
-        `data` is all that has arrived; what earlier calls have written is skipped. It must not
-        change until `commit`, which hashes it and reads the header from it while the disk writes.
-        After `hash_held` it may change if more data follows.
+        `data` is everything that has arrived so far; bytes that earlier calls have written are
+        skipped. `data` must not change until `commit`, which hashes it and reads the header from it
+        while the disk writes. After `hash_held` it may change if more data follows.
         """
         assert self._head is None, "only an announced data set begins with the first byte"
         written, self._in_memory = len(self._in_memory), data
         self._write(data[written:])
 
     def hash_held(self) -> None:
-        """Hash what `write_held` has written."""
+        """Hash the bytes that `write_held` has written."""
         self._digests.update(self._in_memory[self._digests.size :])
 
     def _begin_data(self, preface: part10.FileMeta, head: memoryview) -> None:
@@ -212,9 +215,10 @@ class InstanceWriter:
         return True
 
     def finish(self) -> StoreResult | None:
-        """Do all of `commit` but its waits for the disk, which `commit_together` does for several.
+        """Do the work of `commit`, except for waiting for the disk.
 
-        Returns a result if the archive has this very instance already; then nothing is left to do.
+        `commit_together` then waits for several instances at once. Returns a result if the archive
+        already has this very instance; in that case nothing is left to do.
 
         Raises:
             Refused: it cannot be stored; nothing of it remains.
@@ -241,7 +245,7 @@ class InstanceWriter:
         return unchanged
 
     def _examine(self) -> WrittenInstance:
-        """Read the header of what was written, and check it."""
+        """Read the header of the written data set, and check it."""
         if self._head is not None:
             preface = part10.file_meta_of(self._head)
             self._begin_data(preface, memoryview(self._head))
@@ -309,7 +313,7 @@ class InstanceWriter:
             raise disk_fault(error, self._storage.blobs.folder) from error
 
     def discard(self) -> None:
-        """Remove what was written; once the instance is stored this does nothing."""
+        """Remove the written data. Once the instance is stored, this does nothing."""
         self._file.close()
         if not self.stored:
             with suppress(OSError):  # the next start deals with it
@@ -319,7 +323,7 @@ class InstanceWriter:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Discard what was not committed."""
+        """Discard the instance unless it was committed."""
         self.discard()
 
 
@@ -409,7 +413,7 @@ def _set_damaged_aside(storage: Storage, content: Content) -> None:
 
 
 def _find_unchanged(storage: Storage, written: WrittenInstance) -> StoreResult | None:
-    """A result if the archive has this very instance already, so that nothing is to be written."""
+    """Return a result if the archive already has this very instance, so that no write is needed."""
     content = written.content
     row = storage.index.fetch_one(
         "SELECT own AND NOT EXISTS (SELECT 1 FROM erased WHERE study_uid = ?), offset, fetched"
@@ -428,7 +432,8 @@ def _find_unchanged(storage: Storage, written: WrittenInstance) -> StoreResult |
 def announced_preface(announced: AnnouncedInstance, *, own: bool = False) -> bytes:
     """Preamble and file meta information for a data set that comes without them.
 
-    If it is this node's `own`, they end with zeros, which its digest replaces (prepared_files.py).
+    If the instance is this node's `own`, they end with zeros, which its digest replaces later
+    (prepared_files.py).
 
     Raises:
         Refused: a UID is missing or malformed.
@@ -457,7 +462,10 @@ def scan_data(
     *,
     is_new: bool = False,
 ) -> Header:
-    """Read the header of a data set. `media` has the UIDs beside it, in case it lacks them."""
+    """Read the header of a data set.
+
+    `media` has the announced UIDs, which are used if the data set lacks them.
+    """
     return scan(
         read,
         content.size_bytes,

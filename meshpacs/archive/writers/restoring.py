@@ -1,6 +1,6 @@
-"""Stores instances from a backup as they were: own or fetched, visible or inactive, and as old.
+"""Restores instances from a backup, with their ownership, visibility and time of arrival.
 
-An import would take them for new ones, which this clinic owns and no earlier erasure covers.
+An import would treat them as new instances, which this clinic owns and no earlier erasure covers.
 """
 
 import os
@@ -75,7 +75,7 @@ def has_content(storage: Storage, name: BlobName) -> bool:
 
 
 def was_deleted(storage: Storage, name: BlobName) -> bool:
-    """Whether a content was removed on purpose, and not stored and lost again since."""
+    """Whether a content was deleted on purpose, unless it was stored again and lost since."""
     return bool(
         storage.index.fetch_one(
             "SELECT 1 FROM deletions WHERE root = ?1 AND transfer_syntax = ?2"
@@ -109,7 +109,10 @@ def restore_instances(
 
 
 def replace_image(storage: Storage, content: ContentKey, source: ImageSource) -> bool:
-    """Store a lost or unreadable image again, if the source has it intact. It stays what it was."""
+    """Store a lost or unreadable image again, if the source has it intact.
+
+    The image keeps its ownership and its time of arrival.
+    """
     with storage.index.reading() as con:
         image = image_of(con, content)
         query = "SELECT sop_uid, own, found_us FROM losses WHERE root = ? AND transfer_syntax = ?"
@@ -133,7 +136,10 @@ def replace_image(storage: Storage, content: ContentKey, source: ImageSource) ->
 
 
 def _copy(source: ImageSource, name: BlobName, writer: InstanceWriter) -> bool:
-    """Write a file durably. False: it is unreadable or damaged, or was stored meanwhile."""
+    """Copy a file durably through `writer`.
+
+    Returns False if the file is unreadable or damaged, or was stored meanwhile.
+    """
     try:
         with source(name) as file:
             is_remote = isinstance(file, RemoteBlob)

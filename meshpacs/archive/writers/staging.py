@@ -1,11 +1,11 @@
-"""Stores what a fetch receives: durable and resumable, but invisible until the fetch is complete.
+"""Stores fetched instances durably and resumably, but invisibly until the fetch is complete.
 
 A fetch writes into a stage, which is named by the selection that is fetched. `adopt_selection` then
 makes all its instances visible in one transaction.
 
-An instance is received in leaves of up to 1 MiB, in any order. If it has several, its file stays
-when the fetch ends early: the next fetch hashes it again and continues after the leaves that are
-right, from the first on. An instance of one leaf is fetched again.
+An instance is received in chunks of up to 1 MiB, in any order. If it has several, its file stays
+when the fetch ends early: the next fetch hashes it again and continues after the last of its
+leading intact chunks. An instance of one chunk is fetched again.
 
 The names of staged files are made durable only when the selection is adopted, once for each folder.
 Until then a power cut may take some of them; the next start drops their rows, and they are fetched
@@ -46,24 +46,26 @@ from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import memory_reader
 
 WRITERS = 3
-"""Threads that may write into one stage at the same time. With one, instances of several leaves
-were received at three quarters of the speed: each step waits for the event loop, which holds
-Python's lock."""
+"""Threads that may write into one stage at the same time.
+
+With a single thread, instances of several chunks were received at three quarters of the speed: each
+step waits for the event loop, which holds the GIL.
+"""
 
 
 class WrongLeaf(PeerFault):
-    """A leaf or leaf list does not fit the content's root; nothing of it was written."""
+    """A chunk or leaf list does not match the content's root; none of it was written."""
 
 
 class ReceivedLeaf(Frozen):
-    """One leaf of an instance, received from a member and not verified."""
+    """One chunk of an instance, received from a member and not yet verified."""
 
     entry: InstanceEntry
     data: instance_writer.Buffer
     came_from: str
     """The name of the member that has sent the chunk."""
     index: int = 0
-    """Number of the leaf, from 0."""
+    """The number of the chunk, from 0."""
 
 
 class AdoptReport(Frozen):
@@ -124,7 +126,10 @@ class Stage:
         )
 
     def partial(self, root: Digest) -> int:
-        """Leaves that an earlier fetch may have left of a content; `begin` verifies them."""
+        """The number of chunks that an earlier fetch may have left of a content.
+
+        `begin` verifies them.
+        """
         found = 0
         with suppress(OSError):
             for path in self.folder.glob(f"{root.hex()}-*.part"):
@@ -132,9 +137,9 @@ class Stage:
         return found
 
     def begin(self, entry: InstanceEntry, leaves: bytes, came_from: str) -> int:
-        """Begin or resume an instance of several leaves, before any of them is written.
+        """Begin or resume an instance of several chunks, before any of them is written.
 
-        `leaves` is its leaf list. Returns how many leaves, from the first on, are here already.
+        `leaves` is its leaf list. Returns how many leading chunks are already here.
 
         Raises:
             WrongLeaf: the leaf list does not fit the content's root.
@@ -146,9 +151,10 @@ class Stage:
         return present
 
     def write(self, received: Sequence[ReceivedLeaf]) -> tuple[Refused | WrongLeaf | None, ...]:
-        """Verify leaves and write them; `commit` makes the instances durable that they complete.
+        """Verify chunks and write them. `commit` then makes the completed instances durable.
 
-        Returns the fault of each, or None. Nothing remains of a wrong leaf or a refused instance.
+        Returns the fault of each chunk, or None. Nothing remains of a wrong chunk or a refused
+        instance.
         """
         faults: list[Refused | WrongLeaf | None] = []
         blobs = self.storage.blobs
@@ -207,7 +213,7 @@ class Stage:
         )
 
     def close(self) -> None:
-        """Close all files. What is not durable is removed, except leaves of large instances.
+        """Close all files. Uncommitted data is removed, except chunks of large instances.
 
         Waits for threads that write: closing a file under a write could give its number to another
         file, which the write then damages.
@@ -232,12 +238,12 @@ def _close(instances: Iterable["PartialInstance"]) -> None:
 
 
 class PartialInstance:
-    """One instance of a stage, until all its leaves are written. The first creates its file."""
+    """An instance of a stage that is still being written. Its first chunk creates its file."""
 
     def __init__(
         self, stage: Stage, entry: InstanceEntry, came_from: str, leaves: bytes = b""
     ) -> None:
-        """`leaves` is the leaf list, if there are several leaves.
+        """`leaves` is the instance's leaf list, if it has several chunks.
 
         Raises:
             Refused: no instance can be what the entry says, whatever its leaves are.
@@ -261,7 +267,7 @@ class PartialInstance:
             raise WrongLeaf("The chunk hashes do not fit the content's root.")
         self._leaves = leaves
         self._missing = set(range(self._count))
-        """Numbers of the leaves that are not written."""
+        """The numbers of the chunks that are not written yet."""
         self._lock = Lock()
         self._path = stage.folder
         if self._count > 1:  # else `arriving/` gets the file
@@ -270,9 +276,9 @@ class PartialInstance:
         self._file: BinaryIO | None = None
 
     def resume(self) -> int:
-        """Verify the leaves that an earlier fetch left; returns how many are right, from the first.
+        """Verify the chunks that an earlier fetch left; returns how many leading ones are intact.
 
-        The last leaf is not among them: it is always fetched, so that `write_leaf` completes the
+        The last chunk is never among them: it is always fetched, so that `write_leaf` completes the
         instance.
         """
         present = 0
@@ -292,9 +298,9 @@ class PartialInstance:
         return is_leaf(self._entry.content, self._leaves, index, data)
 
     def write_leaf(self, index: int, data: instance_writer.Buffer) -> bool:
-        """Verify one leaf and write it; returns whether the instance is complete.
+        """Verify one chunk and write it; returns whether the instance is complete.
 
-        Several threads may write leaves of one instance.
+        Several threads may write chunks of one instance.
 
         Raises:
             WrongLeaf: the content has no such leaf; nothing was written.
@@ -325,7 +331,7 @@ class PartialInstance:
     def finish(self, last: instance_writer.Buffer) -> writer.WrittenInstance:
         """Read the header of a complete instance, and check it against the entry.
 
-        `last` is the leaf written last. If it is the only one, the header is read from it and not
+        `last` is the chunk written last. If it is the only one, the header is read from it and not
         from the file.
 
         Raises:
@@ -372,7 +378,7 @@ class PartialInstance:
             self._blobs.make_durable(self._file)
 
     def close(self) -> None:
-        """Close the file. It stays for the next fetch if the instance has several leaves."""
+        """Close the file. It is kept for the next fetch if the instance has several chunks."""
         if self._file is not None:
             self._file.close()
             if self._count == 1:
@@ -388,7 +394,8 @@ def stage_folder(storage: Storage, selection: str) -> Path:
 def adopt_selection(storage: Storage, selection: str, *, partial: bool) -> AdoptReport:
     """Make all instances of a stage visible in one transaction, and remove the stage.
 
-    `partial`: the selection is not the whole study; `Archive.partial_studies` lists it.
+    `partial` means that the selection is only a part of its study, which `Archive.partial_studies`
+    then lists.
     """
 
     def adopt(tx: IndexTransaction) -> list[tuple[writer.StoreOutcome, InstanceEntry, str]]:
