@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from math import inf
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import trio
@@ -68,7 +69,7 @@ from meshpacs.node.membership.retirement import Departures, retirement_note
 from meshpacs.node.migration.migration import Migration
 from meshpacs.node.network import Network
 from meshpacs.node.outgoing.answers import QueryAnswers
-from meshpacs.node.outgoing.gate import Gate
+from meshpacs.node.outgoing.gate import Gate, Rules
 from meshpacs.node.outgoing.member_source import MemberSources
 from meshpacs.node.outgoing.metadata_preparation import MetadataPreparation
 from meshpacs.node.outgoing.retrievals import Retrievals
@@ -144,6 +145,21 @@ from meshpacs.transcoding.worker_pool import DecoderPool, Transcoder
 ROSTER_WRITE_S = 1.0
 """Seconds that a stop waits until the roster and the boot numbers are written."""
 
+GUARDS = (
+    "gate.rules",
+    "_sources.may_copy",
+    "audit.may_name",
+    "patients.not_asked_about",
+    "naming.kept_inside",
+    "_hidden.without_consent",
+    "context.engine_driver.answering",
+)
+"""The attributes that decide whether data about a patient may leave.
+
+They cannot be arguments of their objects' constructors, because the parts need each other. None has
+a default, and a node that lacks one does not start.
+"""
+
 
 class Stores(NamedTuple):
     """The open files of a home beside its archive."""
@@ -179,6 +195,7 @@ class NodeParts:
         self._create_clinical_features(context, stores)
         self._create_questions(context, stores.notes)
         self._create_administration(context, stores)
+        self._connect_guards(context, stores.notes)
         self._add_checks()
 
     def _create_basics(self, context: NodeContext, notes: NoteStore) -> None:
@@ -213,7 +230,6 @@ class NodeParts:
         )
         lists = ReaderLists(context, self.ownership.owner_of, lambda: len(notes.table.notes))
         self.access = ReadAccess(context, lists, Grants(context), self.ownership, self.audit)
-        self.audit.may_name = partial(self.access.may_read, context.node, also_absent=True)
         self.activity = MemberActivity(context, self.access, self.audit)
         self.naming = PatientNaming(context, self.access)
         self.finder: Finder = Finder(context, self._fetcher.holdings, self.naming)
@@ -281,16 +297,12 @@ class NodeParts:
         self.consents = Consents(
             context, stores.decisions, restrictions, self._links, exchange, audit
         )
-        self._hidden.without_consent = self.consents.lacking
         self.list_notes = ListNotes(context, stores.decisions, exchange, self.membership.publish)
         self._confined = ConfinedStudies(context, stores.decisions, ownership)
         self.recipients = recipients = Recipients(
             context, restrictions, self.opt_outs, self.consents, stores.unreleased, self._confined,
             self.access.grants,
         )  # fmt: skip
-        gate.rules.append(recipients.withheld)
-        self.patients.not_asked_about = recipients.not_asked_about
-        self.naming.kept_inside = recipients.secret_patients
         self.emergencies = Emergencies(
             context, restrictions, recipients, exchange.store, erasures, audit, self.access
         )
@@ -312,10 +324,6 @@ class NodeParts:
             context, self.membership, self._fetcher, self._bulk_server, self._sources, manifests,
             rules, self.access, times,
         )  # fmt: skip
-        lost = LostStudies(context, notes, lambda: copies.lost, self.recipients.withholds)
-        context.engine_driver.answering = QueryAnswers(
-            context, self.gate, self.access, self.activity, self._exchange.catch_up, lost.count
-        )
         ask = partial(ask_everyone, context)
         self.study_states = StudyStates(
             context, ownership, self._exchange, self._services, self._fetcher, ask, copies.leases,
@@ -461,8 +469,31 @@ class NodeParts:
             self.consents, unreleased,
         )  # fmt: skip
         self._restored = RestoredHome(
-            context, exchange, self.gate, self._apply_notes, self.list_notes.worker.wake
+            context, exchange, self._apply_notes, self.list_notes.worker.wake
         )
+
+    def _connect_guards(self, context: NodeContext, notes: NoteStore) -> None:
+        """Set the `GUARDS`."""
+        recipients, copies = self.recipients, self.copies
+        self.gate.rules = Rules(
+            self._restored.withheld, recipients.withheld, copies.excluded.withheld
+        )
+        self._sources.may_copy = copies.offer_check.may_copy
+        self.audit.may_name = partial(self.access.may_read, context.node, also_absent=True)
+        self.patients.not_asked_about = recipients.not_asked_about
+        self.naming.kept_inside = recipients.secret_patients
+        self._hidden.without_consent = self.consents.lacking
+        lost = LostStudies(context, notes, lambda: copies.lost, recipients.withholds)
+        context.engine_driver.answering = QueryAnswers(
+            context, self.gate, self.access, self.activity, self._exchange.catch_up, lost.count
+        )
+
+    def _check_guards(self) -> None:
+        for guard in GUARDS:
+            try:
+                attrgetter(guard)(self)
+            except AttributeError:
+                raise RuntimeError(f"The guard {guard} is not connected.") from None
 
     async def _apply_notes(self) -> None:
         for part in (self.restrictions, self.opt_outs, self.consents, self.list_notes):
@@ -531,7 +562,8 @@ class NodeParts:
     async def run(self) -> AsyncIterator[None]:
         """Start everything; stop it when the context is left."""
         network, context = self._network, self.context
-        # First, so that an address in use is reported before anything runs.
+        self._check_guards()
+        # Early, so that an address in use is reported before anything runs.
         context.listening = await network.listener.listen(context.config.config.mesh_listen)
         await self.access.grants.load()
         await self._question_exchange.start()

@@ -9,7 +9,7 @@ from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Self
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import trio
 
@@ -432,7 +432,9 @@ class FakeNodeService:
 
     @cached_property
     def patients(self) -> Patients:
-        return Patients(PatientLinks(self.links_file), self._search, lambda: "NORD")
+        patients = Patients(PatientLinks(self.links_file), self._search, lambda: "NORD")
+        patients.not_asked_about = AsyncMock(return_value=())
+        return patients
 
     async def _search(self, query: Query, *, local_only: bool = False) -> QueryResult:
         async with self.find(query, None, local_only=local_only) as finding:

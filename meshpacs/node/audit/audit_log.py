@@ -100,7 +100,7 @@ class AuditLog:
         self._executor = executor
         self._notes = notes
         self._node = node
-        self.may_name: Callable[[str], bool] = lambda _study_uid: True
+        self.may_name: Callable[[str], bool]
         """Says in a worker thread whether this clinic may know the patient of a study."""
         self._waiting: list[Entry] = []
         self._recent: OrderedDict[tuple[Event, ActingUser, str, str, str], float] = OrderedDict()

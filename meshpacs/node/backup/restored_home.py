@@ -13,7 +13,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, Gate, OtherMember, Recipient
+from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, OtherMember, Recipient
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 LOOK_S = 0.2
@@ -44,16 +44,13 @@ class RestoredHome(Component):
 
     _context: NodeContext
     _exchange: NoteExchange
-    _gate: Gate
     _apply: Callable[[], Awaitable[None]]
     """Restricts the patients whom the notes name."""
     _on_current: Callable[[], object]
 
     def __post_init__(self) -> None:
         self._current = trio.Event()
-        if self._context.home.restored.exists():
-            self._gate.rules.insert(0, self._withheld)  # the other rules must see the notes
-        else:
+        if not self._context.home.restored.exists():
             self._current.set()
         self.worker = Worker("restored_home", self._catch_up, UNTIL_WOKEN)
 
@@ -71,8 +68,11 @@ class RestoredHome(Component):
                 self._current.set()
                 self._on_current()
 
-    async def _withheld(self, to: Recipient) -> Collection[str]:
-        if isinstance(to, OtherMember | CopyHolder | CollectionReader):
+    async def withheld(self, to: Recipient) -> Collection[str]:
+        """Withhold all studies from other clinics until the home has caught up with the notes."""
+        if not self._current.is_set() and isinstance(
+            to, OtherMember | CopyHolder | CollectionReader
+        ):
             with trio.move_on_after(ANSWER_S):
                 await self._current.wait()
             if not self._current.is_set():

@@ -70,7 +70,8 @@ class RestrictedCopies(Component):
         """By complete study and holder: instance counts here and there, and the last comparison."""
         self._unconsented: dict[NodeId, set[Digest]] = {}
         """This clinic's studies that each member withholds. No note tells of a missing consent."""
-        self.without_consent: Callable[[], Collection[str]] = tuple
+        self.without_consent: Callable[[], Collection[str]]
+        """Returns the studies here whose patients have not given a required consent."""
         self._context.requests.serve(ConfirmHeld, self._confirm)
         self._context.requests.serve(ReadHidden, self._read)
         self._context.events.used.add(self._get_from_owners)

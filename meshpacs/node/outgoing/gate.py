@@ -25,7 +25,7 @@ from contextvars import ContextVar
 from functools import partial
 from operator import contains
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from meshpacs.archive.contents import Contents, ReadLeaf
 from meshpacs.archive.executor import ArchiveExecutor
@@ -92,6 +92,18 @@ Recipient = LocalUser | OtherMember | CopyHolder | LinkVisitor | CollectionReade
 
 Rule = Callable[[Recipient], Awaitable[Collection[str]]]
 """Returns the studies that a recipient must not get."""
+
+
+class Rules(NamedTuple):
+    """The rules that withhold studies, in the order in which the gate asks them."""
+
+    restored_home: Rule
+    """Waits for the notes that a restored home lacks. It is first, as the others need them."""
+    decisions: Rule
+    """Restrictions, opt-outs, missing consents and unreleased studies."""
+    excluded_holder: Rule
+    """Studies whose owner does not allow this clinic to pass them on."""
+
 
 _recipient: ContextVar[Recipient] = ContextVar("recipient", default=LocalUser())  # noqa: B039
 
@@ -171,8 +183,8 @@ class Gate:
         transcoder: Transcoder,
         audit: AuditLog,
         names: Callable[[], Mapping[NodeId, str]],
-        access: ReadAccess | None = None,
-        activity: MemberActivity | None = None,
+        access: ReadAccess | None,
+        activity: MemberActivity | None,
     ) -> None:
         """`names` returns the members' names, for the audit log. Collections have no `access`."""
         self._access = access
@@ -181,8 +193,8 @@ class Gate:
         self._transcoder = transcoder
         self._audit = audit
         self._names = names
-        self.rules: list[Rule] = []
-        """The rules that withhold studies. Features add theirs when they are created."""
+        self.rules: Rules
+        """A guard without a default: until it is set, the gate opens nothing."""
         self.pending: list[Callable[[str], Awaitable[None]]] = []
         """Each waits until a feature has hidden a study's erased or rejected instances."""
 

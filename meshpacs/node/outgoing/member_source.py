@@ -68,8 +68,8 @@ class MemberSources(Component):
         self.pool = BufferPool(POOL_BYTES)
         self._limiter = trio.CapacityLimiter(READING_THREADS)
         self._links = 0
-        self.may_copy: Callable[[NodeId, str], Awaitable[bool]] | None = None
-        """Says whether a study was offered to a member. Replication sets it."""
+        self.may_copy: Callable[[NodeId, str], Awaitable[bool]]
+        """Says whether a study was offered to a member. A guard without a default."""
 
     @contextmanager
     def open(
@@ -137,8 +137,7 @@ class MemberSource:
     async def _is_offered(self, study_uid: str) -> bool:
         checked, is_offered, until_s = self._offer
         if checked != study_uid or trio.current_time() >= until_s:
-            may_copy = self._shared.may_copy
-            is_offered = may_copy is None or await may_copy(self._peer, study_uid)
+            is_offered = await self._shared.may_copy(self._peer, study_uid)
             self._offer = study_uid, is_offered, trio.current_time() + OFFER_S
         return is_offered
 

@@ -111,7 +111,7 @@ class Patients(Component):
     """Returns the names with which queries get these patients' studies from separate practices."""
 
     def __post_init__(self) -> None:
-        self.not_asked_about: Callable[[str], Awaitable[Sequence[NodeId]]] = _none
+        self.not_asked_about: Callable[[str], Awaitable[Sequence[NodeId]]]
         """Returns the other clinics, if no query of the node may describe a study's patient."""
         self._changing = trio.Lock()
         self._known: OrderedDict[str, tuple[float, Match]] = OrderedDict()

@@ -123,8 +123,8 @@ class CopyService:
         self.pinned: list[Callable[[], Collection[str]]] = []
         """Each returns studies that the cache must keep for another feature."""
         self.popular = PopularStudies(context, access, lambda: self.store)
-        sources.may_copy = OfferCheck(context, access, lambda: self.store).may_copy
-        sources.gate.rules.append(ExcludedStudies(context, rules, lambda: self.store).withheld)
+        self.offer_check = OfferCheck(context, access, lambda: self.store)
+        self.excluded = ExcludedStudies(context, rules, lambda: self.store)
         self._disk_lock = trio.Lock()
         """Held while a portable disk is written or read."""
         context.requests.serve_links(LinkPurpose.COPIES, self._serve_copies)

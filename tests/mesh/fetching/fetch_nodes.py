@@ -69,8 +69,16 @@ def instance(
 
 def member_sources(archive: Archive, manifests: ManifestStore) -> MemberSources:
     """What members read of an archive without restrictions, notes or audit log."""
-    gate = Gate(ArchiveExecutor(archive), None, SimpleNamespace(note=lambda *_, **__: None), dict)
-    return MemberSources(gate, archive, manifests, trio.lowlevel.checkpoint)
+    audit = SimpleNamespace(note=lambda *_, **__: None)
+    gate = Gate(ArchiveExecutor(archive), None, audit, dict, access=None, activity=None)
+    gate.rules = ()
+    sources = MemberSources(gate, archive, manifests, trio.lowlevel.checkpoint)
+    sources.may_copy = _is_offered
+    return sources
+
+
+async def _is_offered(member, study_uid):
+    return True
 
 
 class FetchNode:

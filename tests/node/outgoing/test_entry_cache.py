@@ -92,6 +92,6 @@ async def test_an_erasure_and_the_gate_apply_to_a_cached_series(tmp_path):
         with pytest.raises(NoHolderFound):
             await retrieve(erased)
         await fill_cache()
-        retrievals._gate.rules.append(withhold)
+        nord.service.gate.rules = nord.service.gate.rules._replace(decisions=withhold)
         with pytest.raises(NoHolderFound):
             await retrieve(kept)

@@ -1,6 +1,7 @@
 """Two people are never shown as one, and one person's studies are found at all clinics."""
 
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -38,7 +39,9 @@ def patients(folder, *studies, issuer="NORD"):
         del local_only
         return QueryResult(studies, None, truncated=False, unresolved=0)
 
-    return Patients(PatientLinks(folder / "patients.json"), search, lambda: issuer)
+    patients = Patients(PatientLinks(folder / "patients.json"), search, lambda: issuer)
+    patients.not_asked_about = AsyncMock(return_value=())
+    return patients
 
 
 async def uids_with(found, match):

@@ -92,6 +92,8 @@ class CopyingNode(FetchNode):
             ),
             times=self.times,
         )
+        self.sources.may_copy = self.copying.offer_check.may_copy
+        self.sources.gate.rules = (self.copying.excluded.withheld,)
         self.scope, self.ended = trio.CancelScope(), trio.Event()
         with self.scope:
             async with trio.open_nursery() as self.nursery:

@@ -226,7 +226,14 @@ class CollectionGate(Gate):
     """Opens the studies of a collection. For a reader, each original passes the clinic's gate."""
 
     def __init__(self, collection: Collection, shared: Shared, store: SqliteStore) -> None:
-        super().__init__(collection.executor, shared.transcoder, shared.audit, shared.context.names)
+        super().__init__(
+            collection.executor,
+            shared.transcoder,
+            shared.audit,
+            shared.context.names,
+            access=None,
+            activity=None,
+        )
         self._collection = collection
         self._shared = shared
         self._store = store
